@@ -49,9 +49,11 @@ impl Gateway {
         let ttl_ms = acquire.ttl_ms;
         let mut is_queued = false;
         let ended = self.acquire_at_leaders(call, place, acquire, &mut is_queued).await;
-        ended.map_err(|error| match is_queued {
-            true => left_in_queue(&error, ttl_ms, call.deadline),
-            false => error,
+        ended.map_err(|error| match is_queued.then(|| self.resolve(place)) {
+            None => error,
+            // The queue has gone with its keyspace.
+            Some(Err(gone @ ApiError::UnknownKeyspace(_))) => gone,
+            Some(_) => left_in_queue(&error, ttl_ms, call.deadline),
         })
     }
 

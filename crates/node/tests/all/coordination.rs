@@ -209,3 +209,31 @@ async fn a_wait_ends_early_at_a_leader_that_is_cut_off_and_tells_what_it_leaves(
     assert!(info.message.contains("queue may stay until its TTL of 3000 ms ends"), "{info:?}");
     left.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_for_a_lock_is_told_that_its_keyspace_was_dropped() {
+    let running = Running::single().await;
+    let mut cluster = v1::cluster_client::ClusterClient::new(running.channel().await);
+    let create = v1::CreateKeyspaceRequest { name: "gone".into(), ranges: 1, ..Default::default() };
+    cluster.create_keyspace(create).await.unwrap();
+    let ask = |owner, wait| v1::LockAcquireRequest {
+        keyspace: "gone".into(),
+        ..acquire("l", owner, 60_000, wait)
+    };
+    let mut lock = LockClient::new(running.channel().await);
+    lock.acquire(ask(1, false)).await.unwrap();
+    let mut second = lock.clone();
+    let mut request = Request::new(ask(2, true));
+    request.set_timeout(Duration::from_secs(60));
+    let waiting = spawn(async move { second.acquire(request).await });
+    eventually("it waits", || async {
+        let keyspace = "gone".into();
+        let look = v1::LockInspectRequest { keyspace, name: "l".into(), ..Default::default() };
+        lock.clone().inspect(look).await.unwrap().into_inner().state.unwrap().waiters == 1
+    })
+    .await;
+    cluster.drop_keyspace(v1::DropKeyspaceRequest { name: "gone".into() }).await.unwrap();
+    let info = holdfast_wire::error_info(&waiting.await.unwrap().unwrap_err()).unwrap();
+    assert_eq!(info.code(), ErrorCode::UnknownKeyspace, "{info:?}");
+    running.stop().await;
+}
