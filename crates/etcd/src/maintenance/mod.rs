@@ -10,7 +10,9 @@ mod snapshot;
 use std::collections::BTreeSet;
 
 use futures_util::stream::BoxStream;
-use holdfast_gateway::api::{Answer, ApiError, Cluster as _, Operation, RequiredRole, Write};
+use holdfast_gateway::api::{
+    APPLIED_MEANWHILE, Answer, ApiError, Cluster as _, Operation, RequiredRole, Write,
+};
 use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
 use holdfast_model::Revision;
@@ -302,7 +304,7 @@ pub(crate) fn alarm_name(kind: EtcdAlarmKind) -> &'static str {
 fn hash_again(error: ApiError, attempts: usize) -> Result<(), ApiError> {
     match error {
         ApiError::NotReady(_) if attempts < HASH_ATTEMPTS_MAX => Ok(()),
-        ApiError::NotReady(reason) => {
+        ApiError::NotReady(reason) if reason.ends_with(APPLIED_MEANWHILE) => {
             let text = format!("{reason}; while keys are written, use HashKV");
             Err(ApiError::FailedPrecondition(text))
         }
@@ -342,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_state_that_keeps_changing_is_read_17_times_and_no_client_begins_again() {
-        let changed = || ApiError::NotReady("the state changed".into());
+        let changed = || ApiError::NotReady(format!("range 1 {APPLIED_MEANWHILE}"));
         let more = (1..=20).filter(|attempts| hash_again(changed(), *attempts).is_ok());
         assert_eq!(more.count(), 16);
         let refused = crate::error_of(&hash_again(changed(), 17).unwrap_err());
@@ -350,6 +352,12 @@ mod tests {
         assert!(refused.message().contains("use HashKV"), "{refused:?}");
         let denied = ApiError::PermissionDenied;
         assert_eq!(hash_again(denied.clone(), 1), Err(denied));
+    }
+
+    #[test]
+    fn a_node_that_stops_during_a_hash_does_not_blame_writes() {
+        let stops = ApiError::NotReady("this node is draining".into());
+        assert_eq!(hash_again(stops.clone(), HASH_ATTEMPTS_MAX), Err(stops));
     }
 
     #[test]

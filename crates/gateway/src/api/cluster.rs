@@ -9,6 +9,9 @@ use holdfast_wire::v1;
 use super::{Call, Items, Reply};
 use crate::roles::UserChange;
 
+/// The end of the reason why [`Cluster::state_hash`] fails if the state changes while it is read.
+pub const APPLIED_MEANWHILE: &str = "applied entries meanwhile";
+
 /// Administration of the cluster, as `cluster` implements it.
 ///
 /// Identity, permission, names and numbers are checked before these calls. Errors are final: the
@@ -126,7 +129,8 @@ pub trait Cluster: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`super::ApiError::NotHere`]: this node hosts no replica of the range.
-    /// [`super::ApiError::NotReady`]: the replica applied entries meanwhile; call again.
+    /// [`super::ApiError::NotReady`]: the node does not serve, or, with [`APPLIED_MEANWHILE`], the
+    /// state has changed; call again.
     fn state_hash<'a>(
         &'a self,
         call: &'a Call,

@@ -19,7 +19,7 @@ mod observe;
 pub use call::{
     Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };
-pub use cluster::{Cluster, ClusterAdmin};
+pub use cluster::{APPLIED_MEANWHILE, Cluster, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionOf,

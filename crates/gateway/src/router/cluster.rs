@@ -14,7 +14,7 @@ use super::Gateway;
 use super::disk::Effort;
 use super::recorded::{Recorded, done};
 use super::watch::{Leadership, no_leader};
-use crate::api::{ApiError, Call, Cluster, Items, Reply, RequiredRole};
+use crate::api::{APPLIED_MEANWHILE, ApiError, Call, Cluster, Items, Reply, RequiredRole};
 use crate::audit::{Class, Steps};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::limits::at_most;
@@ -201,7 +201,7 @@ impl Cluster for Gateway {
             let reader = replica.reader();
             let hash = self.read_disk(Effort::Everything, call.deadline, reader, hash).await?;
             let (applied_index, hash) = hash.ok_or_else(|| {
-                ApiError::NotReady(format!("range {} applied entries meanwhile", range.0))
+                ApiError::NotReady(format!("range {} {APPLIED_MEANWHILE}", range.0))
             })?;
             let replica_id = replica.options().replica.0;
             Ok(v1::StateHashResponse { replica_id, applied_index, hash })
