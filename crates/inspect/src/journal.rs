@@ -5,7 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 use holdfast_env::Disk;
 use holdfast_journal::{
-    BatchKind, Error, InspectedBatch, LogPosition, SegmentInspector, inspect_directory,
+    BatchKind, Error, InspectedBatch, InspectedRecord, LogPosition, SegmentInspector,
+    inspect_directory,
 };
 use serde_json::{Value, json};
 
@@ -162,18 +163,46 @@ fn dump(batch: &InspectedBatch, limit: usize, list: &mut List) {
         if list.len() >= limit {
             return;
         }
-        let payload = match is_secret_payload(&record.payload) {
-            true => SECRET.to_owned(),
-            false => shown(&record.payload),
-        };
-        list.row(vec![
-            json!(record.sequence),
-            json!(record.offset),
-            json!(format!("{:?}", record.kind).to_lowercase()),
-            json!(record.group.to_string()),
-            position(Some(record.position)),
-            json!(record.rewritten),
-            json!(payload),
-        ]);
+        list.row(record_row(record));
+    }
+}
+
+fn record_row(record: &InspectedRecord) -> Vec<Value> {
+    let payload = match is_secret_payload(&record.payload) {
+        true => SECRET.to_owned(),
+        false => shown(&record.payload),
+    };
+    vec![
+        json!(record.sequence),
+        json!(record.offset),
+        json!(format!("{:?}", record.kind).to_lowercase()),
+        json!(record.group.to_string()),
+        position(Some(record.position)),
+        json!(record.rewritten),
+        json!(payload),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_journal::{GroupId, RecordKind};
+
+    use super::*;
+
+    #[test]
+    fn a_dump_shows_payloads_unless_they_are_secret() {
+        for (payload, expected) in [("sys/auth", SECRET), ("sys/nodes", "sys/nodes")] {
+            let record = InspectedRecord {
+                sequence: 1,
+                offset: 0,
+                kind: RecordKind::Entry,
+                rewritten: false,
+                group: GroupId::default(),
+                previous: 0,
+                position: LogPosition::default(),
+                payload: payload.into(),
+            };
+            assert_eq!(record_row(&record).last(), Some(&json!(expected)));
+        }
     }
 }

@@ -258,3 +258,25 @@ pub fn directory(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use holdfast_lsm::Family;
+
+    use super::*;
+
+    #[test]
+    fn a_dump_shows_values_unless_they_are_secret() {
+        for (key, expected) in [("etcd/auth/user/root", SECRET), ("etcd/auth/role/root", "value")] {
+            let value = InspectedValue::Inline("value".into());
+            let record = InspectedRecord {
+                family: Family::Meta,
+                key: key.into(),
+                seq: 1,
+                ordinal: 0,
+                value,
+            };
+            assert_eq!(row(&record).last(), Some(&json!(expected)));
+        }
+    }
+}
