@@ -12,7 +12,7 @@ use tonic::client::GrpcService;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus};
 
-use super::harness::{Running, get, raw_call};
+use super::harness::{Running, eventually, get, raw_call};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
@@ -134,5 +134,27 @@ async fn histograms_end_in_infinity_and_errors_are_counted_from_zero() {
     }
     let errors = "holdfast_request_errors_total{operation=\"get\",code=\"Unavailable\"} 0";
     assert!(page.lines().any(|line| line == errors), "{page}");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connections_beyond_the_limit_are_closed_until_another_one_ends() {
+    let stopped = Running::single().await.stopped().await;
+    let running = stopped.start_with(true, &["listen.connections_max=1"]).await;
+    running.ready().await;
+    let address = running.node.client_address().to_string();
+    let is_served = || async {
+        let mut stream = RealNet.connect(&address).await.unwrap();
+        // A connection that is closed may refuse these bytes already.
+        let _ = stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
+        let _ = stream.write_all(&frame(SETTINGS, 0, 0, &[])).await;
+        let _ = stream.flush().await;
+        stream.read_exact(&mut [0; 9]).await.is_ok()
+    };
+    let mut first = running.kv().await;
+    first.get(get("k")).await.unwrap();
+    assert_eq!(timeout(LIMIT, is_served()).await, Ok(false));
+    drop(first);
+    eventually("its place is free", is_served).await;
     running.stop().await;
 }
