@@ -93,6 +93,23 @@ async fn a_snapshot_that_waits_for_its_turn_holds_back_no_log() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disk_that_is_full_at_the_switch_to_a_snapshot_only_delays_it() {
+    let mut cluster = Cluster::start(3).await;
+    let away = cluster.follower().await.id();
+    let (replica, disk) = cluster.crash(away, 0).await;
+    write_until_purged(&cluster, "k").await;
+    cluster.isolate(away, true);
+    cluster.boot(away, replica, disk).await.unwrap();
+    let node = &cluster.nodes[&away];
+    let full = Fault::new(Operation::Create, Effect::Enospc);
+    let fault = node.disk.inject(full.on(|path| path.ends_with("CURRENT.tmp")).times(3));
+    cluster.isolate(away, false);
+    has_caught_up(&cluster, away).await;
+    assert_eq!(node.disk.fault_struck(fault), 3);
+    assert_eq!(node.replica.failure(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_snapshot_that_was_installed_survives_a_power_failure() {
     let mut cluster = Cluster::start(3).await;
     let away = cluster.follower().await.id();
