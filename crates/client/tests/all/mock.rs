@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
@@ -77,6 +77,14 @@ pub type Log = Arc<Mutex<Vec<(u64, Call)>>>;
 /// The token of every request, in order.
 type Shown = Arc<Mutex<Vec<Option<String>>>>;
 
+/// The streams of the map, at all nodes.
+#[derive(Default)]
+pub struct MapStreams {
+    pub opened: AtomicUsize,
+    /// Whether they end after their first map.
+    pub are_short: AtomicBool,
+}
+
 #[derive(Clone)]
 struct Node {
     id: u64,
@@ -86,6 +94,7 @@ struct Node {
     shown: Shown,
     is_silent: Arc<AtomicBool>,
     watch_ended: Arc<Notify>,
+    map_streams: Arc<MapStreams>,
     handler: Arc<Handler>,
 }
 
@@ -100,6 +109,7 @@ pub struct Cluster {
     is_silent: Arc<AtomicBool>,
     /// Notified when a node drops the stream of a watch.
     pub watch_ended: Arc<Notify>,
+    pub map_streams: Arc<MapStreams>,
     /// One runtime per node; dropping it closes all connections of the node.
     servers: Mutex<Vec<Option<Runtime>>>,
 }
@@ -122,11 +132,14 @@ impl Cluster {
         let (log, shown) = (Log::default(), Shown::default());
         let (mut endpoints, mut servers) = (Vec::new(), Vec::new());
         let (is_silent, watch_ended) = (Arc::<AtomicBool>::default(), Arc::<Notify>::default());
+        let map_streams = Arc::<MapStreams>::default();
         for id in 1..=3 {
             let (map, log, handler) = (map.clone(), log.clone(), handler.clone());
             let (late, shown) = (late.clone(), shown.clone());
             let (is_silent, watch_ended) = (is_silent.clone(), watch_ended.clone());
-            let node = Node { id, map, late, log, shown, is_silent, watch_ended, handler };
+            let map_streams = map_streams.clone();
+            let node =
+                Node { id, map, late, log, shown, is_silent, watch_ended, map_streams, handler };
             let mut builder = Builder::new_multi_thread();
             let runtime = builder.worker_threads(1).enable_all().build().unwrap();
             let (tell, told) = tokio::sync::oneshot::channel();
@@ -136,7 +149,7 @@ impl Cluster {
         }
         *map.lock() = whole_map(&endpoints, 1);
         let servers = Mutex::new(servers);
-        Self { log, shown, map, late, endpoints, is_silent, watch_ended, servers }
+        Self { log, shown, map, late, endpoints, is_silent, watch_ended, map_streams, servers }
     }
 
     pub fn builder(&self) -> ClientBuilder {
@@ -598,8 +611,12 @@ impl cluster_server::Cluster for Node {
     }
 
     async fn watch_map(&self, _: Request<v1::MapRequest>) -> Answer<Self::WatchMapStream> {
-        let now = self.told_map();
-        Ok(Response::new(stream::iter([Ok(now)]).chain(stream::pending()).boxed()))
+        self.map_streams.opened.fetch_add(1, Ordering::SeqCst);
+        let now = stream::iter([Ok(self.told_map())]);
+        Ok(Response::new(match self.map_streams.are_short.load(Ordering::SeqCst) {
+            true => now.boxed(),
+            false => now.chain(stream::pending()).boxed(),
+        }))
     }
 
     async fn init(&self, _: Request<v1::InitRequest>) -> Answer<v1::InitResponse> {

@@ -1,10 +1,12 @@
 //! Tests of the choice of the node that gets a request.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_client::{Client, Error, FollowerChoice, NodeId, ReadLevel};
 use holdfast_model::{Span, position};
+use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::status_of;
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 
@@ -351,4 +353,22 @@ async fn every_request_shows_the_token_that_was_set_last() {
     other.get("k").await.unwrap();
     assert_eq!(cluster.take_shown(), BTreeSet::from([None]));
     assert!(matches!(cluster.builder().token("\0").build(), Err(Error::Invalid(_))));
+}
+
+#[tokio::test]
+async fn a_stream_of_the_map_that_keeps_ending_is_opened_after_growing_pauses() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    cluster.map_streams.are_short.store(true, Ordering::SeqCst);
+    let _client = cluster.client().await;
+    let opened = || cluster.map_streams.opened.load(Ordering::SeqCst);
+    let again = async {
+        while opened() < 2 {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), again).await.expect("the stream is opened again");
+    let before = opened();
+    sleep(Duration::from_secs(1)).await;
+    // Pauses that stayed as short as the first would allow twenty.
+    assert!(opened() - before < 10, "{} streams", opened() - before);
 }
