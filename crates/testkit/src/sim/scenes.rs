@@ -281,6 +281,45 @@ fn the_cluster_gets_users_once_all_programs_know_of_them() {
     });
 }
 
+/// Asks a node again and again for what the oldest release does not know, and keeps the answers.
+async fn ask_for_newer_features(Process { node, .. }: Process, answers: Arc<Mutex<Vec<String>>>) {
+    let plain = || v1::AlterKeyspaceRequest { name: KEYSPACE.into(), ..<_>::default() };
+    let limits = Some(v1::KeyspaceLimits { keys: Some(9), ..<_>::default() });
+    loop {
+        for request in [
+            v1::AlterKeyspaceRequest { quota_bytes: Some(1 << 30), ..plain() },
+            v1::AlterKeyspaceRequest { limits, ..plain() },
+            v1::AlterKeyspaceRequest { replication_factor: Some(5), ..plain() },
+        ] {
+            let answer = node.gateway().alter_keyspace(&patient(), request).await;
+            answers.lock().push(format!("{answer:?}"));
+        }
+        let drain = v1::DrainNodeRequest { node_id: 3, cancel: false };
+        let answer = node.gateway().drain_node(&patient(), drain).await;
+        answers.lock().push(format!("{answer:?}"));
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[test]
+fn settings_that_an_older_release_would_lose_are_refused_during_an_upgrade() {
+    play_on(OLDEST, |cluster| {
+        let answers = Arc::<Mutex<Vec<String>>>::default();
+        let told = answers.clone();
+        let companion: Companion = Arc::new(move |process| -> BoxFuture<'static, ()> {
+            Box::pin(ask_for_newer_features(process, told.clone()))
+        });
+        cluster.set_companion(&companion);
+        replace(cluster, 0, NEWEST)?;
+        let refusals = ["a quota needs", "a limit needs", "factor cannot change", "its nodes yet"];
+        cluster.run_until("each is refused", PATIENCE, |_| {
+            refusals.iter().all(|refusal| answers.lock().iter().any(|text| text.contains(refusal)))
+        })?;
+        assert!(answers.lock().iter().all(|text| text.starts_with("Err")), "{:?}", answers.lock());
+        Ok(())
+    });
+}
+
 /// The answers of a node that is cut off from the leader.
 #[derive(Default)]
 struct Alone {
