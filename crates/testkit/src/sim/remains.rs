@@ -1,5 +1,5 @@
-//! Checks that an idle node holds its replicas, their files, and nothing else, and reports no
-//! problem.
+//! Checks that an idle node holds its replicas, their files and logs, and nothing else, and reports
+//! no problem.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -66,6 +66,12 @@ fn leftover(cluster: &Cluster, machine: usize) -> Option<String> {
     if directories != expected {
         return Some(format!("{name} has the directories {directories:?} for {expected:?}"));
     }
+    // A log that outlives its replica keeps segments of the journal in use for good.
+    let groups = node.registry().journal().groups();
+    let logs: BTreeSet<_> = groups.iter().map(|group| (group.range, group.replica)).collect();
+    if logs != hosted {
+        return Some(format!("{name} has the logs {logs:?} for {hosted:?}"));
+    }
     let in_flight = node.registry().usage().in_flight_bytes;
     (in_flight > 0).then(|| format!("{name} counts {in_flight} bytes of proposals under way"))
 }
@@ -107,6 +113,23 @@ mod tests {
             settle(cluster, &[false, false, true])?;
             let Violation(why) = settle(cluster, &[false; 3]).unwrap_err();
             assert!(why.contains("n3 reports: disk full"), "{why}");
+            Ok(())
+        });
+        assert_eq!(verdict, Ok(()));
+    }
+
+    #[test]
+    fn a_log_without_a_replica_is_noticed() {
+        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
+        let (verdict, _) = scheduled(1, options, |cluster| {
+            found(cluster, &Trace::default(), 1)?;
+            settle(cluster, &[false; 3])?;
+            let journal = cluster.node(0).expect("it is up").registry().journal().clone();
+            let mut stray = journal.groups()[0];
+            stray.range = RangeId(99);
+            journal.create_group(stray, "stray".into(), Box::new(|_| ())).unwrap();
+            let why = leftover(cluster, 0).unwrap_or_default();
+            assert!(why.contains("n1 has the logs"), "{why}");
             Ok(())
         });
         assert_eq!(verdict, Ok(()));
