@@ -32,6 +32,11 @@ fn a_value_out_of_its_range_is_refused_with_the_range() -> Result<()> {
 }
 
 #[test]
+fn a_value_of_the_wrong_type_is_refused_with_its_key() -> Result<()> {
+    refused(&["--set", "engine.memtable_bytes=-1"], &["`engine.memtable_bytes`", "-1"])
+}
+
+#[test]
 fn plaintext_beyond_loopback_is_refused_without_consent() -> Result<()> {
     for key in ["client", "peer", "http"] {
         let set = format!("listen.{key}=192.0.2.1:21999");

@@ -40,6 +40,22 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
     });
 }
 
+#[test]
+fn no_cluster_is_founded_with_a_node_that_advertises_the_address_of_another() {
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        let wrong = format!("advertise.peer={}", cluster.node(2).peer);
+        cluster.node_mut(3).set_arguments(vec!["--set".to_owned(), wrong]);
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+            cluster.answers(i).await?;
+        }
+        let error = cluster.found().await.err().context("it was founded")?;
+        ensure!(format!("{error:#}").contains("correct advertise.peer"), "{error:#}");
+        ensure!(cluster.status(1).await?.state == "empty");
+        Ok(())
+    });
+}
+
 /// Starts node `i` and waits until its log contains one of `words`, whether it is still running or
 /// not.
 async fn says(cluster: &mut Cluster, i: usize, words: &[&str]) -> Result<()> {

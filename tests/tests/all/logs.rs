@@ -97,3 +97,25 @@ fn the_audit_log_goes_on_in_a_file_of_its_own_after_it_was_renamed() {
         Ok(())
     });
 }
+
+#[test]
+fn replicas_that_wait_for_a_dead_node_do_not_flood_the_log() {
+    scenario(Options::nodes(3), async |cluster| {
+        cluster.node_mut(3).kill()?;
+        let client = cluster.client().await?.with_deadline(LIMIT)?;
+        client.cluster().create_keyspace("late", 1, 0, None).await?;
+        let lines = || {
+            let logs = cluster.node(1).log() + &cluster.node(2).log();
+            logs.matches("replicas cannot be created yet").count()
+        };
+        eventually(LIMIT, async || {
+            ensure!(lines() > 0, "the log does not tell it");
+            Ok(())
+        })
+        .await?;
+        // Time for many more attempts.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        ensure!(lines() <= 4, "{} lines", lines());
+        Ok(())
+    });
+}
