@@ -3,9 +3,9 @@
 //! * `defects PROGRAMS [NAME...]` runs all defects, or those named. PROGRAMS is a file with the
 //!   output of `cargo test --no-run --message-format=json`, which names the programs of the
 //!   scenarios.
-//! * `defects PROGRAMS --random N [NAME...]` instead tries each defect with N seeds of the
-//!   simulation, which are not tailored to it, and reports how many defects they find. A seed is
-//!   left out if its run never comes to the place of the defect, because runs repeat exactly.
+//! * `defects --random N [NAME...]` instead tries each defect with N seeds of the simulation, which
+//!   are not tailored to it, and reports how many defects they find. A seed is left out if its run
+//!   never comes to the place of the defect, because runs repeat exactly.
 //! * `defects storage CAMPAIGN SEED` and `defects simulation SEED` run one scenario in the current
 //!   process.
 //!
@@ -33,7 +33,11 @@ use holdfast_testkit::sim;
 use process::{Ended, Programs};
 use table::{CAUGHT_BY, Scenario};
 
-const USAGE: &str = "defects PROGRAMS [--random SEEDS] [NAME...] | \
+/// A simulation allocates constantly, and runs noticeably faster with this allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const USAGE: &str = "defects PROGRAMS [NAME...] | defects --random SEEDS [NAME...] | \
                      defects storage CAMPAIGN SEED | defects simulation SEED";
 /// First of the seeds that are not tailored to a defect.
 const RANDOM_FROM: u64 = 1_000;
@@ -50,16 +54,13 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["storage", name, seed] => storage(name, seed),
         ["simulation", seed] => simulation(seed),
-        [programs, "--random", seeds, names @ ..] => {
-            let programs = Programs::read(programs).expect("the list of programs is readable");
-            match seeds.parse() {
-                Ok(seeds) if seeds > 0 => random(&programs, seeds, names),
-                _ => {
-                    eprintln!("--random: a number of seeds from 1 on, given {seeds:?}");
-                    ExitCode::from(NOTHING)
-                }
+        ["--random", seeds, names @ ..] => match seeds.parse() {
+            Ok(seeds) if seeds > 0 => random(seeds, names),
+            _ => {
+                eprintln!("--random: a number of seeds from 1 on, given {seeds:?}");
+                ExitCode::from(NOTHING)
             }
-        }
+        },
         [programs, names @ ..] => {
             let programs = Programs::read(programs).expect("the list of programs is readable");
             all(&programs, names)
@@ -108,8 +109,10 @@ fn simulation(seed: &str) -> ExitCode {
 
 /// Reports how many of the defects `seeds` seeds of the simulation find. A defect that is not found
 /// is not a failure, because the number itself is the result.
-fn random(programs: &Programs, seeds: u64, names: &[&str]) -> ExitCode {
+fn random(seeds: u64, names: &[&str]) -> ExitCode {
     let began = Instant::now();
+    // This program runs the simulations itself.
+    let programs = &Programs::default();
     if let Some(unknown) = names.iter().find(|name| defects::named(name).is_err()) {
         eprintln!("no defect {unknown}");
         return ExitCode::from(NOTHING);
@@ -119,7 +122,11 @@ fn random(programs: &Programs, seeds: u64, names: &[&str]) -> ExitCode {
     let all: Vec<_> = (RANDOM_FROM..).take(seeds as usize).collect();
     let all: Vec<_> = all.into_iter().map(|seed| Scenario::Simulation { seed }).collect();
     let (mut good, mut failed) = (Vec::new(), 0);
-    for run in on_all_cores(&all, |scenario| run(programs, *scenario, None)) {
+    let mut runs = on_all_cores(&all, |scenario| run(programs, *scenario, None));
+    // The first seed that finds a defect ends its search, and some take forty times as long as
+    // others.
+    runs.sort_by_key(|run| run.took);
+    for run in runs {
         match run.ended {
             Ended::Passed(reached) => good.push((run.scenario, reached)),
             ended => {

@@ -22,6 +22,7 @@ const LOOK: Duration = Duration::from_millis(10);
 const FAILED: [i32; 2] = [101, 1];
 
 /// The programs of the scenarios, by the name of their target.
+#[derive(Default)]
 pub struct Programs(BTreeMap<String, PathBuf>);
 
 impl Programs {
