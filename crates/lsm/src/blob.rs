@@ -146,14 +146,14 @@ impl BlobFile {
     /// Returns a value; `None` if it is not cached and `fill` forbids disk reads.
     pub(crate) fn read(&self, reference: BlobRef, fill: Fill) -> Result<Option<Bytes>> {
         let key = BlockKey { opened_as: self.opened_as, offset: reference.handle.offset };
-        if let Some(value) = self.home.shared.cached_content(&key) {
+        if let Some(value) = self.home.shared.cached_blob(&key, reference.raw as usize) {
             return Ok(Some(Bytes::from_owner(value)));
         }
         if !fill.may_wait() {
             return Ok(None);
         }
         let content = self.load(reference)?;
-        self.home.shared.cache_content(key, content.clone());
+        self.home.shared.cache_blob(key, content.clone());
         Ok(Some(Bytes::from_owner(content)))
     }
 
@@ -161,7 +161,7 @@ impl BlobFile {
     /// but does not fill it. If a job reads, it waits for its `pace`.
     pub(crate) fn read_once(&self, reference: BlobRef, pace: Option<&Pace>) -> Result<Bytes> {
         let key = BlockKey { opened_as: self.opened_as, offset: reference.handle.offset };
-        if let Some(value) = self.home.shared.peek_content(&key) {
+        if let Some(value) = self.home.shared.peek_blob(&key, reference.raw as usize) {
             return Ok(Bytes::from_owner(value));
         }
         if let Some(pace) = pace {

@@ -19,11 +19,16 @@ use crate::table::Partition;
 const BLOCK_BYTES_EXPECTED: u64 = 8 << 10;
 /// Bytes that the cache itself needs for an entry.
 const ENTRY_BYTES: u64 = 64;
+/// Longest value in the block cache, bytes. A longer one would evict a thousand blocks from all
+/// over the heap and could not use their memory, so that the cache would take up to twice its size.
+const BLOCK_CACHE_VALUE_BYTES_MAX: usize = 4 << 20;
+/// The cache of longer values has one in this many bytes of the block cache.
+const LONG_VALUES_SHARE: u64 = 8;
 
 /// Options of [`Shared`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedOptions {
-    /// Size of the block cache, bytes.
+    /// Size of the block cache, bytes. Values above 4 MiB are cached in another eighth of this.
     pub cache_bytes: u64,
     /// Memory for filters and indexes that are kept as long as their tables are open, bytes; the
     /// others go through the block cache. Those of level 0 and of small tables are always kept.
@@ -120,6 +125,15 @@ enum Cached {
     Partition(Arc<Partition>),
 }
 
+impl Cached {
+    fn content(self) -> Option<Arc<[u8]>> {
+        match self {
+            Self::Content(content) => Some(content),
+            Self::Partition(_) => None,
+        }
+    }
+}
+
 #[derive(Clone)]
 struct ByBytes;
 
@@ -149,6 +163,9 @@ pub struct Shared {
     no_records: Arc<SkipList>,
     budget: Option<IoBudget>,
     blocks: BlockCache,
+    /// Values that are too long for the block cache. Without it, each item of a batch and each
+    /// watch that needs one would read it again.
+    long_values: BlockCache,
     files: FileCache,
     /// Memory of filters and indexes that are kept.
     index_bytes: AtomicU64,
@@ -183,6 +200,15 @@ pub struct SharedStats {
     pub open_files: u64,
 }
 
+/// Creates the cache of long values. It has one shard, since a value has to fit into a shard.
+fn long_values(bytes: u64) -> BlockCache {
+    let values = usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK_CACHE_VALUE_BYTES_MAX;
+    let mut options = quick_cache::OptionsBuilder::new();
+    options.shards(1).estimated_items_capacity(values.max(1)).weight_capacity(bytes);
+    let options = options.build().expect("both capacities are set");
+    Cache::with_options(options, ByBytes, Numbers::default(), DefaultLifecycle::default())
+}
+
 impl Shared {
     /// Creates the shared resources. Without a clock, flushes and compactions are not limited.
     ///
@@ -199,6 +225,7 @@ impl Shared {
             Numbers::default(),
             DefaultLifecycle::default(),
         );
+        let long_values = long_values(options.cache_bytes / LONG_VALUES_SHARE);
         let files = Cache::with(
             options.open_files_max,
             options.open_files_max as u64,
@@ -216,6 +243,7 @@ impl Shared {
             chunks,
             budget: None,
             blocks,
+            long_values,
             files,
             index_bytes: AtomicU64::new(0),
             merging_bytes: AtomicU64::new(0),
@@ -280,10 +308,7 @@ impl Shared {
     #[inline]
     pub(crate) fn cached_content(&self, key: &BlockKey) -> Option<Arc<[u8]>> {
         let _held = Held::new();
-        match self.blocks.get(key)? {
-            Cached::Content(content) => Some(content),
-            Cached::Partition(_) => None,
-        }
+        self.blocks.get(key)?.content()
     }
 
     pub(crate) fn cache_content(&self, key: BlockKey, content: Arc<[u8]>) {
@@ -295,10 +320,29 @@ impl Shared {
     /// Returns a cached block without counting as a use of it.
     pub(crate) fn peek_content(&self, key: &BlockKey) -> Option<Arc<[u8]>> {
         let _held = Held::new();
-        match self.blocks.peek(key)? {
-            Cached::Content(content) => Some(content),
-            Cached::Partition(_) => None,
-        }
+        self.blocks.peek(key)?.content()
+    }
+
+    /// Returns a cached value of a blob file, which is `bytes` long.
+    pub(crate) fn cached_blob(&self, key: &BlockKey, bytes: usize) -> Option<Arc<[u8]>> {
+        let _held = Held::new();
+        self.cache_of_blob(bytes).get(key)?.content()
+    }
+
+    /// Does the same without counting as a use of it.
+    pub(crate) fn peek_blob(&self, key: &BlockKey, bytes: usize) -> Option<Arc<[u8]>> {
+        let _held = Held::new();
+        self.cache_of_blob(bytes).peek(key)?.content()
+    }
+
+    pub(crate) fn cache_blob(&self, key: BlockKey, value: Arc<[u8]>) {
+        self.blocks_read.fetch_add(1, Ordering::Relaxed);
+        let _held = Held::new();
+        self.cache_of_blob(value.len()).insert(key, Cached::Content(value));
+    }
+
+    fn cache_of_blob(&self, bytes: usize) -> &BlockCache {
+        if bytes <= BLOCK_CACHE_VALUE_BYTES_MAX { &self.blocks } else { &self.long_values }
     }
 
     /// Caches the content of a block that was just written.

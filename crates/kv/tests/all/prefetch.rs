@@ -300,6 +300,25 @@ fn apply_reads_a_long_value_once_however_many_items_ask_for_it() {
     assert!(read < 100 << 20, "{read} bytes for 20 MiB of values");
 }
 
+#[test]
+fn items_that_take_turns_at_a_few_of_the_longest_values_do_not_read_them_each_time() {
+    let mut world = World::new();
+    for i in 0..3 {
+        world.one(Put { key: key("long", i), value: noise(i, 9 << 20), ..Put::default() });
+    }
+    let mut world = cold(world);
+    let asked = |i: u64| {
+        let key = key("long", i % 3);
+        Operation::Increment(Increment { key, delta: 1, ..Increment::default() })
+    };
+    append(&mut world, (0..60).map(asked).collect());
+    let entries = &world.log[world.log.len() - 1..];
+    let before = world.disk.counters().bytes_read;
+    world.machine.apply(entries, 0).unwrap();
+    let read = world.disk.counters().bytes_read - before;
+    assert!(read < 100 << 20, "{read} bytes for 27 MiB of values");
+}
+
 /// Returns the bytes that apply reads for operations that ask for entries of 20 MiB, and the hash
 /// of the state after them.
 fn asked_for_long_values(is_answered: bool) -> (u64, u64) {

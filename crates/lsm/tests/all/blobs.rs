@@ -1,9 +1,11 @@
 //! Long values in blob files.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_lsm::{Cached, Compression, EngineOptions, Family};
+use holdfast_env::sim::SimEntropy;
+use holdfast_lsm::{Cached, Compression, Engine, EngineOptions, Family, Shared, SharedOptions};
 
 use crate::harness::{World, files_of, small_options};
 
@@ -113,6 +115,29 @@ fn cached_read_of_a_long_value_asks_for_the_disk_once() {
     let record = world.engine.get(Family::Data, b"k", at).unwrap();
     assert_eq!(record.as_ref().map(|r| r.value.clone()), Some(long(1)));
     assert_eq!(world.engine.get_cached(Family::Data, b"k", at).unwrap(), Cached::Answer(record));
+}
+
+#[test]
+fn a_value_of_many_megabytes_is_cached_and_takes_no_room_from_blocks() {
+    let mut world = World::new(options());
+    let value = Some(Bytes::from(vec![7; 5 << 20]));
+    world.write(&[(Family::Data, Bytes::from("k"), value.clone())]);
+    world.flush();
+    let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
+    let engine = Engine::open(
+        Arc::new(world.disk.kill()),
+        Arc::new(SimEntropy::new(2)),
+        &world.dir,
+        shared.clone(),
+        Arc::new(|| u64::MAX),
+        options(),
+    )
+    .unwrap();
+    let at = world.model.point;
+    let record = engine.get(Family::Data, b"k", at).unwrap();
+    assert!(record.clone().map(|record| record.value) == value);
+    assert!(engine.get_cached(Family::Data, b"k", at).unwrap() == Cached::Answer(record));
+    assert!(shared.stats().cache_bytes < 1 << 20, "{:?}", shared.stats());
 }
 
 #[test]
