@@ -8,7 +8,8 @@
 //! That is too much for long blocks: requests, answers and the longest values. One of 128 MiB is
 //! rarely followed by another that fits into its place, so both would count. They come from the
 //! system and go back to it when they are freed. The page faults that this costs are few beside the
-//! work on so many bytes.
+//! work on so many bytes. As they cannot use the kept memory either, they would come on top of it:
+//! so it is returned before a long block is allocated, once a second at most.
 //!
 //! The allocator returns memory only when a thread fills or frees a page of blocks, which hardly
 //! ever happens in a quiet process. So after a burst, or after the start, it has to be asked. A
@@ -18,16 +19,22 @@
 //! for a few kilobytes, no budget holds.
 #![allow(unsafe_code)]
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::ffi::{c_int, c_long};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use libmimalloc_sys::{mi_collect, mi_option_set};
+use mimalloc::MiMalloc;
 use rustix::time::{ClockId, clock_gettime};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = Allocator;
+
+/// The second of the monotonic clock in which memory was last returned for a long block.
+static ROOM_MADE_AT: AtomicI64 = AtomicI64::new(0);
 
 /// Number of `mi_option_purge_delay` in `mimalloc.h`; the bindings do not name it.
 const PURGE_DELAY: c_int = 15;
@@ -51,6 +58,51 @@ thread_local! {
     /// The time at which this thread last returned memory, and the processor time that the process
     /// had used then; zeros before the first time.
     static RETURNED: Cell<[Duration; 2]> = const { Cell::new([Duration::ZERO; 2]) };
+}
+
+/// mimalloc, which returns the memory that it keeps before it allocates a long block.
+struct Allocator;
+
+// SAFETY: each method passes its arguments on to mimalloc, and `make_room` does not allocate.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        make_room(layout.size());
+        // SAFETY: the caller's guarantees are those that mimalloc needs.
+        unsafe { MiMalloc.alloc(layout) }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        make_room(layout.size());
+        // SAFETY: as in `alloc`.
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
+        make_room(bytes);
+        // SAFETY: as in `alloc`; mimalloc has allocated the block.
+        unsafe { MiMalloc.realloc(block, layout, bytes) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: as in `realloc`.
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
+}
+
+/// Returns the kept memory if a block of `bytes` is too long to use it, unless that was done within
+/// the same second.
+#[inline(always)]
+fn make_room(bytes: usize) {
+    if bytes > KEPT_KIB_MAX as usize * 1_024 {
+        let second = clock_gettime(ClockId::Monotonic).tv_sec;
+        if ROOM_MADE_AT.swap(second, Ordering::Relaxed) != second {
+            give_back(true);
+        }
+    }
 }
 
 /// Calls [`return_memory_of_thread`] again and again.
@@ -153,5 +205,12 @@ mod tests {
         give_back(true);
         let given_back = used.saturating_sub(resident_kib());
         assert!(given_back > 60_000, "{given_back} of 65,536 KiB in short blocks");
+        // Part of this test, since the options and the memory are those of the whole process.
+        drop(std::hint::black_box(vec![vec![7_u8; 1 << 20]; 64]));
+        let kept = resident_kib();
+        ROOM_MADE_AT.store(0, Ordering::Relaxed);
+        let _block = std::hint::black_box(vec![7_u8; 64 << 20]);
+        let more = resident_kib().saturating_sub(kept);
+        assert!(more < 16_000, "a long block took {more} KiB on top of the kept memory");
     }
 }
