@@ -31,7 +31,7 @@ fn score() -> Result<bool> {
     }
     let commit = commit()?;
     let own = std::env::current_exe()?;
-    // This program lies in `target/release/examples`.
+    // This program is in `target/release/examples`.
     let build = own.ancestors().nth(3).context("a program lies in a build folder")?;
     let (root, folder) = (Path::new("."), build.join(FOLDER));
     let parts = parts(own.parent().context("a program lies in a folder")?, seed);

@@ -181,7 +181,7 @@ impl Cli {
         command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
         // `load` stores its progress here, so that nothing outside `target/` is written.
         command.env("XDG_STATE_HOME", scratch().join("state"));
-        // No test depends on the profile of the one who runs it.
+        // No test depends on the profile of the user who runs it.
         command.env("XDG_CONFIG_HOME", scratch().join("config"));
         for argument in arguments {
             command.arg(argument.as_ref());

@@ -149,7 +149,7 @@ impl Identity {
     }
 
     /// The address that the caller's connection comes from, if it is known. It permits nothing:
-    /// callers from different addresses take turns where a node checks passwords.
+    /// callers from different addresses take turns when a node checks passwords.
     pub fn address(&self) -> Option<IpAddr> {
         self.address
     }

@@ -1036,7 +1036,7 @@ pub fn grammar() -> clap::Command {
 }
 
 /// Lets options take every value that begins with a minus. Only for lines that are refused anyway:
-/// where a value was forgotten, the next option would stand in for it.
+/// if a value was forgotten, the next option would stand in for it.
 fn lenient(command: clap::Command) -> clap::Command {
     let command = command.mut_args(|argument| {
         let takes_values = argument.get_action().takes_values() && !argument.is_positional();

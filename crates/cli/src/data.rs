@@ -323,7 +323,7 @@ fn deleted(cli: &Cli, deleted: u64) -> Result<Exit> {
 /// Deletes all keys with a prefix; a long removal reports its progress on standard error.
 async fn delete_prefix(client: &Client, prefix: Bytes) -> Result<u64> {
     let mut delete = client.delete_prefix(prefix);
-    // Plain lines, even where colours are unwanted.
+    // Plain lines, even if colours are unwanted.
     if output::is_followed() {
         delete = delete.on_progress(|deleted| output::note(&format!("{deleted} keys deleted …")));
     }

@@ -216,7 +216,7 @@ fn given(cli: &Cli) -> Files {
     }
 }
 
-/// Returns the files to use if connections are to be encrypted. `others` are used where none were
+/// Returns the files to use if connections are to be encrypted. `others` are used if none were
 /// given; a certificate and its key come from one place.
 fn choose(given: Files, wants_tls: Option<bool>, others: Option<Files>) -> Result<Option<Files>> {
     if wants_tls == Some(false) {

@@ -38,7 +38,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_NEAREST: Duration = Duration::from_millis(250);
 /// Added to an attempt's time per MiB sent.
 const PATIENCE_PER_MIB: Duration = Duration::from_millis(500);
-/// The same where half of the call's time is left for further attempts. A link of 8 Mbit/s between
+/// The same if half of the call's time is left for further attempts. A link of 8 Mbit/s between
 /// nodes takes more than a second for a MiB, and as long again for a value that is sent again.
 const PATIENCE_PER_MIB_MAX: Duration = Duration::from_millis(1_500);
 /// Bound on the attempts of a call. Even with the shortest pauses, a minute does not reach it.

@@ -47,8 +47,8 @@ impl System {
         holdfast_runtime::timeout(ANSWER_MAX, report).await.ok()?.ok()
     }
 
-    /// Asks all nodes of `records` for their reports, and notes who is silent. Old reports stay
-    /// where no new one arrives.
+    /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old
+    /// report stays if no new one arrives.
     pub(super) async fn hear(&self, records: &Records, heard: &mut NodeReports) {
         let nodes: Vec<NodeId> = records.nodes.keys().copied().map(NodeId).collect();
         let asked = nodes.iter().copied();

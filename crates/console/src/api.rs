@@ -96,7 +96,7 @@ impl Console {
 
     async fn document(&self, head: &Parts, document: Document) -> Result<Response, Problem> {
         let (gateway, call) = self.admit(head)?;
-        // It shows the whole cluster, so it is for those who may administer it.
+        // It shows the whole cluster, so it is for users who may administer it.
         let token = gateway.token_of_node(&call)?;
         let snapshot = self.view.snapshot(gateway, token).await?;
         let kind = (header::CONTENT_TYPE, "application/json");

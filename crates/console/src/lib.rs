@@ -6,7 +6,7 @@
 //! the console, with its files and the state of the cluster below `/console`.
 //! Must never know: Raft, storage.
 //! Invariants:
-//! * Metrics and health change nothing; the console changes something only where that is allowed.
+//! * Metrics and health change nothing; the console changes something only if that is allowed.
 //! * It answers from before the node opens its data until after it has drained ([`Arrival`]).
 //! * A slow or idle reader delays no other one, and is disconnected.
 //! * A panic ends only the request that caused it, with status 500.
@@ -216,7 +216,7 @@ fn answer(page: &str, checks: &[Check], problems: &[String], is_verbose: bool) -
     (status, text).into_response()
 }
 
-/// The limits on those who connect to the HTTP port.
+/// The limits on clients that connect to the HTTP port.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Maximum number of connections at once.

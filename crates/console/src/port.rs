@@ -40,7 +40,7 @@ const ROOM_WAIT: Duration = Duration::from_millis(100);
 const ACCEPT_REST: Duration = Duration::from_millis(50);
 /// Pages that are served without a certificate: supervisors and Prometheus often have none.
 const OPEN_PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/health"];
-/// Answer to those who lack a certificate.
+/// Answer to clients that lack a certificate.
 const NO_CERTIFICATE: &str = "this page is for clients with a certificate \
                               (tls.client_certificates); `holdfast cert client USER` makes one\n";
 

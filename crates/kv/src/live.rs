@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! * Nothing that apply changes or answers depends on the count, which replicas may lack.
-//! * Where nothing is counted, apply reads nothing for it.
+//! * If nothing is counted, apply reads nothing for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -376,7 +376,7 @@ pub enum Refusal {
         /// The oldest readable revision.
         oldest: Revision,
     },
-    /// The revision lies in the future.
+    /// The revision is in the future.
     #[error("the newest revision is {newest}")]
     FutureRevision {
         /// The newest revision.

@@ -556,7 +556,7 @@ impl<'a> Look<'a> {
         Ok(true)
     }
 
-    /// Looks up what is due. To remove a key only its lease is needed, and its version only where
+    /// Looks up what is due. To remove a key only its lease is needed, and its version only if
     /// live data is counted.
     fn due(&mut self, class: Class, from_ms: u64, to_ms: u64, most: usize) -> Result<bool> {
         let (first, last) = class.interval(from_ms, to_ms.saturating_add(1));

@@ -414,7 +414,7 @@ impl Engine {
     }
 
     /// Does the same as [`Engine::destroy`], but leaves the files beside the engine's directory,
-    /// where [`is_remains`](crate::is_remains) tells them: delete them with
+    /// where [`is_remains`](crate::is_remains) recognises them: delete them with
     /// [`Remains`](crate::Remains), then [`remove_remains`](crate::remove_remains). Reads that
     /// still run fail with [`Error::Void`].
     ///

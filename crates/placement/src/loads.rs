@@ -40,7 +40,7 @@ pub(crate) struct Loads {
     /// have a zone and others none, it is 1: each is about to get its own in a rolling restart.
     pub zones: usize,
     total: Amounts,
-    /// The amounts of the replica in which a byte lies on average. Empty ranges do not change it.
+    /// The amounts of the average replica, weighted by bytes. Empty ranges do not change it.
     pub usual_replica: Amounts,
 }
 

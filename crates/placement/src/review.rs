@@ -49,7 +49,7 @@ impl Planner<'_> {
             self.picture.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)
             || planned_move.add.len() > 1;
-        // A newcomer whose node is away takes nobody's place.
+        // A newcomer whose node is away replaces no member.
         let is_away = planned_move.add.values().any(|host| self.picture.is_dead(*host));
         let is_free = !grows && !is_away;
         if let Some((cause, replica)) =

@@ -167,7 +167,7 @@ impl Replica {
     /// the error.
     ///
     /// Only members get one. A replica that was removed does not receive the log, so it would wait
-    /// for the index in vain.
+    /// for the index forever.
     pub fn handle_read_index(&self, from: ReplicaId) -> BoxFuture<'_, peer::ReadIndexResponse> {
         Box::pin(self.handle_read_index_unboxed(from))
     }

@@ -339,7 +339,7 @@ impl Leadership {
             return Duration::MAX;
         }
         let age = Duration::from_millis(self.now_ms().saturating_sub(applied_ms));
-        // Range time stands still where no leader has sent it since the start of the process.
+        // Range time stands still if no leader has sent it since the start of the process.
         let applied_at = Duration::from_nanos(self.applied_at_nanos.load(Ordering::Acquire));
         age.max(self.clock.monotonic().saturating_sub(applied_at))
     }

@@ -1,7 +1,7 @@
 //! Locks and leases.
 //!
 //! The owner of a lock is known by a secret text, which the client chooses or is given. The cluster
-//! stores only a digest of it, so that those who may look at a lock cannot release it.
+//! stores only a digest of it, so that users who may look at a lock cannot release it.
 
 use std::time::Duration;
 

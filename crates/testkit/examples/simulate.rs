@@ -44,7 +44,7 @@ const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FI
 /// Returns the path of `name` in the directory for failed runs.
 fn kept(name: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
-    // This program lies in `target/release/examples`.
+    // This program is in `target/release/examples`.
     let build = own.ancestors().nth(3).unwrap_or(Path::new("target"));
     build.join(KEPT).join(name)
 }

@@ -30,7 +30,7 @@ const PUBLIC_MODE: u32 = 0o644;
 const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 /// A word in every key that a password protects, and in no other.
 const LOCKED: &[u8] = b"ENCRYPTED";
-/// Advice to those who lack the key of the authority.
+/// Advice to users who lack the key of the authority.
 pub const ELSEWHERE: &str = "it signs all others, fetch it from where it is kept";
 
 /// A certificate: the facts in it, and its bytes.

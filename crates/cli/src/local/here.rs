@@ -1,4 +1,4 @@
-//! The local cluster of the folder in which a command runs, used where no other one is named.
+//! The local cluster of the folder in which a command runs, used if no other one is named.
 
 use std::fs;
 use std::net::SocketAddr;

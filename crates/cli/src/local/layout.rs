@@ -463,7 +463,7 @@ mod tests {
     fn make_deletes_the_same_files_where_the_program_is_not_built() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::standard(dir.path(), 0).unwrap();
-        // Every file of a cluster is in every folder, also where it belongs to others.
+        // Every file of a cluster is in every folder, even in those that belong to others.
         let fill = || {
             let node_files = layout.node_files(1);
             let mut names = [CERTIFICATES, NODE_CERTIFICATES, &["data/file"]].concat();

@@ -1,4 +1,4 @@
-//! Tests of what `-o json` prints where a healthy cluster gives no example.
+//! Tests of what `-o json` prints in cases that a healthy cluster does not produce.
 
 use std::collections::BTreeSet;
 use std::fs;

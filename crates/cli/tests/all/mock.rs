@@ -190,7 +190,7 @@ impl Mock {
 pub fn holdfast(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     command.env("HOLDFAST_ENDPOINTS", endpoints).args(arguments);
-    // No test depends on the certificates and the profile of the one who runs it.
+    // No test depends on the certificates and the profile of the user who runs it.
     for name in ["HOLDFAST_CA", "HOLDFAST_CERT", "HOLDFAST_KEY", "HOLDFAST_TOKEN"] {
         command.env_remove(name);
     }

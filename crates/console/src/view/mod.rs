@@ -4,7 +4,7 @@
 //! all pages together. While no page asks, nothing runs, nothing is kept and no connection is open.
 //! Invariants:
 //! * Every page shows the same snapshot, encoded once.
-//! * If the cluster has users, pages are for those who may administer it.
+//! * If the cluster has users, pages are only for its administrators.
 //! * The nodes are asked as one node asks another. So a page learns nothing of keyspaces with users
 //!   of their own.
 

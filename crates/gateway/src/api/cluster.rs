@@ -77,7 +77,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::MoveReplicaRequest,
     ) -> Reply<'a, v1::MoveReplicaResponse>;
 
-    /// Has a node give its replicas away, or ends that. What can never end is refused at once.
+    /// Starts or cancels the drain of a node. A drain that can never finish is refused at once.
     fn drain_node<'a>(
         &'a self,
         call: &'a Call,
@@ -197,7 +197,7 @@ pub trait Cluster: Send + Sync + 'static {
         request: v1::MoveReplicaRequest,
     ) -> Reply<'a, v1::MoveReplicaResponse>;
 
-    /// Has a node give its replicas away, or ends that. What can never end is refused at once.
+    /// Starts or cancels the drain of a node. A drain that can never finish is refused at once.
     fn drain_node<'a>(
         &'a self,
         call: &'a Call,

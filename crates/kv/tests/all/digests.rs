@@ -136,7 +136,7 @@ fn a_lost_deletion_is_found_in_its_part() {
         world.one(Delete { key: key.clone(), ..Delete::default() });
     }
     assert_eq!(differences(&good, &bad), []);
-    // The record stands where its deletion was.
+    // The record replaces its deletion.
     let deleted = Record { seq: bad.machine.engine().read_point().revision.0, ..record.clone() };
     tamper(&bad, Family::Data, &key, &deleted, Some(record.value));
     let parts = differences(&good, &bad);

@@ -70,7 +70,7 @@ pub(super) async fn prepare(
     // A client that guesses passwords keeps these threads busy, beside which others are served. So
     // there are no more than reactors, which is half the processors unless configured otherwise.
     // Their priority is low, but not that of the background: a login must end within the 5 s of
-    // `etcdctl`, also while other programs take the processors.
+    // `etcdctl`, even while other programs take the processors.
     let hashing = HASH_THREADS_MAX.min(config.runtime.reactor_count());
     let password_pool =
         workers.pool_with_priority("passwords", Priority::Low, hashing, READS_MAX).map_err(text)?;

@@ -1,4 +1,4 @@
-//! Frees the space of removed replicas, and of snapshots that arrived in vain, in the background.
+//! Frees the space of removed replicas, and of snapshots never installed, in the background.
 //!
 //! Invariants:
 //! * One step at a time on the whole node, without any lock of a range.
@@ -93,7 +93,7 @@ impl Registry {
     }
 }
 
-/// Notes that the space of `path` could not be freed, and reports it if that is news.
+/// Notes that the space of `path` could not be freed, and reports it the first time.
 fn note(failing: &mut BTreeSet<PathBuf>, path: &Path, error: &RegistryError) {
     if failing.insert(path.to_path_buf()) {
         tracing::warn!(

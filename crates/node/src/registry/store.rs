@@ -210,7 +210,7 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the directories of removed replicas, and of snapshots that arrived in vain, whose
+    /// Returns the directories of removed replicas, and of snapshots never installed, whose
     /// space is not free yet.
     pub(super) fn remains(&self) -> Result<Vec<PathBuf>, RegistryError> {
         let mut found = self.environment.disk.list(&self.ranges_dir())?;
@@ -243,7 +243,7 @@ fn abandon_staged(
             && let Err(error) = holdfast_lsm::abandon_dir(disk, &path)
             // The transfer itself may have removed it meanwhile.
             && disk.exists(&path)?
-            // Nobody else looks for it before the next start.
+            // No other task looks for it before the next start.
             && disk.remove_dir_all(&path).is_err()
         {
             abandoned = Err(error.into());

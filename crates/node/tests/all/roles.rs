@@ -312,7 +312,7 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
     let told = gateway.whoami(&anna);
     assert_eq!((told.user.as_str(), told.proof.as_str()), ("anna", "token"));
     assert_eq!(get(&node, &anna, "a/1").await, None);
-    // Clients of etcd get the same kind of token where the keyspace has no users of its own.
+    // Clients of etcd get the same kind of token if the keyspace has no users of its own.
     let password = Password::new("anna");
     let etcd = gateway.authenticate(&nobody, ETCD_KEYSPACE, "anna".to_owned(), password).await;
     assert_eq!(

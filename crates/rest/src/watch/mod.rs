@@ -1,4 +1,4 @@
-//! Watches: as server-sent events while the client listens, or one answer for those who ask again.
+//! Watches: as server-sent events while the client listens, or one answer for clients that poll.
 
 mod place;
 mod poll;

@@ -75,7 +75,7 @@ async fn a_watch_says_what_a_compaction_has_taken_and_goes_on() {
     assert_eq!(events.change().await.data["value"], "3");
     let mut again = Events::open(&running, "keyspace=lone", &lost.id).await;
     assert_eq!(again.change().await.data["value"], "3");
-    // Those who name a revision, or ask again and again, get an answer of their own.
+    // Clients that name a revision, or poll, get an answer of their own.
     running.ask("GET /v1/watch?keyspace=lone&from=1", "").await.expect(410);
     let poll = format!("GET /v1/watch?keyspace=lone&wait=1s&after={}", begun.id);
     running.ask(&poll, "").await.expect(410);

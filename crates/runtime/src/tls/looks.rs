@@ -41,8 +41,8 @@ impl Looks {
         Self { last: found, read: found, failed: None }
     }
 
-    /// Whether files in these states have to be read now. Those who are patient wait until a second
-    /// look finds them as the first one did: several files are replaced one after the other.
+    /// Whether files in these states have to be read now. A patient caller waits until a second
+    /// check finds them unchanged: several files are replaced one after the other.
     pub(super) fn call_for_reading(&mut self, found: Stamps, is_patient: bool) -> bool {
         let is_settled = std::mem::replace(&mut self.last, found) == found;
         if self.read == found {

@@ -165,7 +165,7 @@ fn server_config(material: &Material, rules: PortRules) -> ServerConfig {
     config
 }
 
-/// Judges the certificates of those who connect.
+/// Judges the certificates of clients and nodes that connect.
 #[derive(Debug)]
 struct Judge {
     clients: Arc<dyn ClientCertVerifier>,

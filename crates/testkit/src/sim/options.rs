@@ -118,7 +118,7 @@ pub struct Options {
     pub retention_bytes: u64,
     /// Rate of a node's outgoing snapshots.
     pub snapshot_bytes_per_second: u64,
-    /// Minimum size of values in bytes, where the workload allows any size.
+    /// Minimum size of values in bytes, if the workload allows any size.
     pub value_bytes: usize,
     /// Whether the product's limits and long timeouts are reduced, each of them in half of all
     /// seeds.

@@ -1,6 +1,6 @@
 //! Nodes that join, leave and are replaced while clients work and faults happen.
 //!
-//! Those who take part in a change of members are sometimes killed in the middle of it: the driver,
+//! Participants in a change of members are sometimes killed in the middle of it: the driver,
 //! the leader of the range, the nodes that get or lose a replica.
 //!
 //! Reports a violation if the cluster does not become calm afterwards, or does not stay so.
@@ -288,7 +288,7 @@ impl Turnover {
         }
     }
 
-    /// Sometimes kills one of those who take part in a change that has just been proposed.
+    /// Sometimes kills one of the participants in a change that has just been proposed.
     fn strike(&mut self, cluster: &mut Cluster, nemesis: &Nemesis) {
         let Some((leader, membership)) = self.new_members(cluster) else { return };
         if !self.killed.is_empty() || !self.random.chance(STRIKE_PERCENT) {

@@ -108,7 +108,7 @@ pub struct Plan {
     pub pause_max: Duration,
     /// TTL of keys, leases and locks; at least 1 s.
     pub ttl: Duration,
-    /// Minimum size of a value in bytes, where the kind of work allows any size.
+    /// Minimum size of a value in bytes, if the kind of work allows any size.
     pub value_bytes: usize,
     /// Whether reads may rely on clocks, as lease reads and follower reads do.
     pub trusts_clocks: bool,

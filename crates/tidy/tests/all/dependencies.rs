@@ -104,7 +104,7 @@ fn locked() -> BTreeMap<String, BTreeSet<String>> {
             name = own.trim_matches('"').to_owned();
             packages.entry(name.clone()).or_default();
         } else if let Some(other) = line.strip_prefix(" \"") {
-            // A version follows where there are several.
+            // A version follows if there are several.
             let other = other.split([' ', '"']).next().unwrap_or_default().to_owned();
             packages.entry(name.clone()).or_default().insert(other);
         }
