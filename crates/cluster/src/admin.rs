@@ -26,7 +26,7 @@ impl System {
         let hosted = self.registry.hosted();
         let connected = self.transport.connected().into_iter().collect();
         let mut replicas: Vec<_> = hosted.values().map(|h| h.status(&connected)).collect();
-        for (group, failure) in self.registry.retired() {
+        for (group, failure) in self.registry.not_running() {
             replicas.push(v1::ReplicaStatus {
                 range_id: group.range.0,
                 replica_id: group.replica.0,

@@ -26,10 +26,10 @@ pub trait LocalReplicas: Send + Sync + 'static {
     fn hosted(&self) -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
 
     /// The replicas that do not run, each with the reason.
-    fn retired(&self) -> BTreeMap<GroupId, String>;
+    fn not_running(&self) -> BTreeMap<GroupId, String>;
 
-    /// Those of them that are damaged and never run again.
-    fn damaged(&self) -> Vec<GroupId>;
+    /// The retired ones among them: they are reported as damaged, so that they are replaced.
+    fn retired(&self) -> Vec<GroupId>;
 
     /// All replicas with a log on this node, whether or not they run.
     fn logged(&self) -> Vec<GroupId>;

@@ -77,12 +77,12 @@ impl System {
         self.unopened().or_else(|| self.silence())
     }
 
-    /// Describes an intact replica that could not be opened yet. Damaged ones are never opened, and
+    /// Describes an intact replica that could not be opened yet. Retired ones are never opened, and
     /// nothing waits for them.
     fn unopened(&self) -> Option<String> {
-        let closed = self.registry.retired();
-        let damaged = self.registry.damaged();
-        let (group, why) = closed.into_iter().find(|(group, _)| !damaged.contains(group))?;
+        let closed = self.registry.not_running();
+        let retired = self.registry.retired();
+        let (group, why) = closed.into_iter().find(|(group, _)| !retired.contains(group))?;
         let (range, replica) = (group.range.0, group.replica.0);
         Some(format!("replica {replica} of range {range} is not open yet: {why}"))
     }
@@ -97,11 +97,11 @@ impl System {
             self.silence(),
             self.unfinished_change(),
         ];
-        let retired = self.registry.retired().into_iter();
-        let retired = retired.map(|(group, why)| {
+        let not_running = self.registry.not_running().into_iter();
+        let not_running = not_running.map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
-        let problems = found.into_iter().flatten().chain(retired);
+        let problems = found.into_iter().flatten().chain(not_running);
         problems.chain(self.divergent_ranges()).collect()
     }
 

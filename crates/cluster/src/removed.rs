@@ -173,11 +173,11 @@ mod tests {
             Arc::default()
         }
 
-        fn retired(&self) -> BTreeMap<GroupId, String> {
+        fn not_running(&self) -> BTreeMap<GroupId, String> {
             BTreeMap::new()
         }
 
-        fn damaged(&self) -> Vec<GroupId> {
+        fn retired(&self) -> Vec<GroupId> {
             Vec::new()
         }
 

@@ -26,7 +26,7 @@ impl System {
         let Slots { incoming, outgoing } = self.transport.free_slots();
         NodeReport {
             room_bytes: reported_room(self.registry.space().room_bytes),
-            damaged_replica_ids: self.registry.damaged().iter().map(|id| id.replica.0).collect(),
+            damaged_replica_ids: self.registry.retired().iter().map(|id| id.replica.0).collect(),
             led: led.map(|hosted| led_range(hosted, &connected)).collect(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,

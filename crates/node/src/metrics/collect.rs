@@ -247,9 +247,9 @@ impl Sources {
             applied.push(([("range", range)], status.point.index.0));
             revisions.push(([("range", range)], status.point.revision.0));
         }
-        let retired = self.registry.retired();
-        *roles.entry(role_name(Role::Stopped)).or_insert(0) += retired.len() as u64;
-        let failed = retired.keys().map(|g| ([("range", g.range.0), ("replica", g.replica.0)], 1));
+        let stopped = self.registry.not_running();
+        *roles.entry(role_name(Role::Stopped)).or_insert(0) += stopped.len() as u64;
+        let failed = stopped.keys().map(|g| ([("range", g.range.0), ("replica", g.replica.0)], 1));
         let roles = roles.into_iter().map(|(role, count)| ([("role", role)], count));
         page.gauges("replicas", "Replicas of this node by role", roles)?;
         page.gauges("replica_failed", "1 for a replica that is damaged or cannot run", failed)?;

@@ -174,7 +174,7 @@ impl Registry {
     /// next start both would.
     fn other_replica(&self, group: GroupId) -> Option<ReplicaId> {
         let logged = self.inner.store.journal.groups();
-        let mut all = logged.into_iter().chain(self.retired().into_keys());
+        let mut all = logged.into_iter().chain(self.not_running().into_keys());
         let other = all.find(|other| other.range == group.range && *other != group);
         other.map(|other| other.replica)
     }

@@ -18,12 +18,12 @@ impl LocalReplicas for Registry {
         self.hosted()
     }
 
-    fn retired(&self) -> BTreeMap<GroupId, String> {
-        self.retired()
+    fn not_running(&self) -> BTreeMap<GroupId, String> {
+        self.not_running()
     }
 
-    fn damaged(&self) -> Vec<GroupId> {
-        self.damaged().into_keys().collect()
+    fn retired(&self) -> Vec<GroupId> {
+        self.retired().into_keys().collect()
     }
 
     fn logged(&self) -> Vec<GroupId> {

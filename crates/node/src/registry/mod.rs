@@ -333,8 +333,8 @@ impl Registry {
         self.inner.replicas.load().get(&range).map(|hosted| hosted.replica.clone())
     }
 
-    /// Returns the damaged replicas, with the reason.
-    pub fn damaged(&self) -> BTreeMap<GroupId, String> {
+    /// Returns the retired replicas, with the reason.
+    pub fn retired(&self) -> BTreeMap<GroupId, String> {
         self.inner.retired.lock().clone()
     }
 

@@ -127,11 +127,11 @@ impl Registry {
     }
 
     /// Returns the replicas that exist here but do not run, with the reason.
-    pub fn retired(&self) -> BTreeMap<GroupId, String> {
-        let mut retired = self.damaged();
+    pub fn not_running(&self) -> BTreeMap<GroupId, String> {
+        let mut all = self.retired();
         let unopened = self.inner.unopened.lock();
-        retired.extend(unopened.iter().map(|(group, replica)| (*group, replica.reason.clone())));
-        retired
+        all.extend(unopened.iter().map(|(group, replica)| (*group, replica.reason.clone())));
+        all
     }
 }
 

@@ -456,7 +456,7 @@ fn a_keyspace_is_dropped_also_where_its_replicas_wait_to_be_opened() {
             "dropper",
             |client| async move { client.cluster().drop_keyspace("old").await },
         );
-        let closed = |c: &Cluster| c.node(2).map_or(0, |node| node.registry().retired().len());
+        let closed = |c: &Cluster| c.node(2).map_or(0, |node| node.registry().not_running().len());
         cluster.run_until("only the others wait", HEALING_MAX, |c| closed(c) == few)?;
         cluster.disk(2).remove_fault(fault);
         cluster.run_until("n3 has the others", HEALING_MAX, |c| hosted(c, 2) == few)
