@@ -129,7 +129,7 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         .collect();
     let mut by_range = records.by_range();
     let leaders = heard.leaders();
-    let damaged: BTreeSet<ReplicaId> = heard
+    let retired: BTreeSet<ReplicaId> = heard
         .reports
         .values()
         .flat_map(|report| report.damaged_replica_ids.iter().copied().map(ReplicaId))
@@ -155,7 +155,7 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
             replicas_wanted: *replicas_wanted as usize,
             leader: led.map(|(node, _)| *node).filter(|node| !heard.silences.contains_key(node)),
             bytes: led.map(|(_, led)| led.bytes),
-            damaged: known.filter(|id| damaged.contains(id) || differs == Some(*id)).collect(),
+            retired: known.filter(|id| retired.contains(id) || differs == Some(*id)).collect(),
             wrong,
             is_doubtful,
             records: of_range,

@@ -82,7 +82,7 @@ impl Planner<'_> {
     /// to wait.
     pub fn balance(&mut self, calm: &[RangeId]) {
         let picture = self.picture;
-        let may_be_led = |range: &Range| range.damaged.is_empty() && picture.has_majority(range);
+        let may_be_led = |range: &Range| range.retired.is_empty() && picture.has_majority(range);
         let is_awaited = |range: &Range| range.bytes.is_none() && may_be_led(range);
         if picture.ranges.values().any(is_awaited) {
             return;

@@ -57,7 +57,7 @@ impl Planner<'_> {
 
     fn trouble(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
         let host = range.copy.members.get(&replica)?;
-        if range.damaged.contains(&replica) {
+        if range.retired.contains(&replica) {
             return Some(Cause::Damaged);
         }
         if self.replaced.contains(host) {

@@ -74,8 +74,8 @@ pub struct Range {
     pub leader: Option<NodeId>,
     /// The bytes of one replica, if known.
     pub bytes: Option<u64>,
-    /// Replicas that reported damage, or differ from the others.
-    pub damaged: BTreeSet<ReplicaId>,
+    /// Replicas to be replaced: they reported damage, or differ from the others.
+    pub retired: BTreeSet<ReplicaId>,
     /// Members whose content differs from that of a majority. They go first, after lost ones.
     pub wrong: BTreeSet<ReplicaId>,
     /// Whether members differ without proof of which are wrong. Then none is given up without need,

@@ -86,7 +86,7 @@ impl Planner<'_> {
         newcomer: ReplicaId,
         host: NodeId,
     ) -> Option<Reason> {
-        if range.damaged.contains(&newcomer) {
+        if range.retired.contains(&newcomer) {
             return Some(Reason::NewcomerIsLost(host));
         }
         let node = self.picture.nodes.get(&host).filter(|node| !node.is_leaving());
@@ -168,7 +168,7 @@ impl Planner<'_> {
                 let is_lost = |(cause, id): (Cause, ReplicaId)| {
                     cause == Cause::Lost && !planned_move.remove.contains(&id)
                 };
-                planned_move.remove.iter().any(|id| range.damaged.contains(id))
+                planned_move.remove.iter().any(|id| range.retired.contains(id))
                     || !self.worst(range).is_some_and(is_lost)
             }
             Cause::Zones | Cause::Balance => true,

@@ -29,7 +29,7 @@ impl World {
         }
         self.leader = self.leader.map(|id| names.replica(id));
         self.caught_up = self.caught_up.iter().map(|id| names.replica(*id)).collect();
-        self.damaged = self.damaged.iter().map(|id| names.replica(*id)).collect();
+        self.retired = self.retired.iter().map(|id| names.replica(*id)).collect();
         names.keys(&mut self.disks);
         names.keys(&mut self.flying);
         self.noted.values_mut().for_each(|id| *id = names.replica(*id));

@@ -94,9 +94,9 @@ impl Successors<'_> {
         let damaged = NodeId(self.scenario.damaged);
         let voters = world.committed.last_voters().iter().copied();
         let hurt = voters.filter(|id| world.disks.get(id) == Some(&damaged));
-        for replica in hurt.filter(|_| world.damaged.is_empty() && world.noted.is_empty()) {
+        for replica in hurt.filter(|_| world.retired.is_empty() && world.noted.is_empty()) {
             self.add_fault(format_args!("{replica} is damaged"), |next| {
-                next.damaged.insert(replica);
+                next.retired.insert(replica);
                 next.leader = next.leader.filter(|leader| *leader != replica);
             });
         }
@@ -195,7 +195,7 @@ impl Successors<'_> {
                 let noted = next.noted.entry(record.node).or_insert(*id);
                 *noted = (*noted).max(*id);
                 next.disks.remove(id);
-                next.damaged.remove(id);
+                next.retired.remove(id);
                 next.records.replicas.remove(id);
             });
         }

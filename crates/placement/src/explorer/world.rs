@@ -36,7 +36,7 @@ pub(super) struct World {
     pub elections: u8,
     pub died_in_joint: bool,
     pub has_returned: bool,
-    pub damaged: BTreeSet<ReplicaId>,
+    pub retired: BTreeSet<ReplicaId>,
     /// A leader that was replaced and does not know it, with the membership it knows.
     pub deposed: Option<(ReplicaId, Membership)>,
 }
@@ -62,7 +62,7 @@ impl World {
     /// Whether the replica takes part in its group.
     pub fn is_alive(&self, replica: ReplicaId) -> bool {
         self.disks.get(&replica).is_some_and(|node| self.is_up(*node))
-            && !self.damaged.contains(&replica)
+            && !self.retired.contains(&replica)
     }
 
     pub fn has_quorum(&self, membership: &Membership) -> bool {
@@ -136,7 +136,7 @@ impl World {
             replicas_wanted: phase.replicas,
             copy: self.copy.clone(),
             records: self.records.clone(),
-            damaged: self.damaged.clone(),
+            retired: self.retired.clone(),
             caught_up: self.caught_up.clone(),
             ..Range::default()
         };

@@ -41,7 +41,7 @@ fn happen(cluster: &mut Cluster, event: Event, id: NodeId) {
         Event::Damage => {
             for range in cluster.picture.ranges.values_mut().take(3) {
                 let hurt = range.copy.voters[0].iter().find(|r| range.copy.members[r] == id);
-                range.damaged.extend(hurt.copied());
+                range.retired.extend(hurt.copied());
             }
         }
         Event::Weigh => {
@@ -97,7 +97,7 @@ proptest! {
             );
             prop_assert!(voters == range.replicas_wanted || is_short, "{id}: {voters}, {reason:?}");
             prop_assert!(!is_short || takers <= range.replicas_wanted, "{id}: {reason:?}");
-            prop_assert!(range.damaged.is_empty() || is_short, "{id} is damaged: {reason:?}");
+            prop_assert!(range.retired.is_empty() || is_short, "{id} is damaged: {reason:?}");
         }
     }
 }

@@ -217,7 +217,7 @@ impl Cluster {
         range.records.replicas.retain(|id, _| voters.contains(id));
         range.copy.voters = vec![voters];
         range.records.planned_move = None;
-        range.damaged.retain(|id| !planned_move.remove.contains(id));
+        range.retired.retain(|id| !planned_move.remove.contains(id));
         self.lead(id);
     }
 

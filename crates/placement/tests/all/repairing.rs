@@ -246,7 +246,7 @@ fn a_range_that_cannot_grow_for_want_of_voters_has_the_lost_one_replaced_first()
 fn a_damaged_replica_is_replaced_elsewhere_or_else_where_it_was() {
     for (nodes, hosts) in [(4, [1, 2, 4]), (3, [1, 2, 3])] {
         let mut cluster = one_range(nodes);
-        cluster.range_mut(1).damaged.insert(ReplicaId(1_002));
+        cluster.range_mut(1).retired.insert(ReplicaId(1_002));
         let first = planned_move(&cluster.decide()).unwrap().clone();
         assert_eq!(first.add.is_empty(), nodes == 3, "it has to be destroyed first");
         cluster.settle();
@@ -278,7 +278,7 @@ fn a_move_ends_if_the_newcomer_is_damaged_or_its_node_leaves_is_lost_or_full() {
     silence(&mut lost, to.0, DEAD_AFTER_DEFAULT);
     assert_eq!(reason(&lost), Reason::NewcomerIsLost(to));
     let mut damaged = cluster.clone();
-    damaged.range_mut(1).damaged.extend(planned_move(&plan).unwrap().add.keys());
+    damaged.range_mut(1).retired.extend(planned_move(&plan).unwrap().add.keys());
     assert_eq!(reason(&damaged), Reason::NewcomerIsLost(to), "it will never catch up");
     cluster.node_mut(to.0).state = NodeState::Draining;
     assert_eq!(reason(&cluster), Reason::NewcomerLeaves(to));
@@ -305,7 +305,7 @@ fn urgent_ranges_take_the_slots_first() {
     }
     cluster.node_mut(3).state = NodeState::Draining;
     let damaged = *cluster.range(8).copy.members.keys().next().unwrap();
-    cluster.range_mut(8).damaged.insert(damaged);
+    cluster.range_mut(8).retired.insert(damaged);
     let plan = plan_moves(&cluster.picture);
     assert!(matches!(plan.decisions[0], Decision::Move { range: RangeId(8), .. }));
     assert_eq!(plan.decisions.len(), 4, "two nodes receive two snapshots each");
@@ -397,11 +397,11 @@ fn a_range_that_shrinks_gives_up_a_lost_replica_before_a_wrong_one() {
 #[test]
 fn a_lost_replica_is_replaced_before_one_that_differs_and_votes() {
     let mut cluster = one_range(4);
-    cluster.range_mut(1).damaged.insert(ReplicaId(1_001));
+    cluster.range_mut(1).retired.insert(ReplicaId(1_001));
     let first = planned_move(&cluster.decide()).unwrap().clone();
     assert_eq!((first.cause, &first.remove), (Cause::Damaged, &[ReplicaId(1_001)].into()));
     // It does not count as damaged while another member is silent.
-    cluster.range_mut(1).damaged.clear();
+    cluster.range_mut(1).retired.clear();
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT - Duration::from_secs(1));
     assert_eq!(plan_moves(&cluster.picture).decisions, []);
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT);
