@@ -33,17 +33,17 @@ pub struct Staging {
     dir: PathBuf,
     manifest: Bytes,
     point: ReadPoint,
-    files: BTreeMap<String, Staged>,
+    files: BTreeMap<String, StagingFile>,
 }
 
-struct Staged {
+struct StagingFile {
     file: Arc<dyn File>,
     expected: SnapshotFile,
     descriptor: FileDescriptor,
     verdict: Mutex<Verdict>,
 }
 
-impl Staged {
+impl StagingFile {
     /// Creates a file in `dir` and reserves its space.
     fn reserve(
         disk: &dyn Disk,
@@ -88,7 +88,7 @@ impl Staging {
         disk.create_dir_all(dir).map_err(failed("create"))?;
         let mut files = BTreeMap::new();
         for (name, file) in named_files(&base) {
-            files.insert(name.clone(), Staged::reserve(disk.as_ref(), dir, name, file)?);
+            files.insert(name.clone(), StagingFile::reserve(disk.as_ref(), dir, name, file)?);
         }
         let dir = dir.to_path_buf();
         Ok(Self { disk, dir, manifest, point: base.point, files })
@@ -119,7 +119,7 @@ impl Staging {
             disk.remove_file(&path).map_err(|e| Error::unreferenced("delete", &path, e))?;
         }
         for (name, file) in fresh {
-            files.insert(name.clone(), Staged::reserve(disk.as_ref(), &dir, name, file)?);
+            files.insert(name.clone(), StagingFile::reserve(disk.as_ref(), &dir, name, file)?);
         }
         Ok(Self { disk, dir, manifest, point: base.point, files })
     }
@@ -180,7 +180,7 @@ impl Staging {
     pub fn verify_some(&mut self, bytes: u64) -> Result<bool> {
         let mut left = self.files.values().filter(|f| !f.verdict.lock().is_known());
         let Some(staged) = left.next() else { return Ok(false) };
-        let Staged { file, expected, descriptor, verdict } = staged;
+        let StagingFile { file, expected, descriptor, verdict } = staged;
         let path = self.dir.join(&expected.name);
         let mut verdict = verdict.lock();
         verdict.advance(self.disk.as_ref(), &path, file.as_ref(), descriptor, bytes.max(1))?;

@@ -88,7 +88,11 @@ where
 /// A call whose request is decoded.
 trait Asked<T>: Send {
     /// Calls the method. `request` is the request without its message.
-    fn answer(self: Box<Self>, service: Arc<T>, request: Request<()>) -> Answer<'static, Told>;
+    fn answer(
+        self: Box<Self>,
+        service: Arc<T>,
+        request: Request<()>,
+    ) -> Answer<'static, AnyResponse>;
 }
 
 /// A call whose response is known.
@@ -98,7 +102,7 @@ trait Answered: Send {
 }
 
 /// A response of any method.
-type Told = Box<dyn Answered>;
+type AnyResponse = Box<dyn Answered>;
 
 /// A call of the method `M`. It has room for both messages, so that a call allocates only once.
 struct Call<M: Method<T>, T> {
@@ -107,14 +111,18 @@ struct Call<M: Method<T>, T> {
 }
 
 impl<M: Method<T>, T: Send + Sync + 'static> Asked<T> for Call<M, T> {
-    fn answer(mut self: Box<Self>, service: Arc<T>, request: Request<()>) -> Answer<'static, Told> {
+    fn answer(
+        mut self: Box<Self>,
+        service: Arc<T>,
+        request: Request<()>,
+    ) -> Answer<'static, AnyResponse> {
         Box::pin(async move {
             let message = mem::take(&mut self.request);
             let response = M::call(&service, request.map(|()| message)).await?;
             let (metadata, message, extensions) = response.into_parts();
             self.response = message;
-            let told: Told = self;
-            Ok(Response::from_parts(metadata, told, extensions))
+            let answered: AnyResponse = self;
+            Ok(Response::from_parts(metadata, answered, extensions))
         })
     }
 }
@@ -145,7 +153,7 @@ struct Calls<T> {
 }
 
 impl<T: 'static> Codec for Calls<T> {
-    type Encode = Told;
+    type Encode = AnyResponse;
     type Decode = Box<dyn Asked<T>>;
     type Encoder = Responses;
     type Decoder = Self;
@@ -176,11 +184,11 @@ impl<T: 'static> Decoder for Calls<T> {
 struct Responses;
 
 impl Encoder for Responses {
-    type Item = Told;
+    type Item = AnyResponse;
     type Error = Status;
 
-    fn encode(&mut self, told: Told, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        told.write_to(buffer);
+    fn encode(&mut self, response: AnyResponse, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        response.write_to(buffer);
         Ok(())
     }
 
@@ -193,8 +201,8 @@ impl Encoder for Responses {
 struct Service<T>(Arc<T>);
 
 impl<T: Send + Sync + 'static> UnaryService<Box<dyn Asked<T>>> for Service<T> {
-    type Response = Told;
-    type Future = Answer<'static, Told>;
+    type Response = AnyResponse;
+    type Future = Answer<'static, AnyResponse>;
 
     fn call(&mut self, request: Request<Box<dyn Asked<T>>>) -> Self::Future {
         let (metadata, extensions, asked) = request.into_parts();

@@ -92,7 +92,7 @@ pub enum Stop {
     Engine(EngineError),
     Journal(JournalError),
     /// The journal reports damage.
-    Hit,
+    Damage,
 }
 
 impl From<EngineError> for Stop {
@@ -664,7 +664,7 @@ impl Node {
             self.random.u64(),
         )?;
         if !recovery.retired.is_empty() || !recovery.damage.is_empty() {
-            return Err(Stop::Hit);
+            return Err(Stop::Damage);
         }
         (self.journal, self.writer) = (journal, writer);
         for at in 0..self.replicas.len() {
