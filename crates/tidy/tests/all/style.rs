@@ -1,6 +1,6 @@
 //! The shape of the code, as far as clippy does not check it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_tidy::{SourceFile, Workspace, allowed, functions, mask, sources};
 
@@ -103,6 +103,18 @@ fn every_library_opens_with_what_it_owns_and_must_never_know() {
 fn every_module_opens_with_its_idea() {
     let bad = rust().filter(|file| file.is_crate_source() && !file.text.starts_with("//!"));
     none(bad.map(|file| file.path).collect(), "a module opens with a `//!` comment:");
+}
+
+#[test]
+fn no_module_has_a_folder_of_its_name_beside_it() {
+    let paths: Vec<String> = rust().map(|file| file.path).collect();
+    let mut folders = BTreeSet::new();
+    for path in &paths {
+        folders.extend(path.match_indices('/').map(|(end, _)| &path[..end]));
+    }
+    assert!(folders.len() > 50, "folders are found: {}", folders.len());
+    let beside = paths.iter().filter(|path| folders.contains(path.trim_end_matches(".rs")));
+    none(beside.cloned().collect(), "a module with files below it is `x/mod.rs`:");
 }
 
 #[test]
