@@ -8,10 +8,10 @@ TARGET = $(eval TARGET := $$(shell $$(GIVEN) CARGO="$(CARGO)" tests/target-dir))
 GIVEN = $(if $(value CARGO_TARGET_DIR),CARGO_TARGET_DIR='$(value CARGO_TARGET_DIR)')
 BIN = $(TARGET)/release
 HOLDFAST = "$(BIN)/holdfast"
-# Without the program: names the local nodes that run, and fails where there are any.
+# Without the program: names the local nodes that run, and fails if there are any.
 RUNNING := sh crates/cli/src/local/running.sh .cluster
 DELETE := sh crates/cli/src/local/delete.sh .cluster
-# Ends verbs that need the program where it is not there, with the remedy.
+# Ends verbs that need the program if it is not there, with the remedy.
 BUILT = test -x $(HOLDFAST) || \
 	{ echo 'nothing is built yet: `make cluster` builds and starts three nodes' >&2; exit 2; }
 # Only `make cluster TLS=1` encrypts: in the environment, the name may belong to another program.

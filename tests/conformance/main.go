@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// clientPort is where clients look for an etcd that nobody told them about.
+	// clientPort is where clients look for etcd if they are given no endpoint.
 	clientPort = 2379
 	// referencePort is where etcd is while Holdfast is on clientPort.
 	referencePort = 2479

@@ -74,7 +74,7 @@ func asked(
 	}}
 }
 
-// scripts come in the order of their names: the first one needs a store nobody has written to.
+// scripts come in the order of their names: the first one needs a store without any writes.
 func scripts(o *options, etcd, holdfast *cluster.Cluster) []suite {
 	connect := func() (*differ.Differ, error) {
 		return differ.New(etcd.Endpoints[0], holdfast.Endpoints[0])
@@ -226,7 +226,7 @@ func judged(o *options, c *cluster.Cluster) (bool, string) {
 	return said.code == 0 && len(verdicts) > 0, strings.Join(verdicts, "; ")
 }
 
-// program is one on a client in another language. It looks for etcd where nobody tells it to.
+// program is one on a client in another language. It looks for etcd at the default address.
 type program struct {
 	name      string
 	binary    string

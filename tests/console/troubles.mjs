@@ -152,13 +152,13 @@ export const troubles = ({ nodes, open, close, put }) => ({
 
   async "who has no token is asked for one, and enters it by keyboard"() {
     const page = await open("overview");
-    // The answer of a node to somebody without a token.
+    // The answer of a node to a caller without a token.
     const detail = "the keyspace has users: send a token as Authorization: Bearer …";
-    const nobody = problem(401, { code: "Unauthenticated", detail });
+    const refusal = problem(401, { code: "Unauthenticated", detail });
     const guard = (route, request) =>
       request.headers().authorization === "Bearer secret"
         ? route.continue()
-        : route.fulfill(nobody);
+        : route.fulfill(refusal);
     await instead(page, "/v1/locks", guard);
     await instead(page, "/v1/leases", guard);
     await page.goto(`${nodes.url}/#/locks`);

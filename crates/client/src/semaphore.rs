@@ -25,7 +25,7 @@ impl Client {
     /// let permit = client.semaphore("imports", 3).acquire().await?;
     /// println!("slot {} under token {}", permit.slot(), permit.fencing_token());
     /// tokio::select! {
-    ///     () = permit.lost() => println!("someone else may have it by now: stop"),
+    ///     () = permit.lost() => println!("another client may have it by now: stop"),
     ///     () = work(permit.slot(), permit.fencing_token()) => permit.release().await?,
     /// }
     /// # Ok(())

@@ -22,7 +22,7 @@ impl Client {
     /// let written = client.put("session/7", "ann").ttl(Duration::from_secs(60)).await?;
     /// let again = client.put("session/7", "bob").if_revision(written.revision).await?;
     /// if !again.applied {
-    ///     println!("someone was faster: {:?}", again.current);
+    ///     println!("another client was faster: {:?}", again.current);
     /// }
     /// # Ok(())
     /// # }

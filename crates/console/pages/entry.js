@@ -1,5 +1,5 @@
 // One key: its value, its past, and changes to it. A change is carried out only if the key still is
-// as it was shown, so nobody's change is overwritten unseen.
+// as it was shown, so no change of another client is overwritten unseen.
 
 import { ask, copier, h, show } from "./dom.js";
 import { cluster, complaint, isPassing, isWithoutEffect } from "./data.js";
@@ -80,7 +80,7 @@ export class Entry {
     this.draw();
   }
 
-  /** Reads the key. Whoever asks while it is read again gets the later answer. */
+  /** Reads the key. A caller that asks while it is read again gets the later answer. */
   load() {
     this.turn = {};
     this.loading = this.read(this.turn);
@@ -110,7 +110,7 @@ export class Entry {
     if (this.key) this.load();
   }
 
-  /** Whether somebody else has changed the key since its editing began. */
+  /** Whether another client has changed the key since its editing began. */
   hasConflict() {
     const { draft, found, isBusy, isNew } = this;
     return draft && !isNew && !isBusy && (found?.revision ?? null) !== draft.revision;
@@ -172,7 +172,7 @@ export class Entry {
 
   /**
    * Makes a change to a key and calls `then` with the answer, or says why it was not made. Another
-   * key may be open by the time of the answer, and somebody may be typing there.
+   * key may be open by the time of the answer, and the user may be typing there.
    */
   async change(key, make, then) {
     if (this.isBusy) return;
@@ -415,7 +415,7 @@ export class Entry {
     );
   }
 
-  /** Shows what somebody else has written, beside what is being edited. */
+  /** Shows what another client has written, beside what is being edited. */
   conflict() {
     const { draft, found } = this;
     const theirs = found ? textOf(found.value) : null;

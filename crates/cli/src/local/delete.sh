@@ -1,5 +1,5 @@
 # Deletes the local cluster in the folder $1, whose nodes have to be stopped, and nothing else.
-# For `make`, where `holdfast local wipe` is not built.
+# For `make`, if `holdfast local wipe` is not built.
 encrypted=
 for folder in "$1"/certs/node[1-9] "$1"/certs/node[1-9][0-9]; do
 	[ -d "$folder" ] || continue

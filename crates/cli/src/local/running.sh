@@ -1,5 +1,5 @@
 # Ends with code 2 while nodes of the local cluster in the folder $1 run, and names their processes.
-# For `make`, where `holdfast local` is not built. A file `pid` holds "PID START_TIME".
+# For `make`, if `holdfast local` is not built. A file `pid` holds "PID START_TIME".
 running=
 for file in "$1"/n*/pid; do
 	[ -f "$file" ] && read -r pid start <"$file" || continue
