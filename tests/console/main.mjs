@@ -102,7 +102,7 @@ const scenarios = {
     await page.getByRole("button", { name: "Edit" }).click();
     await page.getByLabel("Value").fill("mine");
     await put("test/shared", "theirs");
-    await page.getByText("Somebody else has changed this key.").waitFor();
+    await page.getByText("Another client has changed this key.").waitFor();
     assert.ok(await page.getByRole("button", { name: "Save" }).isDisabled());
     await page.screenshot({ path: `${WORK}/conflict.png` });
     const value = async () =>

@@ -30,7 +30,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.getByLabel("Value").fill("mine");
     await put("test/unseen", "theirs");
     await page.getByRole("button", { name: "Save" }).click();
-    await page.getByText("Somebody else was faster. Nothing was overwritten.").waitFor();
+    await page.getByText("Another client was faster. Nothing was overwritten.").waitFor();
     assert.equal(await (await fetch(`${nodes.url}/v1/keys/test/unseen`)).text(), "theirs");
     await close(page);
   },

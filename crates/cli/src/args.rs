@@ -516,7 +516,7 @@ pub enum Keyspace {
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
         /// latest, manual, a duration (10m), or a number of revisions; without it 10m, or manual
-        /// where the kind is etcd.
+        /// if the kind is etcd.
         #[arg(long, value_parser = history)]
         history: Option<holdfast_model::History>,
         /// Strategy for merging tables: tiered for data that is written much and read little.
@@ -624,8 +624,7 @@ pub enum AuthUser {
         /// A role that it gets; may be repeated.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
-        /// Read a password from standard input. Those who have a certificate or an API key need
-        /// none.
+        /// Read a password from standard input. Users with a certificate or an API key need none.
         #[arg(long)]
         password: bool,
     },

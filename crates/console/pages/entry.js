@@ -40,7 +40,7 @@ function beginning(value) {
 /** Says what became of a change that was answered with an error. */
 function outcome(error, isNew) {
   if (error.status === 412) {
-    const reason = isNew ? "This key exists already." : "Somebody else was faster.";
+    const reason = isNew ? "This key exists already." : "Another client was faster.";
     return `${reason} Nothing was overwritten.`;
   }
   return isWithoutEffect(error)
@@ -427,7 +427,7 @@ export class Entry {
     const isText = theirs !== null && !isLong(found);
     // As after a change whose outcome was unknown.
     const isOwn = theirs === withEnds(draft);
-    const changed = isOwn ? "The key has this value now." : "Somebody else has changed this key.";
+    const changed = isOwn ? "The key has this value now." : "Another client has changed this key.";
     return h(
       "div",
       { class: "conflict", role: "alert" },

@@ -108,7 +108,7 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
     let is_reachable = drawn.is_always_administrator || has_administrator(record);
     match record.enabled && !is_reachable {
         true => Err(refused(
-            "no one could change users any more: first give a user with the role root an API key \
+            "users could no longer be changed: first give a user with the role root an API key \
              or a password, or use the certificate of the user root",
         )),
         false => Ok(()),
