@@ -134,8 +134,16 @@ impl System {
             let saved = self.pool.run(move || files.save_map(&MapResponse::from(&*map)));
             match saved.await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "cannot save the cluster map"),
-                Err(error) => tracing::warn!(%error, "cannot save the cluster map"),
+                Ok(Err(error)) => tracing::warn!(
+                    %error,
+                    "cannot save the cluster map; a restart uses the old copy until a later change \
+                     is saved; check the disk"
+                ),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "cannot save the cluster map; a restart uses the old copy until a later change \
+                     is saved"
+                ),
             }
             // That callers have to be users must not be forgotten in a crash.
             let mut later = changes.clone();

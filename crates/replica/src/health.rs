@@ -111,7 +111,13 @@ impl Health {
     fn end(&self, failure: Failure) {
         if self.failure.set(failure.clone()).is_ok() {
             let GroupId { range, replica } = self.group;
-            tracing::error!(%range, %replica, %failure, "replica has failed and was stopped");
+            tracing::error!(
+                %range,
+                %replica,
+                %failure,
+                "replica has failed and was stopped; its range goes on if most of its voters still \
+                 run; see `holdfast cluster status`"
+            );
             self.is_over.store(true, Ordering::Release);
             self.ended.notify_one();
         }

@@ -366,7 +366,11 @@ impl ReplicaHistory {
                 Err(WatchError::Failed { resume })
             }
             Err(error) => {
-                tracing::warn!(range, %error, "cannot read the range's history for a watch now");
+                tracing::warn!(
+                    range,
+                    %error,
+                    "cannot read the range's history for a watch at the moment"
+                );
                 Err(WatchError::Failed { resume })
             }
         }

@@ -437,7 +437,11 @@ impl Registry {
     fn flush(&self, hosted: &BTreeMap<RangeId, Arc<Hosted>>, deadline: Deadline) {
         for hosted in hosted.values() {
             if let Err(error) = jobs::flush(&hosted.engine, deadline) {
-                tracing::warn!(range = %hosted.group.range, %error, "cannot flush memtables");
+                tracing::warn!(
+                    range = %hosted.group.range,
+                    %error,
+                    "cannot flush memtables; the next start replays their writes from the journal"
+                );
             }
         }
     }

@@ -99,7 +99,10 @@ impl Registry {
             }
         });
         if opening.await.is_err() {
-            tracing::error!(range = %group.range, "opening a replica has panicked");
+            tracing::error!(
+                range = %group.range,
+                "opening a replica has panicked, which is a bug; it stays closed; will retry"
+            );
         }
     }
 

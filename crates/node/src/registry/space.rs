@@ -191,13 +191,21 @@ impl Registry {
         self.inner.admission.refuse_growth(room == Room::None);
         match room {
             Room::None => {
-                tracing::error!(available, "the disk is almost full: only deletes are accepted");
+                tracing::error!(
+                    available,
+                    "the disk is almost full: only deletes are accepted; make room until \
+                     disk.recover_above_bytes are free"
+                );
             }
             Room::Scarce if before == Room::None => {
                 tracing::info!(available, "disk space is available again: writes are accepted");
             }
             Room::Scarce => {
-                tracing::warn!(available, "disk space is low: leaderships are handed over");
+                tracing::warn!(
+                    available,
+                    "disk space is low: leaderships are handed over; make room until \
+                     disk.recover_above_bytes are free"
+                );
             }
             Room::Unspecified => {
                 tracing::info!(available, "disk space is no longer low: leaderships are accepted");
