@@ -108,7 +108,7 @@ fn every_module_opens_with_its_idea() {
 #[test]
 fn no_module_has_a_folder_of_its_name_beside_it() {
     let paths: Vec<String> = rust().map(|file| file.path).collect();
-    let mut folders = BTreeSet::new();
+    let mut folders: BTreeSet<&str> = BTreeSet::new();
     for path in &paths {
         folders.extend(path.match_indices('/').map(|(end, _)| &path[..end]));
     }
