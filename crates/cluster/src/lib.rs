@@ -29,6 +29,8 @@ mod keyspaces;
 mod layout;
 mod leaders;
 mod led;
+#[cfg(test)]
+mod loops;
 mod maps;
 mod members;
 mod mover;

@@ -1,0 +1,185 @@
+//! A node without replicas, with its files in memory and two other nodes that answer at once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, FutureExt, ready};
+use holdfast_env::lock::Mutex;
+use holdfast_kv::LiveData;
+use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
+use holdfast_replica::{GroupId, Hosted};
+use holdfast_wire::peer::v1 as wire;
+use holdfast_wire::system::v1::{FoundingPlan, ReplicaDescriptor};
+use holdfast_wire::v1::{MapResponse, Node};
+
+use crate::deps::{Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, Slots, Space};
+
+/// The cluster of the other nodes.
+pub(super) const CLUSTER: ClusterId = ClusterId(7);
+/// The addresses of the other nodes. The first has revision 9 of the map, the second revision 8.
+pub(super) const SEEDS: [&str; 2] = ["a:1", "b:1"];
+
+/// Implements methods that the loops under test must not call.
+macro_rules! never_called {
+    ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name(&self $(, _: $argument)*) $(-> $result)? {
+            unreachable!("{} is not called", stringify!($name))
+        })*
+    };
+}
+
+/// Files that record every write.
+#[derive(Default)]
+pub(super) struct Files {
+    pub(super) membership: Mutex<Option<(ClusterId, NodeId)>>,
+    pub(super) writes: Mutex<Vec<String>>,
+}
+
+impl NodeFiles for Files {
+    fn membership(&self) -> Option<(ClusterId, NodeId)> {
+        *self.membership.lock()
+    }
+
+    fn store(&self) -> StoreId {
+        StoreId(5)
+    }
+
+    fn join(&self, cluster: ClusterId, node: NodeId) -> Result<(), String> {
+        self.writes.lock().push(format!("node {}", node.0));
+        *self.membership.lock() = Some((cluster, node));
+        Ok(())
+    }
+
+    fn known_addresses(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn save_map(&self, map: &MapResponse) -> Result<(), String> {
+        self.writes.lock().push(format!("map {}", map.revision));
+        Ok(())
+    }
+
+    fn founding(&self) -> Result<Option<FoundingPlan>, String> {
+        Ok(None)
+    }
+
+    fn raise(&self, version: u32) -> Result<(), String> {
+        self.writes.lock().push(format!("version {version}"));
+        Ok(())
+    }
+
+    never_called! {
+        begin_founding(&FoundingPlan) -> Result<(), String>;
+        end_founding() -> Result<(), String>;
+    }
+}
+
+/// The nodes at [`SEEDS`], at cluster version 3. They refuse the first request to join.
+#[derive(Default)]
+pub(super) struct Network {
+    /// The addresses that were asked for their map, or to take this node in.
+    pub(super) asked: Mutex<Vec<String>>,
+    /// The nodes to which connections are kept.
+    pub(super) nodes: Mutex<Vec<NodeId>>,
+}
+
+impl OtherNodes for Network {
+    fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
+        *self.nodes.lock() = nodes.keys().copied().collect();
+    }
+
+    fn probe<'a>(
+        &'a self,
+        address: &'a str,
+    ) -> BoxFuture<'a, Result<wire::HandshakeResponse, String>> {
+        let map = map_at(address);
+        let answer = wire::HandshakeResponse {
+            cluster_id: map.cluster_id,
+            map_revision: map.revision,
+            cluster_version: 3,
+            ..wire::HandshakeResponse::default()
+        };
+        ready(Ok(answer)).boxed()
+    }
+
+    fn note_address(&self, _: NodeId, _: &str) {}
+
+    fn maps(&self) -> Vec<(u64, String)> {
+        Vec::new()
+    }
+
+    fn read_map(&self, address: &str, _: wire::ReadMapRequest) -> Asked<MapResponse> {
+        self.asked.lock().push(address.to_owned());
+        Ok(ready(Ok(map_at(address))).boxed())
+    }
+
+    fn join(&self, address: &str, _: wire::JoinRequest) -> Asked<wire::JoinResponse> {
+        let is_first = self.asked.lock().is_empty();
+        self.asked.lock().push(address.to_owned());
+        let mut answer = wire::JoinResponse::default();
+        if is_first {
+            answer.refusal = "range 0 has no leader".into();
+        } else {
+            let map = map_at(SEEDS[0]);
+            answer.cluster_id = map.cluster_id.clone();
+            answer.node_id = 4;
+            answer.map = Some(map);
+        }
+        Ok(ready(Ok(answer)).boxed())
+    }
+
+    never_called! {
+        connected() -> Vec<NodeId>;
+        is_connected(NodeId) -> bool;
+        is_away(NodeId) -> bool;
+        silence(NodeId) -> Option<Duration>;
+        connected_for(NodeId) -> Option<Duration>;
+        free_slots() -> Slots;
+        can_lead_more(NodeId) -> BoxFuture<'_, bool>;
+        is_reached() -> bool;
+        room(NodeId) -> wire::Room;
+        does_disk_hang(NodeId) -> bool;
+        sizes() -> BTreeMap<RangeId, LiveData>;
+        tell_sizes(Vec<wire::RangeSize>);
+        probe_member(NodeId, &str) -> BoxFuture<'_, Result<wire::HandshakeResponse, String>>;
+        found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
+        report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;
+        end_reports();
+        digest(NodeId, wire::DigestRequest) -> Result<Digests, String>;
+        create_replicas(NodeId, wire::CreateReplicaRequest) -> Asked<()>;
+        transfer_leadership(NodeId, wire::TransferLeadershipRequest)
+            -> Asked<wire::TransferLeadershipResponse>;
+        outdated(String);
+    }
+}
+
+/// The replicas of a node whose loops must not need any.
+pub(super) struct NoReplicas;
+
+impl LocalReplicas for NoReplicas {
+    never_called! {
+        hosted() -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
+        not_running() -> BTreeMap<GroupId, String>;
+        retired() -> Vec<GroupId>;
+        logged() -> Vec<GroupId>;
+        begin_creation() -> Box<dyn Send + Sync>;
+        create(Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>>;
+        destroy(GroupId) -> BoxFuture<'_, Result<(), String>>;
+        highest_removed(RangeId) -> Option<ReplicaId>;
+        note_removed(GroupId) -> BoxFuture<'_, Result<(), String>>;
+        room() -> wire::Room;
+        space() -> Space;
+        journal_bytes() -> (u64, u64);
+    }
+}
+
+/// Returns the map of the node at `address`.
+fn map_at(address: &str) -> MapResponse {
+    MapResponse {
+        cluster_id: CLUSTER.to_bytes().to_vec().into(),
+        revision: if address == SEEDS[0] { 9 } else { 8 },
+        nodes: [1, 2, 4].map(|id| Node { id, ..Node::default() }).to_vec(),
+        ..MapResponse::default()
+    }
+}

@@ -1,0 +1,81 @@
+//! The loops of [`System`] on fakes of its traits: without sockets and disks, in paused time.
+
+mod fakes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use holdfast_env::sim::{SimClock, SimEntropy, SimTime};
+use holdfast_gateway::MapCache;
+use holdfast_model::{ClusterMap, NodeId};
+use holdfast_runtime::{Pool, Tasks, timeout};
+use holdfast_wire::v1::Node;
+
+use super::versions::{NEWEST, OLDEST, Versions};
+use super::{CheckOptions, State, System, SystemDeps};
+use fakes::{CLUSTER, Files, Network, NoReplicas, SEEDS};
+
+/// Time for many rounds of every loop.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Returns the system part of a node that has started with an empty map. None of its loops runs.
+fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
+    let system = System::new(SystemDeps {
+        clock: Arc::new(SimClock::new(SimTime::new())),
+        entropy: Arc::new(SimEntropy::new(1)),
+        files,
+        versions: Versions::new(OLDEST, NEWEST),
+        description: Node::default(),
+        is_client_address_set: false,
+        transport: network,
+        registry: Arc::new(NoReplicas),
+        map: Arc::new(MapCache::new(ClusterMap::default())),
+        pool: Pool::inline(),
+        balance_leaders: false,
+        dead_after: PATIENCE,
+        seeds: SEEDS.map(String::from).to_vec(),
+        checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
+        auth_staleness_max: None,
+    });
+    system.set_state(State::Serving);
+    system
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
+    let files = Arc::new(Files::default());
+    let network = Arc::new(Network::default());
+    let system = started(files.clone(), network.clone());
+    assert_eq!(system.state(), State::Empty);
+
+    let tasks = Tasks::new();
+    let joining = system.clone().notice_cluster(tasks.stop_signal());
+    assert!(timeout(PATIENCE, joining).await.is_ok(), "a member stops asking");
+
+    network.asked.lock().sort();
+    assert_eq!(*network.asked.lock(), SEEDS);
+    // A crash between two of these writes must not leave a member without its version or its map.
+    assert_eq!(*files.writes.lock(), ["version 3", "map 9", "node 4"]);
+    assert_eq!(*files.membership.lock(), Some((CLUSTER, NodeId(4))));
+    assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
+    assert_eq!(system.state(), State::Serving);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_it() {
+    let files = Arc::new(Files::default());
+    *files.membership.lock() = Some((CLUSTER, NodeId(4)));
+    let network = Arc::new(Network::default());
+    let system = started(files.clone(), network.clone());
+
+    let tasks = Tasks::new();
+    let looking = system.clone().look_for_map(tasks.stop_signal());
+    let saving = system.clone().save_map(tasks.stop_signal());
+    assert!(timeout(PATIENCE, join(looking, saving)).await.is_err(), "they run until the stop");
+
+    assert_eq!(*network.asked.lock(), [SEEDS[0]]);
+    assert_eq!(system.map.revision().0, 9);
+    assert_eq!(*files.writes.lock(), ["map 9"]);
+    assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
+}
