@@ -41,7 +41,7 @@ fn every_crate_is_optimized_in_release_or_said_to_wait() {
     let manifest = manifest();
     let optimized = table(&manifest, "profile.release.package");
     let optimized = optimized.iter().filter_map(|line| line.strip_prefix("holdfast-"));
-    let optimized = optimized.filter_map(|line| line.split('.').next());
+    let optimized = optimized.filter_map(|line| line.strip_suffix(".opt-level = 3"));
     let mut said: Vec<&str> = optimized.chain(WAIT).collect();
     said.sort_unstable();
     let members = Workspace::load().members;
@@ -64,14 +64,12 @@ fn tests_and_campaigns_are_built_alike() {
 #[test]
 fn production_is_optimized_throughout() {
     let manifest = manifest();
-    assert!(table(&manifest, "profile.dist").contains(&"opt-level = 3"), "all other packages");
-    // It inherits what `release` says of single packages.
-    let listed = table(&manifest, "profile.release.package");
-    let lowered = listed.into_iter().filter(|line| !line.ends_with(".opt-level = 3"));
-    let is_elsewhere = |line: &&str| {
-        let is_below = ["[profile.release.", "[profile.dist."].map(|start| line.starts_with(start));
-        is_below.contains(&true) && *line != "[profile.release.package]"
-    };
-    let found = lowered.chain(manifest.lines().filter(is_elsewhere)).map(str::to_owned);
-    none(found.collect(), "`dist` would be optimized less, or settings are not where this looks:");
+    let dist = table(&manifest, "profile.dist");
+    // It would inherit what `release` says of single packages.
+    for setting in [r#"inherits = "dev""#, "opt-level = 3", "debug-assertions = false"] {
+        assert!(dist.contains(&setting), "{setting} is not in {dist:?}");
+    }
+    let starts = ["[profile.dev.", "[profile.dist."];
+    let found = manifest.lines().filter(|line| starts.iter().any(|start| line.starts_with(start)));
+    none(found.map(str::to_owned).collect(), "`dist` would treat some packages differently:");
 }
