@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use holdfast_model::{RangeId, ReplicaId};
+use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{candidates, is_in_new_zone};
 use crate::plan::Planner;
@@ -36,7 +36,9 @@ impl Planner<'_> {
         let worst = self.worst(range);
         if surplus > 0 {
             let cause = worst.map_or(Cause::Surplus, |(cause, _)| cause);
-            return Some(Need { cause, remove: self.least_useful(range, surplus), add: 0 });
+            let remove = self.least_useful(range, surplus);
+            let add = usize::from(cause == Cause::Drain && self.holds_zone(range, &remove, wanted));
+            return Some(Need { cause, remove, add });
         }
         if let Some((cause, replica)) = worst {
             return Some(Need { cause, remove: vec![replica], add: 1 });
@@ -67,8 +69,25 @@ impl Planner<'_> {
         is_leaving.then_some(Cause::Drain)
     }
 
+    /// Whether `remove` is one voter that answers, and the only one in a zone that the range needs
+    /// and that has a node for another. It is replaced then, and a different voter goes later.
+    fn holds_zone(&self, range: &Range, remove: &[ReplicaId], wanted: usize) -> bool {
+        let [replica] = remove else { return false };
+        let answers = self.picture.node_of(range, *replica).is_some_and(|n| n.silent_for.is_zero());
+        let staying = range.nodes_without(remove);
+        let needed = self.loads.zones_of(&range.nodes_without(&[])).min(wanted);
+        answers && self.loads.zones_of(&staying) < needed && self.has_new_zone(range, &staying)
+    }
+
+    /// Whether a node in a zone without any of `staying` could take a replica of `range`.
+    fn has_new_zone(&self, range: &Range, staying: &[NodeId]) -> bool {
+        let found = candidates(&self.loads, range, staying).unwrap_or_default();
+        found.iter().any(|load| is_in_new_zone(&self.loads, load, staying))
+    }
+
     /// Returns `count` voters to do without: those that are lost, then those with wrong content,
-    /// then others in trouble, then those whose zone has another, then those on the fullest nodes.
+    /// then others in trouble, then silent ones, then those whose zone has another, then those on
+    /// the fullest nodes.
     fn least_useful(&self, range: &Range, count: usize) -> Vec<ReplicaId> {
         let mut chosen = Vec::new();
         while chosen.len() < count {
@@ -110,8 +129,6 @@ impl Planner<'_> {
         let crowded = range.voters().iter().filter(shares_zone);
         let with_relief = crowded.map(|id| (self.relief(range, *id), *id));
         let (_, id) = with_relief.min_by(|a, b| a.0.total_cmp(&b.0))?;
-        let staying = range.nodes_without(&[id]);
-        let found = candidates(&self.loads, range, &staying).ok()?;
-        found.iter().any(|load| is_in_new_zone(&self.loads, load, &staying)).then_some(id)
+        self.has_new_zone(range, &range.nodes_without(&[id])).then_some(id)
     }
 }

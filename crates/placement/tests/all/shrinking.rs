@@ -1,6 +1,7 @@
 //! Nodes that leave.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{NodeState, ReplicaRecord, can_drain, can_remove};
@@ -21,6 +22,29 @@ fn a_node_that_no_copy_names_stays_while_a_replica_may_still_be_there() {
     let record = ReplicaRecord { range: RangeId(1), node: NodeId(4), planned_on, removed_at: None };
     cluster.range_mut(1).records.replicas.insert(ReplicaId(2_000), record);
     assert!(!can_remove(&cluster.picture, NodeId(4)));
+}
+
+/// Returns the hosts after each move of a range with a voter too many, whose node in zone b leaves.
+fn steps_of_a_drain(last_zone: &str, silent_for: Duration) -> Vec<Vec<u64>> {
+    let mut cluster = Cluster::new(["a", "b", "c", "a", last_zone].map(|zone| node(zone, 1_000)));
+    cluster.found(RangeId(1), &[1, 2, 3, 4].map(NodeId), 3, 0);
+    cluster.node_mut(2).state = NodeState::Draining;
+    cluster.node_mut(2).silent_for = silent_for;
+    let step = |_| {
+        let is_moving = !cluster.decide().decisions.is_empty();
+        cluster.fulfil(RangeId(1));
+        is_moving.then(|| cluster.hosts(1).into_iter().collect())
+    };
+    (0..4).filter_map(step).collect()
+}
+
+#[test]
+fn a_range_with_a_voter_too_many_keeps_the_zone_of_a_node_that_leaves() {
+    let steps = steps_of_a_drain("b", Duration::ZERO);
+    assert_eq!(steps[0], [1, 3, 4, 5]);
+    assert!(steps[1..] == [[1, 3, 5]] || steps[1..] == [[3, 4, 5]], "{steps:?}");
+    assert_eq!(steps_of_a_drain("c", Duration::ZERO), [[1, 3, 4]], "no other node is in b");
+    assert_eq!(steps_of_a_drain("b", Duration::from_secs(30))[0], [1, 3, 4], "it is silent");
 }
 
 proptest! {
