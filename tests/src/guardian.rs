@@ -6,6 +6,7 @@
 //! its id *and* its start time, so that a reused id is left alone.
 
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -37,6 +38,8 @@ fn tell(line: &str) {
     let pipe = PIPE.get_or_init(|| {
         let mut child = Command::new("sh")
             .args(["-c", SCRIPT])
+            // Ctrl-C must not end it: nodes have groups of their own, too.
+            .process_group(0)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -1,9 +1,10 @@
 //! One `holdfastd` process, controlled by its handle.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
@@ -18,6 +19,9 @@ use crate::wait::eventually;
 const BY_WRONG_CLOCK: &str = "holdfastd_wrong_clock";
 /// A `holdfastd` with a defect that can be triggered.
 const FRAGILE: &str = "holdfastd_fragile";
+
+/// Longest wait for a process to stop after SIGSTOP.
+const STOPPING_MAX: Duration = Duration::from_secs(1);
 
 /// Number of log lines printed for a failed scenario.
 const LOG_LINES_SHOWN: usize = 60;
@@ -261,6 +265,9 @@ impl Node {
             command.env("WRONG_CLOCK", format!("{rate_permille},{wall_ahead_ms}"));
         }
         command.env("FRAGILE", self.defect());
+        // If the group of the tests is orphaned, the kernel continues its stopped processes each
+        // time a command under `holdfast lock` ends there.
+        command.process_group(0);
         let command = command.stdin(Stdio::null()).stdout(stdout).stderr(stderr);
         let child = command.spawn().context("starting holdfastd")?;
         guardian::watch_process(child.id());
@@ -371,12 +378,19 @@ impl Node {
         Ok(())
     }
 
-    /// Pauses the process (SIGSTOP).
+    /// Pauses the process (SIGSTOP), and waits until it has stopped: its other threads run on until
+    /// the first one gets a processor.
     ///
     /// # Errors
     /// If the node is not running.
     pub fn pause(&self) -> Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        // A thread that waits for a frozen disk does not stop.
+        let end = Instant::now() + STOPPING_MAX;
+        while !self.is_paused()? && Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        Ok(())
     }
 
     /// Continues a paused process (SIGCONT).

@@ -46,6 +46,18 @@ fn read_all_the_time(
 }
 
 #[test]
+fn a_paused_node_has_stopped_and_shares_no_process_group_with_other_tests() {
+    scenario(Options::nodes(3), async |cluster| {
+        let node = cluster.node(1);
+        node.pause()?;
+        ensure!(node.is_paused()?, "it still runs");
+        let id = node.pid().and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?));
+        ensure!(Some(rustix::process::getpgid(id)?) == id, "it leads no group");
+        node.resume()
+    });
+}
+
+#[test]
 fn no_read_is_stale_while_a_leader_is_paused_or_when_it_wakes() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?.with_deadline(PATIENCE)?;
