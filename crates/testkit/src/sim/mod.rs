@@ -21,6 +21,7 @@ mod etcd;
 mod faults;
 mod idle;
 mod invariants;
+mod joint;
 mod leases;
 mod load;
 mod machine;
@@ -41,6 +42,7 @@ mod system;
 mod trace;
 mod turnover;
 mod verdict;
+mod zones;
 
 pub use cluster::{Cluster, LinkState, Violation};
 pub use coverage::Coverage;

@@ -211,7 +211,7 @@ impl Storm {
             })?;
         }
         self.heal(cluster)?;
-        if let Some(turnover) = turnover {
+        if let Some(turnover) = &mut turnover {
             turnover.finish(cluster, &mut self.invariants)?;
         }
         load.finish(cluster, HEALING_MAX)?;
@@ -226,7 +226,7 @@ impl Storm {
         if self.options.must_rest && !out.contains(&true) {
             super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
         }
-        Ok(())
+        turnover.map_or(Ok(()), |turnover| turnover.stay_calm(cluster, &mut self.invariants))
     }
 
     /// Ends every fault, then waits until all nodes serve.

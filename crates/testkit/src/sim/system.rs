@@ -15,6 +15,7 @@ use prost::Message;
 
 use super::cluster::{Cluster, Violation};
 use super::members::Members;
+use super::zones::Spread;
 
 /// Prefix of the records, and the first key after them.
 const RECORDS: (&[u8], &[u8]) = (b"sys/", b"sys0");
@@ -26,6 +27,8 @@ const VOTERS: usize = 3;
 /// The records of one moment.
 #[derive(Debug, Default)]
 pub(super) struct System {
+    /// The last entry that the replica had applied.
+    pub(super) index: LogIndex,
     nodes: BTreeMap<u64, NodeRecord>,
     /// The keyspaces that are neither being created nor dropped.
     keyspaces: BTreeSet<u64>,
@@ -41,7 +44,7 @@ impl System {
         let replicas = nodes.filter_map(|node| node.registry().replica(RangeId(0)));
         let newest = replicas.max_by_key(|replica| replica.reader().point().index)?;
         let mut request = ScanRequest::new(RECORDS.0, RECORDS.1);
-        let mut system = Self::default();
+        let mut system = Self { index: newest.reader().point().index, ..Self::default() };
         for _ in 0..PAGES_MAX {
             let page = newest.reader().scan(&request).ok()?;
             for entry in &page.entries {
@@ -104,6 +107,35 @@ impl System {
             }
         }
         Ok(())
+    }
+
+    /// Returns the spread of each range over the zones. The nodes in `leaving` count as gone, and
+    /// others take no more replicas unless disks are known to have room. Those that are not in
+    /// `answering` may be silent.
+    pub(super) fn spreads(
+        &self,
+        leaving: &BTreeSet<u64>,
+        answering: &BTreeSet<u64>,
+        has_room: bool,
+    ) -> BTreeMap<u64, Spread> {
+        let zoned = |id: u64| Some((id, self.nodes.get(&id)?.node.as_ref()?.zone.clone()));
+        let active = self.nodes.iter().filter(|(_, n)| n.state() == node_record::State::Active);
+        let staying = active.map(|(id, _)| *id).filter(|id| !leaving.contains(id));
+        let staying: BTreeSet<u64> = staying.collect();
+        let spread = |id: u64, range: &v1::Range| {
+            let voters = range.replicas.iter().filter(|replica| replica.voter);
+            let voters: BTreeMap<_, _> = voters.filter_map(|voter| zoned(voter.node_id)).collect();
+            // A node has to destroy its old replica before it can take another.
+            let is_free = |node: &u64| {
+                has_room && !self.replicas.values().any(|r| r.range_id == id && r.node_id == *node)
+            };
+            let takers = staying.iter().filter(|node| voters.contains_key(node) || is_free(node));
+            let takers = takers.filter_map(|node| zoned(*node)).collect();
+            let has_silent = voters.keys().any(|node| !answering.contains(node));
+            let is_moving = self.moves.contains_key(&id);
+            Spread { voters, takers, staying: staying.clone(), is_moving, has_silent }
+        };
+        self.ranges.iter().map(|(id, range)| (*id, spread(*id, range))).collect()
     }
 
     /// Returns the first thing that will not stay as it is, in a cluster of three nodes or more.

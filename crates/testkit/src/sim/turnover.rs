@@ -3,7 +3,8 @@
 //! Participants in a change of members are sometimes killed in the middle of it: the driver,
 //! the leader of the range, the nodes that get or lose a replica.
 //!
-//! Reports a violation if the cluster does not become calm afterwards, or does not stay so.
+//! Reports a violation if the cluster does not become calm afterwards, or does not stay so for ten
+//! minutes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,12 +21,15 @@ use holdfast_wire::v1::{DrainNodeRequest, RemoveNodeRequest};
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, Violation};
+use super::faults::FaultKind;
 use super::invariants::Invariants;
+use super::joint::{self, Loss};
 use super::machine::{Companion, MachineState, Process};
 use super::nemesis::Nemesis;
 use super::options::Options;
 use super::system::System;
 use super::trace::Trace;
+use super::zones::Zones;
 
 /// Nodes that remain when others have left.
 const NODES_MIN: usize = 3;
@@ -43,6 +47,12 @@ const DOWN_MAX_MS: u64 = 3_000;
 const SETTLING_MAX: Duration = Duration::from_secs(1_200);
 /// Time for which nothing may move then.
 const QUIET: Duration = Duration::from_secs(60);
+/// Time for which no members may change at the very end, after a keyspace was created.
+const CALM: Duration = Duration::from_secs(600);
+/// Longest time until that keyspace exists.
+const CREATION_MAX: Duration = Duration::from_secs(60);
+/// Time after a fault from which no node that runs counts as silent.
+const HEARD_AFTER: Duration = Duration::from_secs(5);
 /// Longest duration of a change of voters without faults.
 const JOINT_MAX: Duration = Duration::from_secs(10);
 /// Number of times that a removed node is refused before its machine is taken away.
@@ -96,6 +106,17 @@ pub(super) struct Turnover {
     next_reading: Duration,
     /// The reason why the cluster is not calm; `None` if it is.
     unrest: Option<String>,
+    zones: Zones,
+    /// The newest state of range 0 that was read. Later readings may come from replicas that lag.
+    newest: LogIndex,
+    /// The last time at which a node may have been kept from answering.
+    disturbed: Duration,
+    /// Whether no fault fills a disk.
+    has_room: bool,
+    /// Whether a voter is still to be lost in a change of voters after the storm.
+    may_lose: bool,
+    /// That voter, while it is down.
+    loss: Option<Loss>,
 }
 
 impl Turnover {
@@ -136,6 +157,12 @@ impl Turnover {
             joint: BTreeMap::new(),
             next_reading: Duration::ZERO,
             unrest: Some("range 0 was not read yet".into()),
+            zones: Zones::default(),
+            newest: LogIndex::default(),
+            disturbed: Duration::ZERO,
+            has_room: !options.faults.contains(&FaultKind::DiskFull),
+            may_lose: !options.faults.is_empty(),
+            loss: None,
         }
     }
 
@@ -146,6 +173,7 @@ impl Turnover {
         nemesis: &Nemesis,
         invariants: &mut Invariants,
     ) -> Result<(), Violation> {
+        self.disturbed = cluster.elapsed();
         self.strike(cluster, nemesis);
         self.go_on(cluster, invariants).map(drop)
     }
@@ -156,6 +184,9 @@ impl Turnover {
         cluster: &mut Cluster,
         invariants: &mut Invariants,
     ) -> Result<(), Violation> {
+        // The end of the storm has started all machines.
+        self.killed.clear();
+        self.disturbed = cluster.elapsed();
         let end = cluster.elapsed() + SETTLING_MAX;
         let mut quiet_since = cluster.elapsed();
         let mut before = BTreeMap::new();
@@ -166,6 +197,7 @@ impl Turnover {
             }
             cluster.step()?;
             invariants.look(cluster, |machine| cluster.is_excused(machine))?;
+            self.lose_a_voter(cluster)?;
             if !self.go_on(cluster, invariants)? {
                 continue;
             }
@@ -181,6 +213,67 @@ impl Turnover {
             before = now;
         }
         cluster.say("nothing moves any more");
+        Ok(())
+    }
+
+    /// Creates a keyspace in a cluster whose clients have gone, and checks that the members of no
+    /// range change for ten minutes.
+    pub(super) fn stay_calm(
+        &mut self,
+        cluster: &mut Cluster,
+        invariants: &mut Invariants,
+    ) -> Result<(), Violation> {
+        // Clients may have dropped keyspaces since the cluster was calm.
+        self.may_lose = false;
+        self.finish(cluster, invariants)?;
+        let mut before = invariants.members.positions();
+        let created = Arc::new(Mutex::new(None));
+        let answer = created.clone();
+        cluster.run_client("latecomer", CREATION_MAX, async move |client| {
+            let outcome = client.cluster().create_keyspace("late", 4, 0, None).await;
+            *answer.lock() = Some(outcome.map(drop));
+        });
+        cluster.run_until("a keyspace is created", CREATION_MAX, |_| created.lock().is_some())?;
+        if let Some(Err(error)) = created.lock().take() {
+            return Err(Violation(format!("a calm cluster creates no keyspace: {error}")));
+        }
+        let end = cluster.elapsed() + CALM;
+        while cluster.elapsed() < end {
+            cluster.run_for(READING)?;
+            invariants.look(cluster, |machine| cluster.is_excused(machine))?;
+            for (range, position) in invariants.members.positions() {
+                if *before.entry(range).or_insert(position) != position {
+                    return Err(Violation(format!("members of {range} change in a calm cluster")));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Kills a voter in the first change of voters that can do without it, and keeps it down until
+    /// the range has gone on.
+    fn lose_a_voter(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        if let Some(loss) = self.loss {
+            self.disturbed = cluster.elapsed();
+            self.loss = (!loss.heal(cluster)?).then_some(loss);
+        }
+        if !self.may_lose {
+            return Ok(());
+        }
+        let Some((range, _, membership)) = self.new_members(cluster) else { return Ok(()) };
+        let Some(position) = membership.position.filter(|_| membership.is_joint()) else {
+            return Ok(());
+        };
+        let hosts = membership.members.iter().map(|(id, node)| (id, machine_of(cluster, *node)));
+        let hosts: Option<BTreeMap<_, _>> = hosts.map(|(id, host)| Some((*id, host?))).collect();
+        // Without a host, a member is lost already.
+        let Some(hosts) = hosts else { return Ok(()) };
+        let victims: Vec<ReplicaId> = joint::dispensable(&membership).into_iter().collect();
+        if !victims.is_empty() {
+            let victim = victims[self.random.below(victims.len() as u64) as usize];
+            self.loss = Some(Loss::cause(cluster, range, position.index, hosts[&victim]));
+            self.may_lose = false;
+        }
         Ok(())
     }
 
@@ -238,8 +331,20 @@ impl Turnover {
         self.next_reading = now + READING;
         let Some(system) = System::read(cluster) else { return Ok(false) };
         system.check(&mut invariants.members)?;
+        if !invariants.members.has_damage && system.index >= self.newest {
+            self.newest = system.index;
+            self.check_zones(cluster, &system)?;
+        }
         self.unrest = system.unrest();
         Ok(true)
+    }
+
+    fn check_zones(&mut self, cluster: &Cluster, system: &System) -> Result<(), Violation> {
+        let are_heard = cluster.elapsed() >= self.disturbed + HEARD_AFTER;
+        let running = (0..cluster.nodes()).filter_map(|machine| id_of(cluster, machine));
+        let answering = running.filter(|_| are_heard).collect();
+        let leaving = self.orders.lock().leaving.clone();
+        self.zones.note(system.spreads(&leaving, &answering, self.has_room))
     }
 
     /// Starts removed nodes again, which must be refused every time, then takes them away.
@@ -290,7 +395,7 @@ impl Turnover {
 
     /// Sometimes kills one of the participants in a change that has just been proposed.
     fn strike(&mut self, cluster: &mut Cluster, nemesis: &Nemesis) {
-        let Some((leader, membership)) = self.new_members(cluster) else { return };
+        let Some((_, leader, membership)) = self.new_members(cluster) else { return };
         if !self.killed.is_empty() || !self.random.chance(STRIKE_PERCENT) {
             return;
         }
@@ -311,9 +416,9 @@ impl Turnover {
         self.killed.push((cluster.elapsed() + later, victim));
     }
 
-    /// Returns a membership that no leader had before and the machine of its leader, if some
-    /// replicas of it do not vote, or not in both sets.
-    fn new_members(&mut self, cluster: &Cluster) -> Option<(usize, MembershipInfo)> {
+    /// Returns a range, the machine of its leader and a membership that no leader had before, if
+    /// some replicas of it do not vote, or not in both sets.
+    fn new_members(&mut self, cluster: &Cluster) -> Option<(RangeId, usize, MembershipInfo)> {
         for machine in 0..cluster.nodes() {
             let Some(node) = cluster.node(machine) else { continue };
             for (range, hosted) in node.registry().hosted().iter().filter(|(_, h)| h.leads()) {
@@ -326,7 +431,7 @@ impl Turnover {
                 }
                 let voters = membership.voters.first().map_or(0, BTreeSet::len);
                 if membership.is_joint() || voters < membership.members.len() {
-                    return Some((machine, membership));
+                    return Some((*range, machine, membership));
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! Nodes that join, leave and are replaced in simulated clusters.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_testkit::sim::{FaultKind, Options, Report, run_with};
@@ -37,12 +38,16 @@ fn a_single_node_grows_to_three_while_it_is_in_use() {
 
 #[test]
 fn nodes_come_and_go_while_those_who_take_part_are_killed() {
+    let was_lost = AtomicBool::new(false);
     for_each(SEEDS, |seed| {
         let report = run(seed, 3, 2, &[FaultKind::Kill, FaultKind::Isolate]);
         let passed = |mark: &str| report.marks.iter().any(|(name, n)| *name == mark && *n > 0);
         assert!(passed("voters changed"), "no replica moved with seed {seed}");
         assert!(passed("removed node refused"), "no node was removed with seed {seed}");
+        let is_loss = |line: &String| line.contains("is lost while the voters");
+        was_lost.fetch_or(report.trace.lines().iter().any(is_loss), Ordering::Relaxed);
     });
+    assert!(was_lost.into_inner() || cfg!(debug_assertions), "no joint membership lost a voter");
 }
 
 #[test]
