@@ -228,6 +228,7 @@ fn dismiss(
         state: node_record::State::Removed.into(),
         newest_version: 0,
         maintained_until_ms: 0,
+        weight_changed_at_ms: 0,
         ..known.clone()
     }))
 }
@@ -284,7 +285,9 @@ mod tests {
         let next = leave(&records, &seen(&records), LAST).unwrap();
         write(&mut records, next);
         assert_eq!(leave(&records, &seen(&records), LAST), Ok(None));
+        records.nodes.get_mut(&4).unwrap().value.weight_changed_at_ms = 7;
         let next = dismiss(&records, &seen(&records), LAST).unwrap();
+        assert_eq!(next.as_ref().unwrap().weight_changed_at_ms, 0, "balance would wait for it");
         write(&mut records, next);
         assert_eq!(dismiss(&records, &seen(&records), LAST), Ok(None));
         let last = &records.nodes[&4].value;

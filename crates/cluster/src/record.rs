@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use holdfast_gateway::api::ApiError;
 use holdfast_runtime::{Deadline, Stop};
-use holdfast_wire::system::v1::NodeRecord;
+use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
@@ -105,13 +105,16 @@ impl System {
 }
 
 /// Returns the record of a node that is described by `node` from `now` on. Everything else in it
-/// belongs to others.
+/// belongs to others, and so does the whole record of a node that was removed while it started.
 fn next_record(
     known: &NodeRecord,
     node: v1::Node,
     newest_version: u32,
     now: Duration,
 ) -> NodeRecord {
+    if known.state() == node_record::State::Removed {
+        return known.clone();
+    }
     let is_new = |recorded: &v1::Node| recorded.weight_milli != node.weight_milli;
     let weight_changed_at_ms = match known.node.as_ref().is_some_and(is_new) {
         // 0 stands for a weight that never changed.
@@ -143,8 +146,6 @@ fn was_listener(recorded: &v1::Node, listens: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_wire::system::v1::node_record;
-
     use super::*;
 
     #[test]
@@ -182,6 +183,15 @@ mod tests {
         let node = v1::Node { id: 4, ..v1::Node::default() };
         let next = next_record(&known, node.clone(), 7, Duration::from_secs(1));
         assert_eq!(next, NodeRecord { node: Some(node), newest_version: 7, ..known });
+    }
+
+    #[test]
+    fn a_node_that_was_removed_does_not_describe_itself_again() {
+        let node = Some(v1::Node { id: 4, ..v1::Node::default() });
+        let state = node_record::State::Removed.into();
+        let known = NodeRecord { node, state, ..NodeRecord::default() };
+        let node = v1::Node { id: 4, weight_milli: 1_000, ..v1::Node::default() };
+        assert_eq!(next_record(&known, node, 7, Duration::from_secs(1)), known);
     }
 
     #[test]
