@@ -78,7 +78,8 @@ impl Loads {
         let mut loads = Self { nodes, zones, total: [0.0; 2], usual_replica };
         picture.ranges.values().for_each(|range| loads.count(picture, range));
         let [replicas, bytes] = loads.total;
-        loads.total = [replicas.max(1.0), bytes.max(BYTES_MIN * loads.nodes.len() as f64)];
+        let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1);
+        loads.total = [replicas.max(1.0), bytes.max(BYTES_MIN * takers as f64)];
         loads
     }
 

@@ -37,7 +37,7 @@ impl Planner<'_> {
         if surplus > 0 {
             let cause = worst.map_or(Cause::Surplus, |(cause, _)| cause);
             let remove = self.least_useful(range, surplus);
-            let add = usize::from(cause == Cause::Drain && self.holds_zone(range, &remove, wanted));
+            let add = usize::from(self.holds_zone(range, &remove, wanted));
             return Some(Need { cause, remove, add });
         }
         if let Some((cause, replica)) = worst {
@@ -69,14 +69,22 @@ impl Planner<'_> {
         is_leaving.then_some(Cause::Drain)
     }
 
-    /// Whether `remove` is one voter that answers, and the only one in a zone that the range needs
-    /// and that has a node for another. It is replaced then, and a different voter goes later.
+    /// Whether `remove` is one voter on a node that is drained, and the only one in a zone that the
+    /// range needs and that has a node for another. It is replaced then, and a different voter goes
+    /// later. That needs more voters that answer than its removal does, so all of them have to.
     fn holds_zone(&self, range: &Range, remove: &[ReplicaId], wanted: usize) -> bool {
         let [replica] = remove else { return false };
-        let answers = self.picture.node_of(range, *replica).is_some_and(|n| n.silent_for.is_zero());
+        let is_drained = self.trouble(range, *replica) == Some(Cause::Drain);
+        let is_sound = |id: &ReplicaId| {
+            let node = self.picture.node_of(range, *id);
+            node.is_some_and(|node| node.silent_for.is_zero()) && !range.retired.contains(id)
+        };
         let staying = range.nodes_without(remove);
         let needed = self.loads.zones_of(&range.nodes_without(&[])).min(wanted);
-        answers && self.loads.zones_of(&staying) < needed && self.has_new_zone(range, &staying)
+        is_drained
+            && range.voters().iter().all(is_sound)
+            && self.loads.zones_of(&staying) < needed
+            && self.has_new_zone(range, &staying)
     }
 
     /// Whether a node in a zone without any of `staying` could take a replica of `range`.

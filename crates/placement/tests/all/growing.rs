@@ -168,6 +168,23 @@ fn nothing_moves_if_the_weights_of_all_nodes_are_doubled_one_after_the_other() {
 }
 
 #[test]
+fn bytes_are_evened_out_however_many_nodes_were_removed() {
+    let copied = |removed: usize| {
+        let gone = Node { state: NodeState::Removed, ..node("", 0) };
+        let nodes = vec![node("", 1_000); 4].into_iter().chain(vec![gone; removed]);
+        let mut cluster = Cluster::new(nodes);
+        for id in 0..32 {
+            let bytes = if id % 4 == 0 { GIB } else { 0 };
+            cluster.found(RangeId(id + 1), &[NodeId(id % 4 + 1)], 1, bytes);
+        }
+        cluster.settle();
+        cluster.copied
+    };
+    assert!(copied(0) > 0);
+    assert_eq!(copied(40), copied(0));
+}
+
+#[test]
 fn balance_waits_for_no_change_of_weight_that_a_wrong_clock_dates_in_the_future() {
     let mut cluster = Cluster::new((0..5).map(|_| node("", 1_000)));
     cluster.create(64, 3);

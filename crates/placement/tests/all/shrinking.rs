@@ -25,11 +25,11 @@ fn a_node_that_no_copy_names_stays_while_a_replica_may_still_be_there() {
 }
 
 /// Returns the hosts after each move of a range with a voter too many, whose node in zone b leaves.
-fn steps_of_a_drain(last_zone: &str, silent_for: Duration) -> Vec<Vec<u64>> {
+fn steps_of_a_drain(last_zone: &str, prepare: impl FnOnce(&mut Cluster)) -> Vec<Vec<u64>> {
     let mut cluster = Cluster::new(["a", "b", "c", "a", last_zone].map(|zone| node(zone, 1_000)));
     cluster.found(RangeId(1), &[1, 2, 3, 4].map(NodeId), 3, 0);
     cluster.node_mut(2).state = NodeState::Draining;
-    cluster.node_mut(2).silent_for = silent_for;
+    prepare(&mut cluster);
     let step = |_| {
         let is_moving = !cluster.decide().decisions.is_empty();
         cluster.fulfil(RangeId(1));
@@ -40,11 +40,28 @@ fn steps_of_a_drain(last_zone: &str, silent_for: Duration) -> Vec<Vec<u64>> {
 
 #[test]
 fn a_range_with_a_voter_too_many_keeps_the_zone_of_a_node_that_leaves() {
-    let steps = steps_of_a_drain("b", Duration::ZERO);
+    let steps = steps_of_a_drain("b", |_| ());
     assert_eq!(steps[0], [1, 3, 4, 5]);
     assert!(steps[1..] == [[1, 3, 5]] || steps[1..] == [[3, 4, 5]], "{steps:?}");
-    assert_eq!(steps_of_a_drain("c", Duration::ZERO), [[1, 3, 4]], "no other node is in b");
-    assert_eq!(steps_of_a_drain("b", Duration::from_secs(30))[0], [1, 3, 4], "it is silent");
+    assert_eq!(steps_of_a_drain("c", |_| ()), [[1, 3, 4]], "no other node is in b");
+}
+
+#[test]
+fn a_range_with_a_voter_too_many_loses_that_of_a_drained_node_at_once_if_any_is_silent() {
+    for silent in [2, 4] {
+        let silence = |all: &mut Cluster| all.node_mut(silent).silent_for = Duration::from_secs(30);
+        assert_eq!(steps_of_a_drain("b", silence)[0], [1, 3, 4], "node {silent}");
+    }
+}
+
+#[test]
+fn a_drain_does_not_replace_another_replica_that_is_in_doubt() {
+    let doubt = |cluster: &mut Cluster| {
+        let range = cluster.range_mut(1);
+        let third = range.copy.members.iter().find(|(_, node)| node.0 == 3).map(|(id, _)| *id);
+        (range.wrong, range.is_doubtful) = (third.into_iter().collect(), true);
+    };
+    assert_eq!(steps_of_a_drain("c", doubt), Vec::<Vec<u64>>::new());
 }
 
 proptest! {
