@@ -61,7 +61,7 @@ impl Pages {
         ends: Ends,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         let is_admitted = !self.demand_certificates || ends.proven.is_some();
-        // tonic does the same on the client ports.
+        // The client ports do the same.
         request.extensions_mut().insert(ends);
         let path = request.uri().path();
         if !is_admitted && !OPEN_PAGES.contains(&path) {

@@ -4,48 +4,34 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use holdfast_runtime::Stop;
-use holdfast_runtime::net::{self, Ends, Listener};
+use holdfast_runtime::net::{self, Listener};
 use holdfast_runtime::request::{RequestId, contained};
+use holdfast_runtime::{Stop, spawn};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::transport::Server;
-use tonic::transport::server::Connected;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::authority::Opening;
+use super::connection;
 use super::port::Port;
-
-/// HTTP/2 window of one stream and connection, bytes.
-const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-/// Maximum number of streams of one connection.
-const STREAMS_MAX: u32 = 4_096;
-/// Idle time after which a ping checks whether a connection is alive.
-const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
 impl Port {
     /// Serves the connections of `listener` until `stop` is requested and the calls in progress
     /// are answered. Each connection takes one of `places`; while there is none, new ones are
     /// closed.
     pub async fn serve(self, listener: Box<dyn Listener>, places: Arc<Semaphore>, stop: Stop) {
-        let wanted = stop.clone();
-        let served = Server::builder()
-            .accept_http1(self.has_pages())
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES)
-            .max_concurrent_streams(STREAMS_MAX)
-            // Allows as many calls cancelled while the node is busy as there can be. With a lower
-            // limit, a few of them would end the connection, with its watches.
-            .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
-            .http2_keepalive_interval(Some(KEEP_ALIVE))
-            .serve_with_incoming_shutdown(self, counted(listener, places, stop), async move {
-                wanted.wanted().await;
-            });
-        if let Err(error) = served.await {
-            tracing::error!(%error, "the client port has closed; restart the node");
-        }
+        // Each connection holds a receiver until it has ended.
+        let closing = watch::Sender::new(());
+        let accepting = counted(listener, places, stop.clone()).for_each(|stream| {
+            let (port, ends) = (self.clone(), stream.stream.ends());
+            let mut closing = closing.subscribe();
+            spawn(async move { connection::serve(port, stream, ends, closing.changed()).await });
+            std::future::ready(())
+        });
+        stop.or(accepting).await;
+        closing.send_replace(());
+        closing.closed().await;
     }
 }
 
@@ -56,14 +42,6 @@ struct Counted {
     /// Set until the beginning of the connection has been read.
     opening: Option<Opening>,
     _permit: OwnedSemaphorePermit,
-}
-
-impl Connected for Counted {
-    type ConnectInfo = Ends;
-
-    fn connect_info(&self) -> Ends {
-        self.stream.ends()
-    }
 }
 
 impl AsyncRead for Counted {
@@ -120,7 +98,7 @@ fn counted(
     listener: Box<dyn Listener>,
     places: Arc<Semaphore>,
     stop: Stop,
-) -> impl Stream<Item = io::Result<Counted>> + Send {
+) -> impl Stream<Item = Counted> + Send {
     let placed = net::accepted(listener).filter_map(move |stream| {
         let place = places.clone().try_acquire_owned();
         if place.is_err() {
@@ -137,7 +115,7 @@ fn counted(
         let stream = stream.opened_within(async move {
             stop.or(holdfast_runtime::sleep(net::OPENING_MAX)).await;
         });
-        Ok(Counted { stream, opening: Some(Opening::default()), _permit: place })
+        Counted { stream, opening: Some(Opening::default()), _permit: place }
     })
 }
 

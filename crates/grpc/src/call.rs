@@ -6,6 +6,8 @@ use holdfast_gateway::answer_by;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Call, Gateway, Operation, ReadLevel};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::net::Ends;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName};
 use prost::Message;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
@@ -13,9 +15,9 @@ use tonic::{Extensions, Request, Response, Status};
 use super::Service;
 
 /// Metadata keys that can carry a token; the first one counts.
-const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
+static TOKEN_HEADERS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
 /// gRPC's deadline header.
-const TIMEOUT_HEADER: &str = "grpc-timeout";
+static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum number of digits of the header's number, by gRPC's specification.
 const TIMEOUT_DIGITS_MAX: usize = 8;
 
@@ -71,7 +73,7 @@ pub fn identity(gateway: &Gateway, metadata: &MetadataMap, extensions: &Extensio
 
 /// Returns the header that carries a token.
 fn shown(metadata: &MetadataMap) -> Option<&[u8]> {
-    let shown = TOKEN_HEADERS.iter().find_map(|name| metadata.get(*name));
+    let shown = TOKEN_HEADERS.iter().find_map(|name| metadata.as_ref().get(name));
     shown.map(|value| value.as_bytes())
 }
 
@@ -80,11 +82,16 @@ fn shown(metadata: &MetadataMap) -> Option<&[u8]> {
 /// # Errors
 /// [`ApiError::Invalid`]: the header does not have gRPC's format.
 pub fn timeout(metadata: &MetadataMap) -> Result<Option<Duration>, ApiError> {
-    let Some(value) = metadata.get(TIMEOUT_HEADER) else { return Ok(None) };
+    let Some(value) = metadata.as_ref().get(&TIMEOUT_HEADER) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let parsed = parse_timeout(text);
     let text = || format!("{TIMEOUT_HEADER}: up to 8 digits and a unit of HMSmun, given {text:?}");
     parsed.map(Some).ok_or_else(|| ApiError::Invalid(text()))
+}
+
+/// Returns the same from the head of a request; `None` also if it is malformed.
+pub(super) fn time_limit(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(&TIMEOUT_HEADER)?.to_str().ok()?)
 }
 
 fn parse_timeout(text: &str) -> Option<Duration> {

@@ -22,7 +22,7 @@ use super::leaving::Leaving;
 pub(super) type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, Infallible>>;
 
 /// An answer that a panic turns into a status.
-pub struct Serving {
+pub(super) struct Serving {
     request: RequestId,
     answer: Result<Contained<Answer>, Panicked>,
 }
@@ -34,6 +34,11 @@ impl Serving {
         let answer = contained(request, service).map(|answer| Contained::new(request, answer));
         Self { request, answer }
     }
+
+    /// Returns an answer to this request that consists of `status`.
+    pub(super) fn refused(&self, status: Status) -> Response<Answered> {
+        status.into_http().map(|body| Answered::new(self.request, body, None))
+    }
 }
 
 fn status(panicked: Panicked) -> Status {
@@ -41,7 +46,7 @@ fn status(panicked: Panicked) -> Status {
 }
 
 impl Future for Serving {
-    type Output = Result<Response<tonic::body::Body>, Infallible>;
+    type Output = Response<Answered>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let request = self.request;
@@ -50,32 +55,26 @@ impl Future for Serving {
             Err(panicked) => Err(*panicked),
         };
         Poll::Ready(match answer {
-            Ok(answer) => answer.map(|mut answer| {
+            Ok(Ok(mut answer)) => {
                 let held = answer.extensions_mut().remove::<AnswerHeld>();
-                answer.map(|body| Answered::body(request, body, held))
-            }),
-            Err(panicked) => Ok(status(panicked).into_http()),
+                answer.map(|body| Answered::new(request, body, held))
+            }
+            Err(panicked) => self.refused(status(panicked)),
         })
     }
 }
 
 /// The body of an answer, which a panic ends with a status.
-struct Answered {
+pub(super) struct Answered {
     request: RequestId,
     /// `None` once it has ended.
     body: Option<Leaving<tonic::body::Body>>,
 }
 
 impl Answered {
-    fn body(
-        request: RequestId,
-        body: tonic::body::Body,
-        held: Option<AnswerHeld>,
-    ) -> tonic::body::Body {
-        if body.is_end_stream() {
-            return body;
-        }
-        tonic::body::Body::new(Self { request, body: Some(Leaving::new(body, held)) })
+    fn new(request: RequestId, body: tonic::body::Body, held: Option<AnswerHeld>) -> Self {
+        let held = held.filter(|_| !body.is_end_stream());
+        Self { request, body: Some(Leaving::new(body, held)) }
     }
 
     fn end(&mut self) {
@@ -159,7 +158,7 @@ mod tests {
         let at_once = Serving::begin(|| panic!("at once"));
         let later = Serving::begin(|| Box::pin(async { panic!("later") }));
         for serving in [at_once, later] {
-            let Ok(response) = serving.await;
+            let response = serving.await;
             is_defect(&Status::from_header_map(response.headers()).unwrap());
         }
     }
@@ -168,7 +167,7 @@ mod tests {
     async fn an_answer_that_breaks_off_ends_with_a_status() {
         let body = tonic::body::Body::new(Breaks(false));
         let serving = Serving::begin(|| Box::pin(async { Ok(Response::new(body)) }));
-        let Ok(response) = serving.await;
+        let response = serving.await;
         let mut body = response.into_body();
         let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
         assert_eq!(next().await.unwrap().unwrap().into_data().unwrap(), "word");

@@ -14,6 +14,7 @@ mod auth;
 mod authority;
 mod call;
 mod cluster;
+mod connection;
 mod contained;
 mod ending;
 mod guard;
@@ -38,7 +39,6 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
 pub use call::{identity, timeout};
-pub use contained::Serving;
 pub use guard::{Guard, Guarded, Wording};
 pub use leaving::Leaving;
 pub use port::{Direct, Port};

@@ -11,7 +11,6 @@
 use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use holdfast_gateway::roles::Roles;
 use holdfast_runtime::Stop;
@@ -139,22 +138,12 @@ fn parts_of(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.split_once('/')
 }
 
-impl Tower<Request<Body>> for Port {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Serving;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        // Always ready: limits and budgets refuse excess requests, not this.
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Serving {
+impl Port {
+    /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
+    pub(super) fn answer(&mut self, request: Request<Body>) -> Serving {
         Serving::begin(|| self.route(request))
     }
-}
 
-impl Port {
     /// Calls the service that a request names.
     fn route(&mut self, request: Request<Body>) -> Answer {
         if request.version() < Version::HTTP_2

@@ -95,7 +95,7 @@ impl Debug for Opening {
     }
 }
 
-/// The two ends of a connection; tonic hands it to services as an extension of the request.
+/// The two ends of a connection; a port hands it to services as an extension of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ends {
     /// Our address.
@@ -348,7 +348,7 @@ pub fn established<T: Send>(
     begun.buffer_unordered(handshakes_max).filter_map(std::future::ready)
 }
 
-/// Returns the connections of `listener`, as tonic's `serve_with_incoming_shutdown` takes them.
+/// Returns the connections of `listener`, as tonic's `serve_with_incoming` takes them.
 /// Each must be opened within [`OPENING_MAX`]. Never ends and never fails.
 pub fn incoming(
     listener: Box<dyn Listener>,

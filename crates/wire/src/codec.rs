@@ -32,13 +32,6 @@ pub(crate) fn settings() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
 }
 
-/// Appends `message` to `buffer`.
-pub(crate) fn encode(message: &impl Message, buffer: &mut EncodeBuf<'_>) {
-    // A buffer that grows while it is filled is copied each time, and ends up to twice as long.
-    buffer.reserve(message.encoded_len());
-    message.encode_raw(buffer);
-}
-
 /// Decodes a whole frame, which must be contiguous in `frame`. If `shape` is given, the number of
 /// its fields is limited.
 pub(crate) fn decode<U>(mut frame: impl Buf, shape: Option<&'static Shape>) -> Result<U, Status>
@@ -130,7 +123,9 @@ impl<T: Message> Encoder for ProtobufEncoder<T> {
     type Error = Status;
 
     fn encode(&mut self, item: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        encode(&item, buffer);
+        // A buffer that grows while it is filled is copied each time, and ends up to twice as long.
+        buffer.reserve(item.encoded_len());
+        item.encode_raw(buffer);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_runtime::net::{Net, RealNet, Stream};
-use holdfast_runtime::timeout;
+use holdfast_runtime::{Deadline, timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::body::Body;
 use tonic::client::GrpcService;
@@ -31,14 +31,14 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Returns the type of the first frame that answers a ping or ends the connection.
-async fn answer(stream: &mut Stream) -> u8 {
+/// Returns the type of the first frame that is of the `awaited` type or ends the connection.
+async fn answer(stream: &mut Stream, awaited: u8) -> u8 {
     loop {
         let mut head = [0; 9];
         stream.read_exact(&mut head).await.unwrap();
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         stream.read_exact(&mut vec![0; length as usize]).await.unwrap();
-        if [PING, GO_AWAY].contains(&head[3]) {
+        if [awaited, GO_AWAY].contains(&head[3]) {
             return head[3];
         }
     }
@@ -59,8 +59,38 @@ async fn a_thousand_calls_that_are_given_up_at_once_do_not_end_their_connection(
         let mut stream = RealNet.connect(&address).await.unwrap();
         stream.write_all(&bytes).await.unwrap();
         stream.flush().await.unwrap();
-        assert_eq!(timeout(LIMIT, answer(&mut stream)).await, Ok(PING), "{address}");
+        assert_eq!(timeout(LIMIT, answer(&mut stream, PING)).await, Ok(PING), "{address}");
     }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_whose_request_never_arrives_is_answered_at_its_deadline() {
+    let running = Running::single().await;
+    let fields = [
+        (":path", "/holdfast.v1.Kv/Get"),
+        ("content-type", "application/grpc"),
+        ("grpc-timeout", "50m"),
+    ];
+    // POST and http, then each field as two texts with their lengths.
+    let mut head = vec![0x83, 0x86];
+    for (name, value) in fields {
+        head.push(0);
+        for text in [name, value] {
+            head.push(u8::try_from(text.len()).unwrap());
+            head.extend(text.bytes());
+        }
+    }
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    bytes.extend(frame(SETTINGS, 0, 0, &[]));
+    bytes.extend(frame(HEADERS, 4, 1, &head));
+    let mut stream = RealNet.connect(&running.node.client_address().to_string()).await.unwrap();
+    let deadline = Deadline::after(Duration::from_millis(50));
+    stream.write_all(&bytes).await.unwrap();
+    stream.flush().await.unwrap();
+    assert_eq!(timeout(LIMIT, answer(&mut stream, HEADERS)).await, Ok(HEADERS));
+    assert!(deadline.has_passed(), "it was refused for another reason");
+    drop(stream);
     running.stop().await;
 }
 

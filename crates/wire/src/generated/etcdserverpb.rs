@@ -767,8 +767,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_RANGEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -834,8 +832,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_PUTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -855,8 +851,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_DELETERANGEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -876,8 +870,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_TXNREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -897,8 +889,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_COMPACTIONREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -1797,8 +1787,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_LEASEGRANTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -1818,8 +1806,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_LEASEREVOKEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -1887,8 +1873,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_LEASETIMETOLIVEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -1908,8 +1892,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_LEASELEASESREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2384,8 +2366,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MEMBERADDREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2405,8 +2385,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MEMBERREMOVEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2426,8 +2404,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MEMBERUPDATEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2447,8 +2423,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MEMBERLISTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2468,8 +2442,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MEMBERPROMOTEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3200,8 +3172,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_ALARMREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3221,8 +3191,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_STATUSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3242,8 +3210,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_DEFRAGMENTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3263,8 +3229,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_HASHREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3284,8 +3248,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_HASHKVREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3351,8 +3313,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_MOVELEADERREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3372,8 +3332,6 @@ pub mod maintenance_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_DOWNGRADEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4332,8 +4290,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHENABLEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4353,8 +4309,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHDISABLEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4374,8 +4328,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHSTATUSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4395,8 +4347,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHENTICATEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4416,8 +4366,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERADDREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4437,8 +4385,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERGETREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4458,8 +4404,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERLISTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4479,8 +4423,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERDELETEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4500,8 +4442,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERCHANGEPASSWORDREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4521,8 +4461,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERGRANTROLEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4542,8 +4480,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHUSERREVOKEROLEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4563,8 +4499,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLEADDREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4584,8 +4518,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLEGETREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4605,8 +4537,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLELISTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4626,8 +4556,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLEDELETEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4647,8 +4575,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -4668,8 +4594,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::ETCDSERVERPB_AUTHROLEREVOKEPERMISSIONREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

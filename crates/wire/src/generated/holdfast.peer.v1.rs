@@ -2110,8 +2110,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2175,8 +2173,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2243,8 +2239,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2310,8 +2304,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2331,8 +2323,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2352,8 +2342,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2373,8 +2361,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2394,8 +2380,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2415,8 +2399,6 @@ pub mod peer_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: None,
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

@@ -835,8 +835,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LOGINREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -856,8 +854,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_WHOAMIREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -877,8 +873,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LISTUSERSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -898,8 +892,6 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_CHANGEUSERSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2004,8 +1996,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_GETREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2025,8 +2015,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_PUTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2046,8 +2034,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_DELETEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2067,8 +2053,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_INCREMENTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2088,8 +2072,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_TXNREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2109,8 +2091,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_BATCHGETREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2130,8 +2110,6 @@ pub mod kv_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_BATCHWRITEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2782,8 +2760,6 @@ pub mod session_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_SESSIONOPENREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2803,8 +2779,6 @@ pub mod session_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_SESSIONKEEPALIVEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -2824,8 +2798,6 @@ pub mod session_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_SESSIONCLOSEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3180,8 +3152,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LEASEGRANTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3249,8 +3219,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LEASEREVOKEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3270,8 +3238,6 @@ pub mod lease_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LEASETIMETOLIVEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3620,8 +3586,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LOCKACQUIREREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3641,8 +3605,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LOCKKEEPALIVEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3662,8 +3624,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LOCKRELEASEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -3683,8 +3643,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_LOCKINSPECTREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5098,8 +5056,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_INITREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5119,8 +5075,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5186,8 +5140,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_STATUSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5207,8 +5159,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_STATEHASHREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5228,8 +5178,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_TRANSFERLEADERREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5249,8 +5197,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_CREATEKEYSPACEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5270,8 +5216,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_ALTERKEYSPACEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5291,8 +5235,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_DROPKEYSPACEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5312,8 +5254,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_FINALIZEUPGRADEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5333,8 +5273,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_MOVESREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5354,8 +5292,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_MOVEREPLICAREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5375,8 +5311,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_DRAINNODEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5396,8 +5330,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_REMOVENODEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5417,8 +5349,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_MAINTAINNODEREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -5438,8 +5368,6 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_HOTKEYSREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

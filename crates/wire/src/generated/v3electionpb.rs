@@ -407,8 +407,6 @@ pub mod election_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3ELECTIONPB_CAMPAIGNREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -428,8 +426,6 @@ pub mod election_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3ELECTIONPB_PROCLAIMREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -449,8 +445,6 @@ pub mod election_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3ELECTIONPB_LEADERREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -516,8 +510,6 @@ pub mod election_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3ELECTIONPB_RESIGNREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

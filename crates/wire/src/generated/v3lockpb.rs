@@ -261,8 +261,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3LOCKPB_LOCKREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -282,8 +280,6 @@ pub mod lock_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::V3LOCKPB_UNLOCKREQUEST),
-                        accept_compression_encodings: self.accept_compression_encodings,
-                        send_compression_encodings: self.send_compression_encodings,
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };

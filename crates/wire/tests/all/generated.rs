@@ -190,12 +190,7 @@ fn unary(arm: &str) -> Option<String> {
     let (service, _) = method.split_once('>')?;
     let shape = between("codec.of_requests(", ")");
     let shape = shape.map_or("None".to_owned(), |shape| format!("Some({shape})"));
-    let settings = [
-        "accept_compression_encodings",
-        "send_compression_encodings",
-        "max_decoding_message_size",
-        "max_encoding_message_size",
-    ];
+    let settings = ["max_decoding_message_size", "max_encoding_message_size"];
     let settings = settings.map(|name| format!("                        {name}: self.{name},\n"));
     let settings = settings.concat();
     Some(format!(
