@@ -4,10 +4,13 @@
 //! * `simulate campaign RUNS [FIRST [SECONDS]]` runs many seeds and keeps the evidence of failures.
 //! * `simulate coverage` reports how often the last campaign met each kind of fault and rare state.
 //! * `simulate leases SCHEDULES [FIRST]` looks for stale lease reads.
+//! * `simulate steps RUNS [FIRST]` kills a party of a move at one of its steps, once in each run.
+//! * `simulate step SEED` prints the trace of one such run.
 //! * `simulate hash SEED` prints a hash of the run, down to the last byte on the network.
 //! * `simulate same SEEDS [FIRST]` compares the hashes of two processes for every seed.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr)]
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Output};
@@ -16,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_testkit::history;
-use holdfast_testkit::sim::{Coverage, Options, Report, run_leases, run_with};
+use holdfast_testkit::sim::{Coverage, KillInMove, Options, Report, run_leases, run_with};
 
 /// A simulation allocates constantly, and runs noticeably faster with this allocator.
 #[global_allocator]
@@ -39,6 +42,7 @@ const RUNS_FOR_ALL: u64 = 100;
 
 const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FIRST [SECONDS]] | \
                      simulate coverage | simulate leases SCHEDULES [FIRST] | \
+                     simulate steps RUNS [FIRST] | simulate step SEED | \
                      simulate hash SEED | simulate same SEEDS [FIRST]";
 
 /// Returns the path of `name` in the directory for failed runs.
@@ -55,7 +59,13 @@ fn main() -> ExitCode {
         arguments.iter().skip(1).map(|text| text.parse::<u64>().ok()).collect();
     let verb = arguments.first().map(String::as_str);
     match (verb, numbers.as_deref()) {
-        (Some("replay"), Some([seed, rest @ ..])) => replay(*seed, rest.first().copied()),
+        (Some("replay"), Some([seed, rest @ ..])) => {
+            replay(*seed, options(*seed, rest.first().copied()))
+        }
+        (Some("step"), Some([seed])) => replay(*seed, Options::with_kill_in_move(*seed)),
+        (Some("steps"), Some([runs, rest @ ..])) => {
+            steps(rest.first().copied().unwrap_or(1), *runs)
+        }
         (Some("run"), Some([seed, rest @ ..])) => run_apart_of(*seed, rest.first().copied()),
         (Some("hash"), Some([seed])) => hash(*seed),
         (Some("same"), Some([seeds, rest @ ..])) => {
@@ -85,9 +95,9 @@ fn options(seed: u64, seconds: Option<u64>) -> Options {
     }
 }
 
-fn replay(seed: u64, seconds: Option<u64>) -> ExitCode {
+fn replay(seed: u64, options: Options) -> ExitCode {
     let began = Instant::now();
-    let report = run_with(seed, options(seed, seconds));
+    let report = run_with(seed, options);
     for line in report.trace.lines() {
         println!("{line}");
     }
@@ -258,6 +268,27 @@ fn campaign(first: u64, runs: u64, seconds: u64) -> ExitCode {
         sum.elapsed.as_secs_f64() / wall,
     );
     code(sum.bad == 0 && sum.runs == runs && sum.runs > 0 && missed.is_empty())
+}
+
+/// Runs kills in moves, and prints the last line of each that fails.
+fn steps(first: u64, runs: u64) -> ExitCode {
+    let good = Mutex::new(Vec::new());
+    on_all_processors(first, runs, |seed| {
+        let arguments = ["step".to_owned(), seed.to_string()];
+        let output = run_apart(&arguments).expect("this program can be started again");
+        if output.status.success() {
+            good.lock().expect("nothing panics with the list").push(KillInMove::of(seed));
+        } else {
+            let text = String::from_utf8_lossy(&output.stdout);
+            let why = text.lines().find(|line| line.starts_with("seed ")).unwrap_or("it has died");
+            println!("simulate step {seed}: {why}");
+        }
+    });
+    let good = good.into_inner().expect("nothing panics with the list");
+    let (kills, cases) = (good.len(), BTreeSet::from_iter(&good).len());
+    let bad = runs - kills as u64;
+    println!("steps: {kills} kills survived, {cases} pairs of step and party, {bad} bad");
+    code(bad == 0 && runs > 0)
 }
 
 /// Prints what the last campaign has met, even if it was interrupted.

@@ -15,6 +15,7 @@ use holdfast_replica::Role;
 
 use super::cluster::{Cluster, Violation};
 use super::members::Members;
+use super::system::System;
 use crate::history::StateHash;
 
 /// Interval between checks of leaders and applied indexes.
@@ -68,6 +69,9 @@ impl Invariants {
                 self.compare(&state)?;
             }
             no_difference(cluster)?;
+            if let Some(system) = System::read_but_for(cluster, &is_suspect) {
+                system.check(&mut self.members)?;
+            }
         }
         Ok(())
     }

@@ -38,6 +38,7 @@ mod run;
 #[cfg(test)]
 mod scenes;
 mod scheduled;
+mod steps;
 mod system;
 mod trace;
 mod turnover;
@@ -54,4 +55,5 @@ pub use nemesis::Nemesis;
 pub use options::Options;
 pub use run::{Report, run, run_with};
 pub use scheduled::scheduled;
+pub use steps::{KillInMove, Party, Step};
 pub use trace::Trace;

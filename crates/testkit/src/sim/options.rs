@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_env::sim::Random;
 
 use super::faults::FaultKind;
+use super::steps::{self, KillInMove};
 use crate::workload::Kind;
 
 /// Default length of the storm, the simulated time under faults.
@@ -66,6 +67,8 @@ pub struct Options {
     /// Machines that are empty and switched off at first. If there are any, they join during the
     /// run, and other nodes leave or are replaced.
     pub spares: usize,
+    /// The only fault of the run, in place of a storm, if it is a kill in a move.
+    pub kill_in_move: Option<KillInMove>,
     /// Ranges of the keyspace, a power of two, 1 to 16.
     pub ranges: u32,
     /// Number of clients, each on a machine of its own.
@@ -320,6 +323,7 @@ impl Options {
         Self {
             nodes,
             spares: 0,
+            kill_in_move: None,
             ranges: 1 << random.below(5),
             clients: 2 + random.below(3) as usize,
             workloads: with_traffic(subset(&mut random, &Kind::ALL)),
@@ -371,6 +375,24 @@ impl Options {
             faults: Vec::new(),
             storm: Duration::from_secs(5),
             ..Self::of(seed)
+        }
+    }
+
+    /// Returns the configuration of a run in which one replica moves, and one party of the move is
+    /// killed at one of its steps.
+    pub fn with_kill_in_move(seed: u64) -> Self {
+        let plain = Self::drawn(seed);
+        Self {
+            nodes: steps::NODES,
+            kill_in_move: Some(KillInMove::of(seed)),
+            ranges: 1,
+            clients: 2,
+            workloads: vec![Kind::Registers, Kind::Counters, Kind::Sets, Kind::Watches],
+            processes: 1,
+            pause_max: Duration::from_millis(200),
+            faults: vec![FaultKind::Kill],
+            tick: COARSE_TICK,
+            ..plain
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use holdfast_env::Disk;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::NodeId;
 
 use super::cluster::{Cluster, Violation};
 use super::disks::DATA;
@@ -44,15 +44,13 @@ fn leftover(cluster: &Cluster, machine: usize) -> Option<String> {
     let Some(node) = cluster.node(machine) else { return Some(format!("{name} is not up")) };
     let id = NodeId(node.status().node_id);
     let map = node.map().load();
-    let of_map = map.ranges.values().filter(|range| range.id != RangeId(0));
+    let of_map = map.ranges.values();
     let due: BTreeSet<_> =
         of_map.filter_map(|range| Some((range.id, range.replica_on(id)?.id))).collect();
     let hosted: BTreeSet<_> =
         node.registry().hosted().values().map(|h| (h.group.range, h.group.replica)).collect();
-    let hosted_here = hosted.iter().copied().filter(|(range, _)| *range != RangeId(0));
-    let hosted_here: BTreeSet<_> = hosted_here.collect();
-    if hosted_here != due {
-        return Some(format!("{name} hosts {hosted_here:?}, range 0 says {due:?}"));
+    if hosted != due {
+        return Some(format!("{name} hosts {hosted:?}, range 0 says {due:?}"));
     }
     let directories: BTreeSet<String> = cluster
         .disk(machine)
@@ -126,7 +124,7 @@ mod tests {
             settle(cluster, &[false; 3])?;
             let journal = cluster.node(0).expect("it is up").registry().journal().clone();
             let mut stray = journal.groups()[0];
-            stray.range = RangeId(99);
+            stray.range = holdfast_model::RangeId(99);
             journal.create_group(stray, "stray".into(), Box::new(|_| ())).unwrap();
             let why = leftover(cluster, 0).unwrap_or_default();
             assert!(why.contains("n1 has the logs"), "{why}");

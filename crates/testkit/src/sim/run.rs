@@ -18,6 +18,7 @@ use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
 use super::process::Seeded;
+use super::system::System;
 use super::trace::Trace;
 use super::turnover::Turnover;
 use super::verdict;
@@ -145,8 +146,8 @@ impl Storm {
     }
 
     fn lack_of_evidence(&self) -> Option<Violation> {
-        let is_calm = self.options.faults.is_empty();
-        if !is_calm && self.nemesis.struck().is_empty() {
+        let has_storm = !self.options.faults.is_empty() && self.options.kill_in_move.is_none();
+        if has_storm && self.nemesis.struck().is_empty() {
             return Some(Violation("no evidence: no fault was installed".into()));
         }
         None
@@ -196,8 +197,10 @@ impl Storm {
         (load, churn, offices, etcd): (&Load, Option<&Churn>, Option<&Offices>, Option<&Etcd>),
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
-        let Self { nemesis, invariants, options, .. } = self;
-        if options.faults.is_empty() {
+        let Self { nemesis, invariants, options, seed, .. } = self;
+        if let Some(kill) = options.kill_in_move {
+            kill.play(cluster, invariants, *seed)?;
+        } else if options.faults.is_empty() {
             cluster.run_for(options.storm)?;
         } else {
             nemesis.rage(cluster, options.storm, |cluster, nemesis| {
@@ -266,6 +269,9 @@ impl Storm {
             self.invariants.compare(&state)?;
             load.recorder().push(Record::StateHash(state));
             states += 1;
+        }
+        if let Some(system) = System::read_but_for(cluster, |machine| out[machine]) {
+            system.check(&mut self.invariants.members)?;
         }
         let (elections, equal) = self.invariants.seen();
         cluster

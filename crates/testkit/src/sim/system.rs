@@ -1,7 +1,8 @@
 //! The records of range 0, as the replica holds them that has applied most.
 //!
 //! * A data directory has one node id.
-//! * No record of an active replica names a node that was removed.
+//! * No record of an active replica names a node that was removed, and its own record describes it
+//!   no more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +41,16 @@ pub(super) struct System {
 impl System {
     /// Reads the records; `None` if no replica of range 0 can be read now.
     pub(super) fn read(cluster: &Cluster) -> Option<Self> {
-        let nodes = (0..cluster.nodes()).filter_map(|machine| cluster.node(machine));
+        Self::read_but_for(cluster, |_| false)
+    }
+
+    /// Does the same without looking at suspect machines.
+    pub(super) fn read_but_for(
+        cluster: &Cluster,
+        is_suspect: impl Fn(usize) -> bool,
+    ) -> Option<Self> {
+        let machines = (0..cluster.nodes()).filter(|machine| !is_suspect(*machine));
+        let nodes = machines.filter_map(|machine| cluster.node(machine));
         let replicas = nodes.filter_map(|node| node.registry().replica(RangeId(0)));
         let newest = replicas.max_by_key(|replica| replica.reader().point().index)?;
         let mut request = ScanRequest::new(RECORDS.0, RECORDS.1);
@@ -95,9 +105,13 @@ impl System {
             if let Some(removed_at) = record.removed_at {
                 members.condemn(ReplicaId(*id), LogIndex(removed_at))?;
             }
-            let is_removed = |node: &NodeRecord| node.state() == node_record::State::Removed;
             if is_active(record) && self.nodes.get(&record.node_id).is_some_and(is_removed) {
                 return Err(Violation(format!("r{id} is on a removed node: {record:?}")));
+            }
+        }
+        for (id, record) in self.nodes.iter().filter(|(_, record)| is_removed(record)) {
+            if record.node != Some(v1::Node { id: *id, ..v1::Node::default() }) {
+                return Err(Violation(format!("n{id} was removed and is described: {record:?}")));
             }
         }
         let mut stores = BTreeMap::new();
@@ -136,6 +150,21 @@ impl System {
             Spread { voters, takers, staying: staying.clone(), is_moving, has_silent }
         };
         self.ranges.iter().map(|(id, range)| (*id, spread(*id, range))).collect()
+    }
+
+    /// Returns the first replica that the planned move of `range` adds, if there is one.
+    pub(super) fn newcomer(&self, range: RangeId) -> Option<ReplicaId> {
+        self.moves.get(&range.0)?.add.first().map(|replica| ReplicaId(replica.id))
+    }
+
+    /// Whether `replica` has a record without evidence against it.
+    pub(super) fn is_active(&self, replica: ReplicaId) -> bool {
+        self.replicas.get(&replica.0).is_some_and(is_active)
+    }
+
+    /// Whether `range` is whole, and nothing is left of a move.
+    pub(super) fn is_at_rest(&self, range: RangeId) -> bool {
+        self.ranges.get(&range.0).is_some_and(|known| self.unrest_of(range.0, known).is_none())
     }
 
     /// Returns the first thing that will not stay as it is, in a cluster of three nodes or more.
@@ -180,8 +209,12 @@ impl System {
 
 /// Returns the zones of the nodes that were not removed.
 fn zones<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> BTreeSet<&'a str> {
-    let present = nodes.filter(|node| node.state() != node_record::State::Removed);
+    let present = nodes.filter(|node| !is_removed(node));
     present.filter_map(|node| Some(node.node.as_ref()?.zone.as_str())).collect()
+}
+
+fn is_removed(node: &NodeRecord) -> bool {
+    node.state() == node_record::State::Removed
 }
 
 fn is_active(record: &ReplicaRecord) -> bool {

@@ -54,7 +54,7 @@ const CREATION_MAX: Duration = Duration::from_secs(60);
 /// Time after a fault from which no node that runs counts as silent.
 const HEARD_AFTER: Duration = Duration::from_secs(5);
 /// Longest duration of a change of voters without faults.
-const JOINT_MAX: Duration = Duration::from_secs(10);
+pub(super) const JOINT_MAX: Duration = Duration::from_secs(10);
 /// Number of times that a removed node is refused before its machine is taken away.
 const REFUSALS: u32 = 2;
 /// Part of every refusal of a removed node.
@@ -444,11 +444,11 @@ impl Turnover {
 }
 
 /// Returns the id of a machine's node; `None` if it is not up or belongs to no cluster.
-fn id_of(cluster: &Cluster, machine: usize) -> Option<u64> {
+pub(super) fn id_of(cluster: &Cluster, machine: usize) -> Option<u64> {
     cluster.node(machine).map(|node| node.status().node_id).filter(|id| *id > 0)
 }
 
-fn machine_of(cluster: &Cluster, node: NodeId) -> Option<usize> {
+pub(super) fn machine_of(cluster: &Cluster, node: NodeId) -> Option<usize> {
     (0..cluster.nodes()).find(|machine| id_of(cluster, *machine) == Some(node.0))
 }
 

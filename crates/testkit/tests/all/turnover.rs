@@ -10,6 +10,10 @@ use super::sim::{assert_good, for_each};
 /// Seeds of runs with faults; `make campaign` has more.
 const SEEDS: std::ops::RangeInclusive<u64> = if cfg!(debug_assertions) { 1..=1 } else { 1..=6 };
 
+/// Seeds of kills in moves, one for each step; `make steps` has more.
+const STEP_SEEDS: std::ops::RangeInclusive<u64> =
+    if cfg!(debug_assertions) { 3..=3 } else { 1..=12 };
+
 /// Runs a cluster that begins with `nodes` nodes and gets `spares` more.
 fn run(seed: u64, nodes: usize, spares: usize, faults: &[FaultKind]) -> Report {
     let options = Options {
@@ -48,6 +52,11 @@ fn nodes_come_and_go_while_those_who_take_part_are_killed() {
         was_lost.fetch_or(report.trace.lines().iter().any(is_loss), Ordering::Relaxed);
     });
     assert!(was_lost.into_inner() || cfg!(debug_assertions), "no joint membership lost a voter");
+}
+
+#[test]
+fn a_move_ends_alike_if_one_of_its_parties_is_killed_at_any_step() {
+    for_each(STEP_SEEDS, |seed| assert_good(&run_with(seed, Options::with_kill_in_move(seed))));
 }
 
 #[test]
