@@ -37,8 +37,9 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
 .DEFAULT_GOAL := help
 .PHONY: help build cluster stop wipe start kill pause resume restart pids status logs \
         test lint verify fix bench bench-engine storm-storage simulate campaign determinism \
-        leases torture availability lifetimes trials abuse fuzz score defects ci conformance \
-        bench-etcd bench-plan upgrade-test test-rest test-console test-patroni coverage
+        leases steps torture availability lifetimes trials abuse fuzz score defects ci \
+        conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
+        coverage
 
 help: ## list the verbs
 	@awk -F':.*## ' '/^[a-z -]+:.*## /{n = split($$1, verbs, " "); \
@@ -109,14 +110,18 @@ leases: ## no stale read under wrong clocks, pauses, restarts (SCHEDULES= SEED=f
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate leases $(or $(SCHEDULES),5000) $(SEED)
 
+steps: ## driver, leader, source or target is killed at each step of a move (RUNS=200 SEED=first)
+	@$(PROGRAMS)
+	@$(PROGRAM)/simulate steps $(or $(RUNS),200) $(SEED)
+
 determinism: ## same seed, same trace to the byte, in two processes (SEEDS= SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate same $(or $(SEEDS),4) $(SEED)
 
-torture: ## real processes under every workload and nemesis (MINUTES=10 SEED= ONLY=kind,kind)
+torture: ## real processes, every workload and nemesis (MINUTES=10 SEED= ONLY=kind,kind WITH=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture run --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) \
-		$(if $(ONLY),--only $(ONLY))
+		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH))
 
 upgrade-test: ## three nodes from the released version to this one, back and forward (SEED=)
 	@$(PROGRAMS)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! torture run [--minutes 10] [--seconds 90] [--events 0] [--seed 1000] [--only kind,…]
-//!             [--stand 4] [--strikes 2]
+//!             [--with kind,…] [--stand 4] [--strikes 2]
 //! torture availability [--events 30] [--only kill,pause,isolate,transfer,stop]
 //! torture leases [--grants 5000] [--seed 1]
 //! torture abuse [--seconds 60] [--seed 1]
@@ -53,10 +53,21 @@ impl Options {
 
     /// Returns the elements of `all` that `--only` names, or all of them without that option.
     fn only<T: Copy>(&self, all: &[T], name_of: impl Fn(T) -> String) -> Result<Vec<T>> {
-        let Some(text) = self.0.get("only") else { return Ok(all.to_vec()) };
+        let named = self.named("only", all, name_of)?;
+        Ok(if named.is_empty() { all.to_vec() } else { named })
+    }
+
+    /// Returns the elements of `all` that `option` names; none without it.
+    fn named<T: Copy>(
+        &self,
+        option: &str,
+        all: &[T],
+        name_of: impl Fn(T) -> String,
+    ) -> Result<Vec<T>> {
+        let Some(text) = self.0.get(option) else { return Ok(Vec::new()) };
         let one = |name: &str| {
             let mut found = all.iter().copied().filter(|one| name_of(*one) == name);
-            found.next().with_context(|| format!("--only {name}: there is no such thing"))
+            found.next().with_context(|| format!("--{option} {name}: there is no such thing"))
         };
         text.split(',').map(one).collect()
     }
@@ -91,7 +102,7 @@ async fn command(arguments: &[String]) -> Result<bool> {
 }
 
 async fn torture(rest: &[String]) -> Result<bool> {
-    let known = ["minutes", "seconds", "events", "seed", "only", "stand", "strikes"];
+    let known = ["minutes", "seconds", "events", "seed", "only", "with", "stand", "strikes"];
     let options = Options::of(rest, &known)?;
     let minutes = options.number("minutes", 10)?;
     let torture = Torture {
@@ -99,6 +110,7 @@ async fn torture(rest: &[String]) -> Result<bool> {
         time: Duration::from_secs(options.number("seconds", minutes * 60)?),
         events: usize::try_from(options.number("events", 0)?)?,
         kinds: options.only(&Kind::ALL, |kind| kind.to_string())?,
+        partners: options.named("with", &Kind::ALL, |kind| kind.to_string())?,
         stand: Duration::from_secs(options.number("stand", 4)?),
         strikes: usize::try_from(options.number("strikes", 2)?)?,
     };

@@ -59,10 +59,11 @@ impl SmallDisk {
     /// # Errors
     /// If the file system is not a volume.
     pub async fn freeze(&self, time: Duration) -> Result<()> {
-        // A separate process, so that the volume thaws even if this one ends.
+        // A separate process and group, so that the volume thaws even if this one is interrupted.
         const SCRIPT: &str = r#"fsfreeze -f "$1" && sleep "$2" && fsfreeze -u "$1""#;
         let mut freeze = tokio::process::Command::new("sh");
         freeze.args(["-c", SCRIPT, "sh"]).arg(&self.0.place).arg(time.as_secs().to_string());
+        freeze.process_group(0);
         let status = freeze.status().await?;
         ensure!(status.success(), "the volume cannot be frozen");
         Ok(())

@@ -11,7 +11,7 @@
 //! | `load` | mass expiry, slow consumers, huge and malformed requests, flood of connections |
 //! | `resources` | file descriptors and memory at their limit |
 //! | `snapshot` | a node killed while it receives a snapshot, a snapshot that arrives damaged |
-//! | `turnover` | nodes that join, leave or are replaced, replicas that move, kills while they do |
+//! | `turnover` | nodes that join, even a single one, leave or are replaced; moves, kills in them |
 //!
 //! Owns: how each fault is injected, ended, and proven to have taken effect.
 //! Must never know: what clients ask meanwhile, what is concluded from their history.
@@ -228,13 +228,14 @@ pub enum Kind {
     ReplaceNode,
     MoveReplicas,
     KillInMove,
+    GrowFromOne,
     OtherVersion,
 }
 
 impl Kind {
     /// All kinds that a torture draws from. [`Kind::OtherVersion`] is missing, because it needs
     /// nodes that started with another version.
-    pub const ALL: [Self; 41] = [
+    pub const ALL: [Self; 42] = [
         Self::KillLeader,
         Self::Isolate,
         Self::Pause,
@@ -271,6 +272,7 @@ impl Kind {
         Self::Halves,
         Self::ConnectionFlood,
         Self::Bandwidth,
+        Self::GrowFromOne,
         Self::DiskBusy,
         Self::CorruptTable,
         Self::CorruptJournal,
@@ -315,12 +317,21 @@ impl Kind {
             Self::FewFiles | Self::LittleMemory => 6,
             Self::KillInSnapshot | Self::CorruptSnapshot => 7,
             Self::OtherVersion => 8,
-            Self::DrainNode | Self::ReplaceNode | Self::MoveReplicas | Self::KillInMove => 9,
+            Self::DrainNode
+            | Self::ReplaceNode
+            | Self::MoveReplicas
+            | Self::KillInMove
+            | Self::GrowFromOne => 9,
         }
     }
 
     /// Whether the two kinds can act at the same time.
     pub fn goes_with(self, other: Self) -> bool {
+        // A single voter has no other to transfer leadership to.
+        if [self, other].contains(&Self::GrowFromOne) && [self, other].contains(&Self::LeaderStorm)
+        {
+            return false;
+        }
         let (one, other) = (self.family().min(other.family()), self.family().max(other.family()));
         // Families 3 and 4 would fill and destroy the same disk. With families 4 and 7, one node
         // would be destroyed and another waiting for a snapshot, which leaves a cluster of three
@@ -347,6 +358,8 @@ impl Kind {
             // Each node reaches another majority, or notices late that a connection is dead.
             Self::MajorityRing | Self::Bridge | Self::OneWay | Self::HalfOpen => size,
             Self::Halves => size / 2,
+            // The newcomers do not vote yet, so any other fault may strike the only voter.
+            Self::GrowFromOne => size / 2,
             Self::Loss | Self::Delay | Self::Reset | Self::Bandwidth | Self::DiskBusy => 0,
             Self::DrainNode | Self::MoveReplicas | Self::KillInMove => 0,
             _ if matches!(self.family(), 2 | 5) => 0,

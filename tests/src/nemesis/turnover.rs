@@ -1,12 +1,12 @@
 //! Nodes that join and leave, and replicas that move between them.
 //!
-//! Each nemesis ends with as many nodes as before, and all ranges whole. Nemeses beside it strike
-//! while the new node joins, the old one is drained, or replicas move.
+//! Each nemesis ends with all ranges whole, and with as many nodes as before unless there was only
+//! one. Nemeses beside it strike while the new node joins, the old one is drained, or replicas move.
 
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use async_trait::async_trait;
 use holdfast_wire::v1;
 use tokio::time::{sleep, timeout};
@@ -20,6 +20,9 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Longest wait for a node to begin a move while other faults stand. It waits a second itself for
 /// those that are silent.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// The period in which a single voter becomes three, in milliseconds after the others have joined.
+const GROWTH_FROM_MS: u64 = 59_000;
+const GROWTH_WITHIN_MS: u64 = 2_500;
 /// Maximum number of attempts in a row to begin the first move.
 const ATTEMPTS_MAX: usize = 20;
 /// Number of moves whose effect on writes is measured.
@@ -33,7 +36,8 @@ pub(super) fn of(kind: Kind) -> Box<dyn Nemesis> {
     match kind {
         Kind::ReplaceNode => Box::new(Replace::default()),
         Kind::DrainNode => Box::new(Drain::default()),
-        Kind::KillInMove => Box::new(Kills),
+        Kind::KillInMove => Box::new(Kills::default()),
+        Kind::GrowFromOne => Box::new(Growth),
         _ => Box::new(Moves::default()),
     }
 }
@@ -43,6 +47,8 @@ pub(super) fn of(kind: Kind) -> Box<dyn Nemesis> {
 pub struct Turnovers {
     /// Number of nemeses of this family that took effect.
     pub count: usize,
+    /// Number of parties of moves that were killed while a strike stood.
+    pub kills: usize,
     /// The longest time without an acknowledged write to a range, for each move of a replica.
     pub stalls: Vec<Duration>,
     /// Replicas that each joining node took, as a multiple of the cluster's mean.
@@ -53,6 +59,7 @@ impl Turnovers {
     /// Adds the figures of another run.
     pub fn add(&mut self, other: Self) {
         self.count += other.count;
+        self.kills += other.kills;
         self.stalls.extend(other.stalls);
         self.shares.extend(other.shares);
     }
@@ -61,6 +68,9 @@ impl Turnovers {
 impl fmt::Display for Turnovers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} turnovers", self.count)?;
+        if self.kills > 0 {
+            write!(f, ", {} parties killed", self.kills)?;
+        }
         if !self.stalls.is_empty() {
             let mut stalls = self.stalls.clone();
             stalls.sort_unstable();
@@ -124,6 +134,32 @@ impl Nemesis for Replace {
         let is_there = new != self.lost;
         field.turnovers.count += usize::from(is_there);
         Ok(Proof::of(is_there, format!("node {new} has replaced {}, which is lost", self.lost)))
+    }
+}
+
+/// Adds two nodes to a single one. On healing, waits until every range has three voters.
+struct Growth;
+
+#[async_trait(?Send)]
+impl Nemesis for Growth {
+    async fn install(&mut self, field: &mut Field<'_>) -> Result<()> {
+        ensure!(field.cluster.size() == 1, "the cluster has {} nodes", field.cluster.size());
+        for _ in 0..2 {
+            field.cluster.add_node().await?;
+        }
+        // Another fault strikes shortly before, while or after the voters change.
+        sleep(Duration::from_millis(GROWTH_FROM_MS + field.random.below(GROWTH_WITHIN_MS))).await;
+        Ok(())
+    }
+
+    async fn heal(&mut self, field: &mut Field<'_>) -> Result<Proof> {
+        field.cluster.settled(0).await.context("two nodes join")?;
+        let mut is_there = true;
+        for range in field.ranges()?.into_iter().chain([SYSTEM_RANGE]) {
+            is_there &= field.cluster.hosts(range).await?.len() == field.cluster.size();
+        }
+        field.turnovers.count += usize::from(is_there);
+        Ok(Proof::of(is_there, "one node has become three"))
     }
 }
 
@@ -239,27 +275,81 @@ enum Party {
     Target,
 }
 
-/// Adds a node; on healing kills each party of a move while it lasts, one in each move. Then the
-/// node leaves.
-struct Kills;
+impl Party {
+    const ALL: [Self; 4] = [Self::Driver, Self::Leader, Self::Source, Self::Target];
+
+    /// Returns the number of this party of `moved`. Nodes that other faults affect are not asked,
+    /// since they may not answer.
+    async fn node(self, field: &mut Field<'_>, moved: &v1::Move) -> Result<usize> {
+        let is_among = |replicas: &[v1::Replica], id| replicas.iter().any(|r| r.node_id == id);
+        for i in field.free() {
+            let Ok(status) = field.cluster.status(i).await else { continue };
+            let leads =
+                |range| status.replicas.iter().any(|r| r.range_id == range && r.role == "leader");
+            let is_it = match self {
+                Self::Driver => leads(SYSTEM_RANGE),
+                Self::Leader => leads(moved.range_id),
+                Self::Source => is_among(&moved.remove, status.node_id),
+                Self::Target => is_among(&moved.add, status.node_id),
+            };
+            if is_it {
+                return Ok(i);
+            }
+        }
+        bail!("no free node is the {self:?}")
+    }
+}
+
+/// Adds a node, and kills a party of each move that it can begin, whatever other faults stand. On
+/// healing kills each party once more, one in each move. Then the node leaves.
+#[derive(Default)]
+struct Kills {
+    /// Number of kills before the healing.
+    count: usize,
+}
 
 #[async_trait(?Send)]
 impl Nemesis for Kills {
     async fn install(&mut self, field: &mut Field<'_>) -> Result<()> {
-        field.cluster.add_node().await.map(drop)
+        field.cluster.add_node().await?;
+        field.cluster.settled(0).await.context("a node joins")
+    }
+
+    async fn step(&mut self, field: &mut Field<'_>) -> Result<()> {
+        let (range, pick) = any_replica(field)?;
+        let free = field.free();
+        let asked = free.get(field.random.below(free.len().max(1) as u64) as usize);
+        let Some(asked) = asked else { return Ok(()) };
+        let begun = field.cluster.begin_move_by(*asked, range, pick);
+        let Ok(Ok(moved)) = timeout(PATIENCE, begun).await else { return Ok(()) };
+        let party = Party::ALL[field.random.below(Party::ALL.len() as u64) as usize];
+        let Ok(node) = party.node(field, &moved).await else { return Ok(()) };
+        if field.take_this(node) {
+            field.cluster.node_mut(node).kill()?;
+            field.cluster.node_mut(node).start()?;
+            // It may end again on a full disk; that nemesis starts it then.
+            let _ = field.cluster.answers(node).await;
+            field.give_back(&[node]);
+            self.count += 1;
+        }
+        Ok(())
     }
 
     async fn heal(&mut self, field: &mut Field<'_>) -> Result<Proof> {
         field.cluster.settled(0).await?;
         let mut is_under_way = false;
-        for party in [Party::Driver, Party::Leader, Party::Source, Party::Target] {
+        for party in Party::ALL {
             let killed = kill(field, party).await;
             is_under_way |= killed.with_context(|| format!("{party:?} killed in a move"))?;
         }
         field.cluster.dismiss_last().await?;
         field.cluster.settled(0).await.context("the added node has left")?;
         field.turnovers.count += usize::from(is_under_way);
-        let words = "driver, leader, source and target were killed, each in another move";
+        field.turnovers.kills += self.count;
+        let words = format!(
+            "{} kills in moves; then driver, leader, source and target, each in another move",
+            self.count
+        );
         Ok(Proof::of(is_under_way, words))
     }
 }
@@ -275,22 +365,12 @@ async fn kill(field: &mut Field<'_>, party: Party) -> Result<bool> {
     let moved = moved.await?;
     sleep(Duration::from_millis(field.random.below(KILL_AFTER_MAX_MS))).await;
     let moves = field.cluster.moves().await?.moves;
-    let node_of = |replicas: &[v1::Replica]| replicas.first().map_or(0, |replica| replica.node_id);
-    let node = match party {
-        Party::Driver => leader(field, SYSTEM_RANGE).await?,
-        Party::Leader => leader(field, range).await?,
-        Party::Source => field.cluster.number_of(node_of(&moved.remove)).await?,
-        Party::Target => field.cluster.number_of(node_of(&moved.add)).await?,
-    };
+    let node = eventually(LIMIT, async || party.node(field, &moved).await).await?;
     field.cluster.node_mut(node).kill()?;
     field.cluster.node_mut(node).start()?;
     field.cluster.answers(node).await?;
     field.cluster.settled(0).await?;
     Ok(moves.iter().any(|other| other.range_id == range))
-}
-
-async fn leader(field: &Field<'_>, range: u64) -> Result<usize> {
-    eventually(LIMIT, async || field.cluster.leader(range).await).await
 }
 
 /// Returns a random range of the load, and a number that selects one of its replicas.
@@ -316,7 +396,7 @@ mod tests {
         let mut all = Turnovers { count: 2, ..Turnovers::default() };
         assert_eq!(all.to_string(), "2 turnovers");
         let stalls = (1..=4).map(|n| Duration::from_millis(10 * n)).collect();
-        all.add(Turnovers { count: 1, stalls, shares: vec![0.9, 1.04] });
+        all.add(Turnovers { count: 1, kills: 0, stalls, shares: vec![0.9, 1.04] });
         assert_eq!(
             all.to_string(),
             "3 turnovers, write stall in 4 moves p50 20 ms p99 40 ms max 40 ms, a joining node \

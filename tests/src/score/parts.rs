@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use holdfast_testkit::sim::KillInMove;
+
 use super::table::Row;
 use super::{Outcome, after, before};
 use crate::torture::SIZED_FROM;
@@ -60,6 +62,8 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<Part> {
         Part::new("schedules", format!("{simulate} leases 5000 {seed}"), schedules),
         Part::new("moves", format!("{} --only turnover --scale 4", program("trials")), moves),
         Part::new("turnover", turnover_command(&torture, seed), turnover),
+        Part::new("steps", format!("{simulate} steps 200 {seed}"), steps),
+        Part::new("pairs", pairs_command(&torture, seed), pairs),
         Part::new("storage", storage_command(seed), storage),
         Part::new("defects", "make --no-print-directory defects", defects),
         Part::new("availability", format!("{torture} availability --events 30"), availability),
@@ -86,6 +90,14 @@ fn fuzz_command() -> String {
 /// One run with both nemeses that measure something: the torture of all kinds may end before them.
 fn turnover_command(torture: &str, seed: u64) -> String {
     format!("{torture} run --seconds 1 --only drain-node,move-replicas --strikes 2 --seed {seed}")
+}
+
+/// Every way in which nodes come and go, beside a partition, a full disk and a pause.
+fn pairs_command(torture: &str, seed: u64) -> String {
+    format!(
+        "{torture} run --seconds 1 --strikes 1 --seed {seed} --with isolate,disk-full,pause \
+         --only drain-node,replace-node,move-replicas,kill-in-move,grow-from-one"
+    )
 }
 
 fn storage_command(seed: u64) -> String {
@@ -166,6 +178,29 @@ fn turnover(outcome: &Outcome) -> Vec<Row> {
     vec![
         most("write stall in moves under a full load, p99", after(line, "p99"), 5_000.0, "ms"),
         most("replicas of a joining node", before(line, "of an even share"), 1.3, "× the mean"),
+    ]
+}
+
+fn steps(outcome: &Outcome) -> Vec<Row> {
+    let line = outcome.line("steps: ").unwrap_or_default();
+    vec![
+        least("kills at the steps of a move", before(line, "kills"), 200.0),
+        least("… pairs of step and party", before(line, "pairs"), KillInMove::CASES as f64),
+        none("… that went wrong", before(line, "bad"), "runs"),
+    ]
+}
+
+fn pairs(outcome: &Outcome) -> Vec<Row> {
+    let line = outcome.line("torture: ").unwrap_or_default();
+    vec![
+        least(
+            "turnovers beside a partition, a full disk, a pause",
+            before(line, "turnovers"),
+            15.0,
+        ),
+        least("… parties of moves killed meanwhile", before(line, "parties killed"), 1.0),
+        least("… nemeses in these pairs", before(line, "nemeses"), 30.0),
+        unbroken(line, "… violations", &["linearizable", "lost", "watches"]),
     ]
 }
 
@@ -302,6 +337,12 @@ mod tests {
                 "torture: 1 runs, 2 nemeses, 9 operations, 9 events, 0 failed, seed 7; judged: \
                  lost 4; 2 turnovers, write stall in 3 moves p50 40 ms p99 90 ms max 90 ms, a \
                  joining node took 1.04 of an even share at most (wished: 1.3)",
+            ),
+            ("steps", "steps: 200 kills survived, 48 pairs of step and party, 0 bad"),
+            (
+                "pairs",
+                "torture: 15 runs, 30 nemeses, 9 operations, 9 events, 0 failed, seed 7; judged: \
+                 linearizable 7, lost 4, watches 9; 15 turnovers, 4 parties killed",
             ),
             (
                 "moves",

@@ -17,18 +17,21 @@
 
 mod etcd;
 mod hashes;
+mod order;
 mod run;
 mod sum;
 mod upgrade;
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures_util::future::LocalBoxFuture;
 use holdfast_testkit::Random;
 
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
+
+use order::Order;
 
 pub use run::{Strike, run};
 pub use sum::{Figures, Sum};
@@ -52,6 +55,9 @@ pub struct Torture {
     pub events: usize,
     /// The kinds of nemeses to use; empty for all.
     pub kinds: Vec<Kind>,
+    /// If there are any, each of the kinds strikes together with each of these, and never alone. The
+    /// torture does not end before.
+    pub partners: Vec<Kind>,
     /// Duration of each strike.
     pub stand: Duration,
     /// Number of strikes in a run.
@@ -66,7 +72,8 @@ pub fn options(nodes: usize) -> Options {
 
 /// Like [`options`], with memtables and logs as long as they are in production.
 fn usual(nodes: usize) -> Options {
-    Options::nodes(nodes)
+    let options = if nodes == 1 { Options::single() } else { Options::nodes(nodes) };
+    options
         .linked()
         .small_disk(nodes, SMALL_DISK_BYTES)
         .set("disk.read_only_below_bytes=33554432")
@@ -74,38 +81,10 @@ fn usual(nodes: usize) -> Options {
         .set("disk.check_interval_ms=100")
 }
 
-/// The order of a torture's nemeses: each of them alone, then pairs without end.
-struct Order {
-    kinds: Vec<Kind>,
-    next: usize,
-}
-
-impl Order {
-    /// Shuffles the kinds, so that a short torture does not always use the same ones.
-    fn of(mut kinds: Vec<Kind>, random: &mut Random) -> Self {
-        for at in (1..kinds.len()).rev() {
-            kinds.swap(at, random.below(at as u64 + 1) as usize);
-        }
-        Self { kinds, next: 0 }
-    }
-
-    fn strike(&mut self, random: &mut Random) -> Strike {
-        let first = self.kinds[self.next % self.kinds.len()];
-        let is_alone = self.next < self.kinds.len();
-        self.next += 1;
-        let partners: Vec<Kind> =
-            self.kinds.iter().copied().filter(|kind| kind.goes_with(first)).collect();
-        if is_alone || partners.is_empty() {
-            return Strike { kinds: vec![first] };
-        }
-        Strike { kinds: vec![first, partners[random.below(partners.len() as u64) as usize]] }
-    }
-}
-
 impl Torture {
     /// Returns the number of nodes and the options of the cluster `number`, counted from 0.
-    fn cluster(&self, number: usize) -> (usize, Options) {
-        let nodes = if number.is_multiple_of(2) { 3 } else { 5 };
+    fn cluster(&self, number: usize, is_single: bool) -> (usize, Options) {
+        let nodes = if is_single { 1 } else { [3, 5][number % 2] };
         let options = match number % 4 {
             _ if self.seed < SIZED_FROM => options(nodes),
             // The journal has to fit on the small disk, whose node flushes once it is half full.
@@ -132,26 +111,35 @@ impl Torture {
     }
 
     async fn go_unboxed(&self, say: &mut dyn FnMut(&str)) -> Result<Sum> {
+        ensure!(self.strikes > 0, "strikes of a run: at least 1, given 0");
         let began = Instant::now();
         let mut random = Random::new(self.seed);
         let kinds = if self.kinds.is_empty() { Kind::ALL.to_vec() } else { self.kinds.clone() };
-        let mut order = Order::of(kinds, &mut random);
+        let mut order = Order::of(kinds, &self.partners, &mut random)?;
         let mut sum = Sum::new(self.seed);
         let mut number = 0;
+        let is_over = |order: &Order, sum: &Sum| {
+            !order.owes_pairs() && self.is_over(began.elapsed(), sum.events())
+        };
         for clusters in 0.. {
-            if self.is_over(began.elapsed(), sum.events()) {
+            if is_over(&order, &sum) {
                 break;
             }
-            let (nodes, options) = self.cluster(clusters);
+            let (nodes, options) = self.cluster(clusters, order.next().needs_single_node());
             let mut cluster = Cluster::start(&options).await?;
             for _ in 0..RUNS_PER_CLUSTER {
-                if number > 0 && self.is_over(began.elapsed(), sum.events()) {
+                let fits = order.next().needs_single_node() == (cluster.size() == 1);
+                if !fits || (number > 0 && is_over(&order, &sum)) {
                     break;
                 }
                 number += 1;
                 let strikes = self.strikes_on(&cluster, &mut order, &mut random, &mut sum);
+                if strikes.is_empty() {
+                    continue;
+                }
                 let seed = self.seed.wrapping_mul(1_000_003).wrapping_add(number);
-                let is_last = strikes.iter().any(Strike::is_destructive);
+                // With an empty directory, a node that began alone would found another cluster.
+                let is_last = nodes == 1 || strikes.iter().any(Strike::is_destructive);
                 let names: Vec<String> = strikes.iter().map(ToString::to_string).collect();
                 let names = names.join(", ");
                 let done = run(&mut cluster, seed, &strikes, self.stand).await;
@@ -168,7 +156,8 @@ impl Torture {
         Ok(sum)
     }
 
-    /// Returns the strikes of one run; a destructive one is always the last.
+    /// Returns the strikes of one run; a destructive one is always the last, and one that needs a
+    /// single node the only one.
     fn strikes_on(
         &self,
         cluster: &Cluster,
@@ -178,11 +167,13 @@ impl Torture {
     ) -> Vec<Strike> {
         let mut strikes: Vec<Strike> = Vec::new();
         // The loop is bounded, because some kinds can always be injected.
-        for _ in 0..order.kinds.len() + self.strikes {
-            if strikes.len() >= self.strikes || strikes.iter().any(Strike::is_destructive) {
+        for _ in 0..Kind::ALL.len() + self.strikes {
+            let is_last = |strike: &Strike| strike.is_destructive() || strike.needs_single_node();
+            let fits = order.next().needs_single_node() == (cluster.size() == 1);
+            if !fits || strikes.len() >= self.strikes || strikes.iter().any(is_last) {
                 break;
             }
-            let mut strike = order.strike(random);
+            let mut strike = order.take(random);
             strike.kinds.retain(|kind| match kind.obstacle(cluster) {
                 Some(why) => {
                     sum.skip(*kind, why);
@@ -204,7 +195,15 @@ mod tests {
 
     fn torture(seed: u64) -> Torture {
         let (time, stand) = (Duration::from_secs(60), Duration::ZERO);
-        Torture { seed, time, events: 10, kinds: Vec::new(), stand, strikes: 1 }
+        Torture {
+            seed,
+            time,
+            events: 10,
+            kinds: Vec::new(),
+            partners: Vec::new(),
+            stand,
+            strikes: 1,
+        }
     }
 
     #[test]
@@ -217,7 +216,7 @@ mod tests {
     #[test]
     fn clusters_of_later_seeds_alternate_between_usual_sizes_and_limited_compactions() {
         let cluster = |seed, number| {
-            let (nodes, options) = torture(seed).cluster(number);
+            let (nodes, options) = torture(seed).cluster(number, false);
             (nodes, format!("{options:?}"))
         };
         for number in 0..4 {

@@ -67,6 +67,11 @@ impl Strike {
         self.kinds.iter().any(|kind| kind.is_destructive())
     }
 
+    /// Whether it needs a cluster of a single node.
+    pub fn needs_single_node(&self) -> bool {
+        self.kinds.contains(&Kind::GrowFromOne)
+    }
+
     /// Whether more than half of `size` nodes can go on working together.
     fn leaves_majority(&self, size: usize) -> bool {
         let struck: usize = self.kinds.iter().map(|kind| kind.struck_max(size)).sum();
@@ -109,8 +114,9 @@ pub async fn run(
     let keyspace = format!("torture-{seed:x}");
     let admin = cluster.client().await?.with_deadline(ADMIN_DEADLINE)?;
     let history = Some(History::Duration(HISTORY));
-    // With a replica on every node, a majority of nodes is also a majority of replicas.
-    let replicas = u32::try_from(cluster.size())?;
+    // With a replica on every node, a majority of nodes is also a majority of replicas. A single
+    // node is about to become three.
+    let replicas = u32::try_from(cluster.size().max(3))?;
     admin.cluster().create_keyspace(&keyspace, RANGES, replicas, history).await?;
     let client = admin.keyspace(&keyspace).with_deadline(DEADLINE)?;
     let load = Load::start(&client, plan(seed, strikes));
@@ -271,6 +277,7 @@ mod tests {
         assert!(of(5, &[Kind::Pause, Kind::Isolate]));
         assert!(!of(5, &[Kind::KillAll]));
         assert!(of(3, &[Kind::Halves]));
+        assert!(of(3, &[Kind::GrowFromOne]) && !of(3, &[Kind::GrowFromOne, Kind::Pause]));
         assert!(!of(4, &[Kind::MoveReplicas, Kind::Halves]), "two on each side");
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_testkit::workload::Plan;
+use holdfast_testkit::workload::{Kind, Plan};
 use holdfast_tests::{Cluster, Load, Options, busy, eventually, refusal, scenario};
 use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, NodeStanding};
 
@@ -23,10 +23,11 @@ async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
     Ok(())
 }
 
-/// Starts clients that work slowly enough to go on until the end of a test.
+/// Starts clients of every workload, which work slowly enough to go on until the end of a test.
 async fn work(cluster: &Cluster) -> Result<Load> {
     let client = cluster.client().await?.with_deadline(Duration::from_secs(10))?;
-    let plan = Plan { pause_max: Duration::from_millis(100), ..busy(1) };
+    let pause_max = Duration::from_millis(100);
+    let plan = Plan { kinds: Kind::ALL.into(), pause_max, ..busy(1) };
     Ok(Load::start(&Load::keyspace(&client, "load", 4).await?, plan))
 }
 
