@@ -1,7 +1,7 @@
 //! Nodes that join and leave, and replicas that move between them.
 //!
 //! Each nemesis ends with all ranges whole, and with as many nodes as before unless there was only
-//! one. Nemeses beside it strike while the new node joins, the old one is drained, or replicas move.
+//! one. Nemeses beside it strike while a new node joins, an old one is drained, or replicas move.
 
 use std::fmt;
 use std::time::Duration;

@@ -55,8 +55,8 @@ pub struct Torture {
     pub events: usize,
     /// The kinds of nemeses to use; empty for all.
     pub kinds: Vec<Kind>,
-    /// If there are any, each of the kinds strikes together with each of these, and never alone. The
-    /// torture does not end before.
+    /// If there are any, each of the kinds strikes together with each of these, and never alone.
+    /// The torture does not end before.
     pub partners: Vec<Kind>,
     /// Duration of each strike.
     pub stand: Duration,

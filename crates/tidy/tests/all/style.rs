@@ -248,7 +248,9 @@ fn a_panic_in_a_task_that_a_request_leaves_behind_does_not_end_the_node() {
             count += 1;
             // Either the task is contained, or it waits for one that is.
             let task = [*line, lines.get(number + 1).copied().unwrap_or_default()].concat();
-            if !task.contains("contain(") && !task.contains("Err(Panicked(") {
+            let is_contained = task.contains("contain(") || task.contains("Err(Panicked(");
+            // A connection belongs to no request; it contains each of its own.
+            if !is_contained && !task.contains("connection::serve(") {
                 found.push(format!("{}:{}", file.path, number + 1));
             }
         }
