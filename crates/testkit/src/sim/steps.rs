@@ -167,6 +167,8 @@ struct Move<'a> {
     target: NodeId,
     /// The replica that comes, once it is planned.
     newcomer: ReplicaId,
+    /// An entry of range 0 at which the move was planned.
+    planned_at: LogIndex,
     /// The last machines that were seen to lead range 0 and the range.
     leaders: [usize; 2],
     /// The time since which the voters change, if they do.
@@ -198,12 +200,23 @@ impl<'a> Move<'a> {
         order(cluster, "mover", async move |client| {
             client.cluster().move_replica(range, source.1, Some(target)).await.map(drop)
         });
-        let (newcomer, leaders, joint_since) = (ReplicaId(0), [0; 2], None);
-        let mut moved =
-            Self { invariants, range, before, source, target, newcomer, leaders, joint_since };
-        let planned = |cluster: &Cluster| System::read(cluster)?.newcomer(range);
+        let planned = |cluster: &Cluster| {
+            let system = System::read(cluster)?;
+            Some((system.newcomer(range)?, system.index))
+        };
+        let mut moved = Self {
+            invariants,
+            range,
+            before,
+            source,
+            target,
+            newcomer: ReplicaId(0),
+            planned_at: LogIndex::default(),
+            leaders: [0; 2],
+            joint_since: None,
+        };
         moved.until(cluster, "the move is planned", |_, cluster| planned(cluster).is_some())?;
-        moved.newcomer = planned(cluster).expect("it is as it was a moment ago");
+        (moved.newcomer, moved.planned_at) = planned(cluster).expect("it was a moment ago");
         Ok(moved)
     }
 
@@ -249,7 +262,9 @@ impl<'a> Move<'a> {
     /// calm.
     fn end(&mut self, cluster: &mut Cluster, is_withdrawn: bool) -> Result<(), Violation> {
         self.until(cluster, "nothing is left of the move", |moved, cluster| {
-            System::read(cluster).is_some_and(|system| system.is_at_rest(moved.range))
+            // The only replica that knew of the move may have been killed.
+            let system = System::read(cluster).filter(|system| system.index >= moved.planned_at);
+            system.is_some_and(|system| system.is_at_rest(moved.range))
         })?;
         let mut expected: BTreeSet<ReplicaId> = self.before.members.keys().copied().collect();
         if !is_withdrawn {
