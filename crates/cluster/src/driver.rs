@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{Decision, NodeState, Picture, Plan, plan_moves};
+use holdfast_placement::{Cause, Decision, NodeState, Picture, Plan, plan_moves};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
@@ -70,8 +70,23 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
     let mut picture = picture(records, heard)?;
     sizes.complete(&mut picture);
     let mut plan = plan_moves(&picture);
+    if is_creating(records) {
+        plan.decisions.retain(|decision| !begins_balance(records, decision));
+    }
     plan.decisions.extend(orphans(records, &picture));
     Some(plan)
+}
+
+/// Whether a keyspace is being created. The picture has only those of its ranges that have a leader
+/// already, so the loads may seem uneven.
+fn is_creating(records: &Records) -> bool {
+    records.keyspaces.values().any(|record| record.value.creating && !record.value.dropping)
+}
+
+/// Whether `decision` begins a move that only evens out the loads.
+fn begins_balance(records: &Records, decision: &Decision) -> bool {
+    let Decision::Move { range, planned_move, .. } = decision else { return false };
+    planned_move.cause == Cause::Balance && !records.moves.contains_key(range)
 }
 
 impl System {
@@ -222,11 +237,15 @@ fn log(decision: &Decision) {
 mod tests {
     use holdfast_model::ReplicaId;
     use holdfast_placement::Reason;
-    use holdfast_wire::peer::v1::NodeReport;
-    use holdfast_wire::system::v1::{Cluster, ReplicaRecord, replica_record};
+    use holdfast_wire::peer::v1::{LedRange, NodeReport};
+    use holdfast_wire::system::v1::{
+        Cluster, KeyspaceRecord, RangeRecord, ReplicaRecord, replica_record,
+    };
+    use holdfast_wire::v1;
+    use prost::Message;
 
     use super::*;
-    use crate::layout::Versioned;
+    use crate::layout::{self, Versioned};
 
     fn records(states: &[node_record::State]) -> Records {
         let cluster = Some(Versioned { value: Cluster::default(), revision: 1 });
@@ -254,6 +273,37 @@ mod tests {
         );
         heard.silences.insert(NodeId(2), Duration::from_secs(1));
         assert!(arrived(&records, &heard).is_empty(), "it has gone again");
+    }
+
+    #[test]
+    fn loads_are_not_evened_out_while_a_keyspace_is_being_created() {
+        let moves = |creating: bool| {
+            let mut records = records(&[node_record::State::Active; 2]);
+            for (id, record) in &mut records.nodes {
+                record.value.node =
+                    Some(v1::Node { id: *id, weight_milli: 1_000, ..<_>::default() });
+            }
+            let mut set = |key: &[u8], value: &[u8]| records.set(key, Some(value), 1).unwrap();
+            let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 1, ..<_>::default() });
+            let keyspace = KeyspaceRecord { keyspace, creating, ..<_>::default() };
+            set(&layout::keyspace_key("new"), &keyspace.encode_to_vec());
+            let mut report = NodeReport { room_bytes: 1 << 40, ..<_>::default() };
+            for id in 1..=8 {
+                let replicas = vec![v1::Replica { id, node_id: 1, voter: true }];
+                let range = v1::Range { id, keyspace_id: 1, replicas, ..<_>::default() };
+                let range = v1::Range { leader_node_id: 1, membership_index: 1, ..range };
+                layout::replica_records(&range)
+                    .into_iter()
+                    .for_each(|(key, value)| set(&key, &value));
+                let record = RangeRecord { range: Some(range) };
+                set(&layout::range_key(RangeId(id)), &record.encode_to_vec());
+                report.led.push(LedRange { range_id: id, term: 1, ..<_>::default() });
+            }
+            let heard = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
+            plan(&records, &heard, &mut Sizes::default()).unwrap().decisions.len()
+        };
+        assert!(moves(false) > 0);
+        assert_eq!(moves(true), 0);
     }
 
     #[test]
