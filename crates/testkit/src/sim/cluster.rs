@@ -347,6 +347,11 @@ impl Cluster {
         self.machines[machine].boots()
     }
 
+    /// Returns how many times the disk of the machine was replaced.
+    pub(super) fn wipes(&self, machine: usize) -> u64 {
+        self.machines[machine].wipes()
+    }
+
     /// Whether the node of a machine may end by itself.
     pub fn is_excused(&self, machine: usize) -> bool {
         self.excused.contains(&machine)

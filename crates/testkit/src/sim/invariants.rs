@@ -4,7 +4,7 @@
 //! * State-machine safety: replicas that have applied the same entries have the same state.
 //! * The applied index of a replica never decreases while its process lives.
 //! * The nodes' own comparisons of replicas find no difference.
-//! * Those of [`members`](super::members).
+//! * Those of [`members`](super::members) and of [`destroyed`](super::destroyed).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use holdfast_model::{RangeId, ReplicaId};
 use holdfast_replica::Role;
 
 use super::cluster::{Cluster, Violation};
+use super::destroyed::{Destroyed, GRACE};
 use super::members::Members;
 use super::system::System;
 use crate::history::StateHash;
@@ -43,6 +44,7 @@ pub(super) struct Invariants {
     equal: u64,
     /// The checker of the ranges' members.
     pub(super) members: Members,
+    destroyed: Destroyed,
 }
 
 impl Invariants {
@@ -63,6 +65,7 @@ impl Invariants {
         }
         self.next_look = cluster.elapsed() + LOOK;
         self.leaders_and_applied(cluster)?;
+        self.destroyed.look(cluster, &self.members, &is_suspect);
         if cluster.elapsed() >= self.next_comparison {
             self.next_comparison = cluster.elapsed() + COMPARE;
             for state in cluster.states(&is_suspect)? {
@@ -71,9 +74,22 @@ impl Invariants {
             no_difference(cluster)?;
             if let Some(system) = System::read_but_for(cluster, &is_suspect) {
                 system.check(&mut self.members)?;
+                self.destroyed.judge(&system, cluster.elapsed().saturating_sub(GRACE))?;
             }
         }
         Ok(())
+    }
+
+    /// Checks the records and the destroyed replicas at the end of a run, when replicas agree.
+    pub(super) fn conclude(
+        &mut self,
+        cluster: &Cluster,
+        is_out: impl Fn(usize) -> bool,
+    ) -> Result<(), Violation> {
+        let Some(system) = System::read_but_for(cluster, &is_out) else { return Ok(()) };
+        system.check(&mut self.members)?;
+        self.destroyed.look(cluster, &self.members, &is_out);
+        self.destroyed.judge(&system, cluster.elapsed())
     }
 
     fn leaders_and_applied(&mut self, cluster: &Cluster) -> Result<(), Violation> {

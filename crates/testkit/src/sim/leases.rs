@@ -84,15 +84,15 @@ pub struct LeaseReport {
 
 /// The observations of all writers and readers.
 #[derive(Debug, Default)]
-struct Observations {
+pub(super) struct Observations {
     /// Acknowledged revisions with their times, both ascending.
     floors: VecDeque<(Duration, u64)>,
-    reads: u64,
+    pub(super) reads: u64,
     follower_reads: u64,
     endangered: u64,
     writes: u64,
     stale: u64,
-    first_stale: Option<String>,
+    pub(super) first_stale: Option<String>,
     /// The node that is cut off from all others.
     isolated: Option<String>,
 }
@@ -121,7 +121,7 @@ impl Observations {
     }
 }
 
-type Ledger = Arc<Mutex<Observations>>;
+pub(super) type Ledger = Arc<Mutex<Observations>>;
 
 /// A kind of read.
 #[derive(Clone, Copy)]
@@ -228,16 +228,7 @@ impl Schedules {
     }
 
     fn play(&mut self, cluster: &mut Cluster, schedules: u64) -> Result<(), Violation> {
-        let ledger = self.ledger.clone();
-        let clock: Arc<dyn Clock> = Arc::new(cluster.true_clock());
-        let beside = move |process: Process| -> BoxFuture<'static, ()> {
-            let beside = Beside { process, clock: clock.clone(), ledger: ledger.clone() };
-            Box::pin(async move {
-                join(beside.write(), beside.read()).await;
-            })
-        };
-        let companion: Companion = Arc::new(beside);
-        cluster.set_companion(&companion);
+        use_every_node(cluster, &self.ledger);
         found(cluster, &self.trace, 1)?;
         for _ in 0..schedules {
             let is_led = |cluster: &Cluster| leads(cluster).is_some();
@@ -348,6 +339,20 @@ impl Schedules {
             _ => {}
         }
     }
+}
+
+/// Runs a writer and a reader beside every node, from its next start on.
+pub(super) fn use_every_node(cluster: &Cluster, ledger: &Ledger) {
+    let ledger = ledger.clone();
+    let clock: Arc<dyn Clock> = Arc::new(cluster.true_clock());
+    let beside = move |process: Process| -> BoxFuture<'static, ()> {
+        let beside = Beside { process, clock: clock.clone(), ledger: ledger.clone() };
+        Box::pin(async move {
+            join(beside.write(), beside.read()).await;
+        })
+    };
+    let companion: Companion = Arc::new(beside);
+    cluster.set_companion(&companion);
 }
 
 fn name(machine: usize) -> String {

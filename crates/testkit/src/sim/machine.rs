@@ -80,6 +80,7 @@ struct State {
     disk: SimDisk,
     clock: Arc<SimClock>,
     boots: u64,
+    wipes: u64,
     /// The newest cluster version that the machine's release supports.
     newest_version: u32,
     /// The state that others see.
@@ -127,6 +128,7 @@ impl Machine {
             disk: empty_disk(options),
             clock: Arc::new(SimClock::new(time.clone())),
             boots: 0,
+            wipes: 0,
             newest_version: NEWEST,
             current: MachineState::Starting,
             seeds: Vec::new(),
@@ -165,6 +167,11 @@ impl Machine {
     /// Returns how many times the machine was started.
     pub(super) fn boots(&self) -> u64 {
         self.state.lock().boots
+    }
+
+    /// Returns how many times the disk was replaced.
+    pub(super) fn wipes(&self) -> u64 {
+        self.state.lock().wipes
     }
 
     pub(super) fn clock(&self) -> Arc<SimClock> {
@@ -235,7 +242,9 @@ impl Machine {
 
     /// Replaces the disk by an empty one; no process may be running.
     pub(super) fn wiped(&self) {
-        self.state.lock().disk = empty_disk(&self.options);
+        let mut state = self.state.lock();
+        state.disk = empty_disk(&self.options);
+        state.wipes += 1;
     }
 
     /// Ends the process immediately; everything it wrote survives.

@@ -113,6 +113,11 @@ impl Members {
         Some(format!("there is older evidence against {replica} of {membership:?}"))
     }
 
+    /// Returns the newest committed membership that was seen of `range`.
+    pub(super) fn last(&self, range: RangeId) -> Option<&MembershipInfo> {
+        self.past.get(&range)?.values().next_back()
+    }
+
     /// Returns the last position of each range.
     pub(super) fn positions(&self) -> BTreeMap<RangeId, LogIndex> {
         let last = |(range, past): (&RangeId, &Past)| Some((*range, *past.last_key_value()?.0));

@@ -16,6 +16,7 @@ mod churn;
 mod clock;
 mod cluster;
 mod coverage;
+mod destroyed;
 mod disks;
 mod etcd;
 mod faults;
@@ -38,6 +39,8 @@ mod run;
 #[cfg(test)]
 mod scenes;
 mod scheduled;
+#[cfg(test)]
+mod shrinking;
 mod steps;
 mod system;
 mod trace;

@@ -18,7 +18,6 @@ use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
 use super::process::Seeded;
-use super::system::System;
 use super::trace::Trace;
 use super::turnover::Turnover;
 use super::verdict;
@@ -270,9 +269,7 @@ impl Storm {
             load.recorder().push(Record::StateHash(state));
             states += 1;
         }
-        if let Some(system) = System::read_but_for(cluster, |machine| out[machine]) {
-            system.check(&mut self.invariants.members)?;
-        }
+        self.invariants.conclude(cluster, |machine| out[machine])?;
         let (elections, equal) = self.invariants.seen();
         cluster
             .say(format_args!("{states} states at the end, {equal} equal, {elections} elections"));

@@ -820,9 +820,17 @@ fn a_watch_that_was_open_before_a_disk_hung_does_not_wait_for_history_on_it() {
 type Checked = Arc<Mutex<Vec<v1::CheckResult>>>;
 
 /// Returns a node's replica of the keyspace's only range.
-fn hosted(node: &Node) -> Option<Arc<Hosted>> {
+pub(super) fn hosted(node: &Node) -> Option<Arc<Hosted>> {
     let hosted = node.registry().hosted();
     hosted.values().find(|hosted| hosted.descriptor.keyspace == KEYSPACE).cloned()
+}
+
+/// Returns the value of the gauge `holdfast_{name}` of a machine's node.
+pub(super) fn gauge(cluster: &Cluster, machine: usize, name: &str) -> u64 {
+    let page = cluster.node(machine).expect("it is up").metrics().render().expect("it renders");
+    let prefix = format!("holdfast_{name} ");
+    let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.expect("the gauge exists").parse().expect("it is a whole number")
 }
 
 /// Compares the replicas of that range again and again, while this node leads it.
@@ -887,7 +895,15 @@ fn a_replica_whose_content_differs_is_found_and_replaced_while_the_range_is_writ
         let last = cluster.nodes() - 1;
         let id = |c: &Cluster| Some(hosted(c.node(last)?.as_ref())?.group.replica);
         let altered = id(cluster);
+        let divergent =
+            |c: &Cluster| (0..c.nodes()).map(|m| gauge(c, m, "divergent_ranges")).sum::<u64>();
+        assert_eq!(divergent(cluster), 0);
         tamper(cluster, last, "steady");
+        cluster.run_until("a node reports the difference", PATIENCE, |c| {
+            let nodes = (0..c.nodes()).filter_map(|machine| c.node(machine));
+            nodes.flat_map(|node| node.problems()).any(|problem| problem.contains(" differs"))
+        })?;
+        assert_eq!(divergent(cluster), 1);
         cluster.run_until("it is being replaced", PATIENCE, |_| {
             let results = results.lock();
             results.iter().any(|result| result.consequence.contains("is being replaced"))
@@ -899,6 +915,8 @@ fn a_replica_whose_content_differs_is_found_and_replaced_while_the_range_is_writ
         results.lock().clear();
         cluster.run_until("its successor is equal", 20 * PATIENCE, |c| {
             are_equal(c) && id(c).is_some() && id(c) != altered
-        })
+        })?;
+        assert_eq!(divergent(cluster), 0);
+        Ok(())
     });
 }

@@ -162,6 +162,11 @@ impl System {
         self.replicas.get(&replica.0).is_some_and(is_active)
     }
 
+    /// Whether `keyspace` exists, and is neither being created nor dropped.
+    pub(super) fn is_in_use(&self, keyspace: u64) -> bool {
+        self.keyspaces.contains(&keyspace)
+    }
+
     /// Whether `range` is whole, and nothing is left of a move.
     pub(super) fn is_at_rest(&self, range: RangeId) -> bool {
         self.ranges.get(&range.0).is_some_and(|known| self.unrest_of(range.0, known).is_none())
