@@ -5,11 +5,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_tests::{Load, Options, Rpc, busy, eventually, scenario};
+use holdfast_tests::{Cluster, Load, Options, Rpc, busy, eventually, scenario};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request;
 use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use holdfast_wire::v1;
+use tokio::task::JoinHandle;
 use tonic::transport::Endpoint;
 
 /// Number of keys that a slow reader counts, in thousands.
@@ -96,22 +97,27 @@ async fn wait_for_a_lock(rpc: Rpc) {
     }
 }
 
+/// Leaves a request pending at node 1, which delays its end; returns the task that waits for it.
+pub async fn delay_the_end(cluster: &Cluster) -> Result<JoinHandle<()>> {
+    let waiting = tokio::spawn(wait_for_a_lock(cluster.rpc(1).await?));
+    let mut locks = cluster.rpc(2).await?.lock();
+    let queued = eventually(Duration::from_secs(20), async || {
+        let asked = v1::LockInspectRequest { name: TAKEN, ..Default::default() };
+        let state = locks.inspect(asked).await?.into_inner().state;
+        ensure!(state.is_some_and(|state| state.waiters == 1), "nobody waits for the lock yet");
+        Ok(())
+    });
+    queued.await?;
+    Ok(waiting)
+}
+
 #[test]
 fn a_node_that_is_about_to_stop_is_handed_no_leadership() {
     scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let (_, range) = cluster.leader_of(&client, "k").await?;
         let leaving = NodeId(cluster.status(1).await?.node_id);
-        // A pending request delays the node's end.
-        let waiting = tokio::spawn(wait_for_a_lock(cluster.rpc(1).await?));
-        let mut locks = cluster.rpc(2).await?.lock();
-        let queued = eventually(Duration::from_secs(20), async || {
-            let asked = v1::LockInspectRequest { name: TAKEN, ..Default::default() };
-            let state = locks.inspect(asked).await?.into_inner().state;
-            ensure!(state.is_some_and(|state| state.waiters == 1), "nobody waits for the lock yet");
-            Ok(())
-        });
-        queued.await?;
+        let waiting = delay_the_end(cluster).await?;
         cluster.node(1).terminate()?;
         let led = eventually(Duration::from_secs(20), async || {
             let others = [cluster.led_by(2).await?, cluster.led_by(3).await?].concat();

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_testkit::workload::{Kind, Plan};
 use holdfast_tests::{Cluster, Load, Options, busy, eventually, refusal, scenario};
-use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, NodeStanding};
+use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, MapRequest, NodeStanding, Range};
+
+use crate::restarts::delay_the_end;
 
 /// Longest time until a removed node that was started again has ended, or a node knows of a change.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -13,8 +15,9 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// Drains and removes node `i`, which ends by itself and is refused when it is started again.
 async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
     let node_id = cluster.status(i).await?.node_id;
-    cluster.drain(node_id).await?;
-    cluster.remove(node_id, 0).await?;
+    cluster.cli().run(&format!("cluster drain {node_id} --wait"))?.expect_code(0)?;
+    // There is no second attempt: the node can be removed as soon as the wait has ended.
+    cluster.cli().run(&format!("cluster remove {node_id}"))?.expect_code(0)?;
     cluster.ends_removed(i).await?;
     let mut node = cluster.take_out(i);
     node.start()?;
@@ -39,9 +42,90 @@ async fn alter(cluster: &Cluster, load: &Load, replicas: u32) -> Result<()> {
     load.acknowledges(50).await
 }
 
+/// Returns the ranges of the keyspace `name` in the order of their ids, as node 1 knows them.
+async fn ranges_of(cluster: &Cluster, name: &str) -> Result<Vec<Range>> {
+    let map = cluster.rpc(1).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let keyspace = map.keyspaces.iter().find(|keyspace| keyspace.name == name);
+    let id = keyspace.with_context(|| format!("the map has no keyspace {name}"))?.id;
+    let mut ranges: Vec<Range> = map.ranges.into_iter().filter(|r| r.keyspace_id == id).collect();
+    ranges.sort_by_key(|range| range.id);
+    Ok(ranges)
+}
+
+fn is_on(range: &Range, node_id: u64) -> bool {
+    range.replicas.iter().any(|replica| replica.node_id == node_id)
+}
+
+/// Creates a keyspace as soon as node `i` has joined, and requires that it begins with replicas
+/// there.
+async fn a_new_keyspace_uses(cluster: &Cluster, i: usize) -> Result<()> {
+    let joined = eventually(LIMIT, async || {
+        let node_id = cluster.status(i).await?.node_id;
+        let nodes = cluster.moves().await?.nodes;
+        let has_joined = nodes.iter().any(|node| node.node_id == node_id && node.state == "active");
+        ensure!(has_joined, "node {i} has not joined: {nodes:?}");
+        Ok(node_id)
+    });
+    let node_id = joined.await?;
+    let admin = cluster.client().await?.with_deadline(LIMIT)?.cluster();
+    admin.create_keyspace("fresh", 4, 0, None).await?;
+    let ranges = eventually(LIMIT, async || ranges_of(cluster, "fresh").await).await?;
+    // A keyspace begins with consecutive ids of replicas, and a move takes an id after all of them.
+    // So it leaves a gap in the ids of any range but the last.
+    let has_not_moved = |range: &Range| {
+        let mut ids: Vec<u64> = range.replicas.iter().map(|replica| replica.id).collect();
+        ids.sort_unstable();
+        ids.is_sorted_by(|id, next| id + 1 == *next)
+    };
+    let mut but_last = ranges.iter().rev().skip(1);
+    let is_used = but_last.any(|range| is_on(range, node_id) && has_not_moved(range));
+    ensure!(is_used, "no range began on node {node_id}: {ranges:?}");
+    admin.drop_keyspace("fresh").await?;
+    Ok(())
+}
+
+/// Moves a replica of the load with the command line, and waits until the cluster has settled.
+async fn move_by_hand(cluster: &Cluster) -> Result<()> {
+    let range = ranges_of(cluster, "load").await?.pop().context("the load has no range")?;
+    let from = range.replicas.first().context("a range without replicas")?.node_id;
+    let mut nodes = cluster.moves().await?.nodes.into_iter().map(|node| node.node_id);
+    let to = nodes.find(|node| !is_on(&range, *node)).context("no node is free")?;
+    let line = format!("cluster move {} --from {from} --to {to}", range.id);
+    cluster.cli().run(&line)?.expect_code(0)?;
+    let moved = eventually(LIMIT, async || {
+        let hosts = cluster.hosts(range.id).await?;
+        ensure!(hosts.contains(&to) && !hosts.contains(&from), "after `{line}`: on {hosts:?}");
+        Ok(())
+    });
+    moved.await?;
+    cluster.settled(0).await
+}
+
+/// Stops node 1 of three, and requires that the others lead its ranges while it still completes a
+/// request. Its replicas run until then, so the others have no reason for an election.
+async fn the_first_hands_over(cluster: &mut Cluster) -> Result<()> {
+    let waiting = delay_the_end(cluster).await?;
+    let led = cluster.led_by(1).await?;
+    ensure!(!led.is_empty(), "node 1 leads nothing");
+    cluster.node(1).terminate()?;
+    let handed_over = eventually(LIMIT, async || {
+        let others = [cluster.led_by(2).await?, cluster.led_by(3).await?].concat();
+        ensure!(led.iter().all(|range| others.contains(range)), "of {led:?}, only {others:?}");
+        Ok(())
+    });
+    handed_over.await?;
+    ensure!(!waiting.is_finished(), "node 1 ended its requests before the others led");
+    waiting.abort();
+    let status = cluster.node_mut(1).ended(LIMIT).await?;
+    ensure!(status.success(), "node 1 ended with {status}");
+    Ok(())
+}
+
 #[test]
 fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
-    scenario(Options::single(), async |cluster| {
+    // A pending request delays a stop for half of this time.
+    let options = Options::single().set("shutdown.deadline_ms=120000");
+    scenario(options, async |cluster| {
         let load = work(cluster).await?;
         load.acknowledges(50).await?;
         for _ in 0..2 {
@@ -51,7 +135,7 @@ fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
         cluster.settled(0).await?;
         load.acknowledges(50).await?;
         load.stop().await?.is_flawless()?;
-        Ok(())
+        the_first_hands_over(cluster).await
     });
 }
 
@@ -60,10 +144,12 @@ fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
     scenario(Options::nodes(3), async |cluster| {
         let load = work(cluster).await?;
         for _ in 0..2 {
-            cluster.add_node().await?;
+            let i = cluster.add_node().await?;
+            a_new_keyspace_uses(cluster, i).await?;
             cluster.settled(0).await?;
             load.acknowledges(50).await?;
         }
+        move_by_hand(cluster).await?;
         for replicas in [5, 3] {
             alter(cluster, &load, replicas).await?;
         }
