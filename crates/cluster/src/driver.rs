@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{Cause, Decision, NodeState, Picture, Plan, plan_moves};
+use holdfast_placement::{Decision, NodeState, Picture, Plan, plan_moves};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
@@ -70,23 +70,8 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
     let mut picture = picture(records, heard)?;
     sizes.complete(&mut picture);
     let mut plan = plan_moves(&picture);
-    if is_creating(records) {
-        plan.decisions.retain(|decision| !begins_balance(records, decision));
-    }
     plan.decisions.extend(orphans(records, &picture));
     Some(plan)
-}
-
-/// Whether a keyspace is being created. The picture has only those of its ranges that have a leader
-/// already, so the loads may seem uneven.
-fn is_creating(records: &Records) -> bool {
-    records.keyspaces.values().any(|record| record.value.creating && !record.value.dropping)
-}
-
-/// Whether `decision` begins a move that only evens out the loads.
-fn begins_balance(records: &Records, decision: &Decision) -> bool {
-    let Decision::Move { range, planned_move, .. } = decision else { return false };
-    planned_move.cause == Cause::Balance && !records.moves.contains_key(range)
 }
 
 impl System {
@@ -275,35 +260,43 @@ mod tests {
         assert!(arrived(&records, &heard).is_empty(), "it has gone again");
     }
 
-    #[test]
-    fn loads_are_not_evened_out_while_a_keyspace_is_being_created() {
-        let moves = |creating: bool| {
-            let mut records = records(&[node_record::State::Active; 2]);
-            for (id, record) in &mut records.nodes {
-                record.value.node =
-                    Some(v1::Node { id: *id, weight_milli: 1_000, ..<_>::default() });
-            }
-            let mut set = |key: &[u8], value: &[u8]| records.set(key, Some(value), 1).unwrap();
-            let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 1, ..<_>::default() });
-            let keyspace = KeyspaceRecord { keyspace, creating, ..<_>::default() };
-            set(&layout::keyspace_key("new"), &keyspace.encode_to_vec());
-            let mut report = NodeReport { room_bytes: 1 << 40, ..<_>::default() };
-            for id in 1..=8 {
-                let replicas = vec![v1::Replica { id, node_id: 1, voter: true }];
-                let range = v1::Range { id, keyspace_id: 1, replicas, ..<_>::default() };
-                let range = v1::Range { leader_node_id: 1, membership_index: 1, ..range };
-                layout::replica_records(&range)
-                    .into_iter()
-                    .for_each(|(key, value)| set(&key, &value));
-                let record = RangeRecord { range: Some(range) };
-                set(&layout::range_key(RangeId(id)), &record.encode_to_vec());
-                report.led.push(LedRange { range_id: id, term: 1, ..<_>::default() });
-            }
-            let heard = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
-            plan(&records, &heard, &mut Sizes::default()).unwrap().decisions.len()
+    /// Returns the number of moves on two nodes while a keyspace is being created. Node 1 leads
+    /// eight of its ranges, and those on the nodes `unled` have no leader yet.
+    fn moves_in_a_creation(unled: &[u64]) -> usize {
+        let mut records = records(&[node_record::State::Active; 2]);
+        for (id, record) in &mut records.nodes {
+            record.value.node = Some(v1::Node { id: *id, weight_milli: 1_000, ..<_>::default() });
+        }
+        let range = |(id, node_id): (u64, &u64)| {
+            let replicas = vec![v1::Replica { id, node_id: *node_id, voter: true }];
+            v1::Range { id, keyspace_id: 1, replicas, ..<_>::default() }
         };
-        assert!(moves(false) > 0);
-        assert_eq!(moves(true), 0);
+        let planned: Vec<_> = (1..).zip([1; 8].iter().chain(unled)).map(range).collect();
+        let mut set = |key: &[u8], value: &[u8]| records.set(key, Some(value), 1).unwrap();
+        let mut report = NodeReport { room_bytes: 1 << 40, ..<_>::default() };
+        for range in planned.iter().take(8) {
+            let id = range.id;
+            let range = v1::Range { leader_node_id: 1, membership_index: 1, ..range.clone() };
+            layout::replica_records(&range).into_iter().for_each(|(key, value)| set(&key, &value));
+            let record = RangeRecord { range: Some(range) };
+            set(&layout::range_key(RangeId(id)), &record.encode_to_vec());
+            report.led.push(LedRange { range_id: id, term: 1, ..<_>::default() });
+        }
+        let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 1, ..<_>::default() });
+        let keyspace = KeyspaceRecord { keyspace, creating: true, planned, ..<_>::default() };
+        set(&layout::keyspace_key("new"), &keyspace.encode_to_vec());
+        let heard = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
+        plan(&records, &heard, &mut Sizes::default()).unwrap().decisions.len()
+    }
+
+    #[test]
+    fn new_ranges_count_as_load_before_they_have_a_leader() {
+        assert_eq!(moves_in_a_creation(&[2; 8]), 0);
+    }
+
+    #[test]
+    fn a_creation_that_never_ends_does_not_stop_balance() {
+        assert!(moves_in_a_creation(&[1]) > 0);
     }
 
     #[test]

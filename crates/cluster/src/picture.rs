@@ -10,6 +10,7 @@ use holdfast_wire::system::v1::NodeRecord;
 
 use super::layout::Records;
 use super::recorded;
+use super::refound::is_led;
 
 /// Room of a node that has not reported any: enough. The leader of a range asks it before it sends.
 pub(super) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
@@ -113,10 +114,19 @@ pub(super) fn picture(records: &Records, heard: &NodeReports) -> Option<Picture>
     Some(Picture {
         nodes: nodes.collect(),
         ranges: ranges(records, heard),
+        unfounded: unfounded(records),
         next_replica: ReplicaId(cluster.next_replica_id),
         dead_after: heard.dead_after,
         now: heard.now,
     })
+}
+
+/// Returns the nodes of each planned range that no leader has published yet.
+fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
+    let keyspaces = records.keyspaces.values().map(|record| &record.value);
+    let creating = keyspaces.filter(|record| record.creating && !record.dropping);
+    let unled = creating.flat_map(|record| &record.planned).filter(|range| !is_led(records, range));
+    unled.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
 }
 
 /// Returns the ranges that have been published by a leader and are not being dropped.

@@ -199,6 +199,7 @@ fn empty(nodes: &[v1::Node]) -> Picture {
     Picture {
         nodes: nodes.iter().map(|described| (NodeId(described.id), node(described))).collect(),
         ranges: BTreeMap::new(),
+        unfounded: Vec::new(),
         next_replica: ReplicaId(REPLICA_ID_MIN),
         dead_after: DEAD_AFTER,
         now: Duration::ZERO,

@@ -77,6 +77,11 @@ impl Loads {
         let usual_replica = [1.0, squares / sizes().sum::<f64>().max(1.0)];
         let mut loads = Self { nodes, zones, total: [0.0; 2], usual_replica };
         picture.ranges.values().for_each(|range| loads.count(picture, range));
+        let empty = amounts(&Range::default());
+        for node in picture.unfounded.iter().flatten() {
+            loads.total = sum(loads.total, empty);
+            loads.carry(*node, empty);
+        }
         let [replicas, bytes] = loads.total;
         let takers = loads.nodes.iter().filter(|load| load.takes_replicas).count().max(1);
         loads.total = [replicas.max(1.0), bytes.max(BYTES_MIN * takers as f64)];
@@ -200,9 +205,9 @@ fn zone_parts(picture: &Picture) -> BTreeMap<&str, f64> {
     }
     let nodes: u64 = zones.values().map(|zone| zone.nodes).sum();
     let weights: u64 = zones.values().map(|zone| zone.weight).sum();
-    let ranges = picture.ranges.iter();
-    let wanted = ranges.map(|(id, range)| nodes.min(picture.voters_wanted(*id, range) as u64));
-    let wanted: Vec<u64> = wanted.collect();
+    let wanted = picture.ranges.iter().map(|(id, range)| picture.voters_wanted(*id, range));
+    let wanted = wanted.chain(picture.unfounded.iter().map(Vec::len));
+    let wanted: Vec<u64> = wanted.map(|voters| nodes.min(voters as u64)).collect();
     let total = (wanted.iter().sum::<u64>() * REPLICA) as f64;
     let by_weight = |zone: &Zone| total * zone.weight as f64 / weights as f64;
     let all: Vec<Zone> = zones.values().copied().collect();

@@ -119,6 +119,9 @@ pub struct Picture {
     pub nodes: BTreeMap<NodeId, Node>,
     /// All ranges that have a published copy and are not being dropped.
     pub ranges: BTreeMap<RangeId, Range>,
+    /// The nodes of each new range that has had no leader yet. Its replicas count as load, and
+    /// cannot move.
+    pub unfounded: Vec<Vec<NodeId>>,
     /// The next replica id to take.
     pub next_replica: ReplicaId,
     /// The silence after which a node is replaced.

@@ -95,8 +95,10 @@ impl Planner<'_> {
             let is_needed = self.is_needed(id, range, planned_move, newcomer);
             return (!is_needed).then_some(Reason::NewcomerIsLost(host));
         }
+        // The clock of the driver that planned the move may have been far ahead.
+        let is_new = self.picture.now.abs_diff(planned_move.since) < BEGUN_AFTER;
         // What has arrived takes up room itself.
-        let may_arrive = range.copy.is_learner(newcomer) || self.age(planned_move) < BEGUN_AFTER;
+        let may_arrive = range.copy.is_learner(newcomer) || is_new;
         let needed = if may_arrive { 0 } else { room_needed(range.bytes.unwrap_or_default()) };
         let is_full = node.room_bytes <= needed && !range.caught_up.contains(&newcomer);
         is_full.then_some(Reason::NoRoom(host))

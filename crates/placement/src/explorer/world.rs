@@ -143,6 +143,7 @@ impl World {
         Picture {
             nodes: (1..=scenario.nodes).map(|id| (NodeId(id), node(id))).collect(),
             ranges: [(RANGE, range)].into(),
+            unfounded: Vec::new(),
             next_replica: ReplicaId(self.replicas().last().map_or(0, |id| id.0 + 1)),
             dead_after: Duration::from_secs(1),
             now: Duration::ZERO,

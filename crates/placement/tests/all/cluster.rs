@@ -44,6 +44,7 @@ impl Cluster {
         let picture = Picture {
             nodes,
             ranges: BTreeMap::new(),
+            unfounded: Vec::new(),
             next_replica: ReplicaId(1_000),
             dead_after: DEAD_AFTER_DEFAULT,
             now: Duration::from_secs(1_000_000),

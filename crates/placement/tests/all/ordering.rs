@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, homes, order,
+    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, homes, order, plan_moves,
 };
 
 use super::cluster::node;
@@ -76,4 +76,17 @@ fn new_ranges_begin_on_nodes_that_answer_or_can_do_without_the_others() {
     assert_eq!(hosts(&cluster, 3), [1, 2, 3], "a full node still votes");
     cluster.node_mut(2).state = NodeState::Removed;
     assert_eq!(hosts(&cluster, 3), [1, 3], "what is acknowledged is on two disks");
+}
+
+#[test]
+fn keyspaces_that_are_created_at_the_same_time_do_not_choose_the_same_nodes() {
+    let mut cluster = cluster(&[""; 6]);
+    for id in (2..14).map(RangeId) {
+        let nodes = homes(&cluster.picture, &[(id, 3)]).into_values();
+        cluster.picture.unfounded.extend(nodes);
+    }
+    for (id, nodes) in (2..).map(RangeId).zip(std::mem::take(&mut cluster.picture.unfounded)) {
+        cluster.found(id, &nodes, 3, 0);
+    }
+    assert_eq!(plan_moves(&cluster.picture).decisions, []);
 }

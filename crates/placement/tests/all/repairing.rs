@@ -270,6 +270,8 @@ fn a_move_ends_if_the_newcomer_is_damaged_or_its_node_leaves_is_lost_or_full() {
     assert_eq!(plan_moves(&full.picture).decisions, [], "a part of it may have arrived");
     full.picture.now += Duration::from_secs(10);
     assert_eq!(reason(&full), Reason::NoRoom(to), "the leader does not begin to send 1 GiB");
+    full.picture.now -= Duration::from_secs(3600);
+    assert_eq!(reason(&full), Reason::NoRoom(to), "it was planned by a wrong clock");
     full.range_mut(1).copy.members.extend(planned_move(&plan).unwrap().add.clone());
     assert_eq!(plan_moves(&full.picture).decisions, [], "the rest still fits");
     full.node_mut(to.0).room_bytes = 0;
