@@ -176,7 +176,7 @@ fn moves(outcome: &Outcome) -> Vec<Row> {
 fn turnover(outcome: &Outcome) -> Vec<Row> {
     let line = outcome.line("torture: ").unwrap_or_default();
     vec![
-        most("write stall in moves under a full load, p99", after(line, "p99"), 5_000.0, "ms"),
+        most("write stall in moves under a full load, p99", after(line, "p99"), 200.0, "ms"),
         most("replicas of a joining node", before(line, "of an even share"), 1.3, "× the mean"),
     ]
 }
@@ -401,8 +401,8 @@ mod tests {
             );
             met("turnover", &line)
         };
-        assert_eq!(are_met(5_000, 1.3), [true, true, true]);
-        assert_eq!(are_met(5_001, 1.31), [false, false, true]);
+        assert_eq!(are_met(200, 1.3), [true, true, true]);
+        assert_eq!(are_met(201, 1.31), [false, false, true]);
         let alone = "write stall in 10 moves of a range, p99: 200.01 ms, at most 200.00: MISSED";
         assert_eq!(met("moves", alone), [false, false, false, true]);
     }

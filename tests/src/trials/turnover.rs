@@ -113,7 +113,9 @@ async fn lose(cluster: &mut Cluster, bytes: u64) -> Result<Vec<Figure>> {
     cluster.node_mut(1).kill()?;
     let begun = Instant::now();
     cluster.whole_without(lost, bytes).await?;
-    let took = begun.elapsed().saturating_sub(DEAD_AFTER);
+    let silent = begun.elapsed();
+    let took = silent.checked_sub(DEAD_AFTER);
+    let took = took.with_context(|| format!("a node was replaced after only {silent:?}"))?;
     let most = Duration::from_secs_f64(1.5 * held as f64 / RATE).max(REPAIR_MIN);
     let what = format!("a node with {} MB is replaced, from {DEAD_AFTER:?} on", held / 1_000_000);
     Ok(vec![Figure::seconds(what, took, most)])
