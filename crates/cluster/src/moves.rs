@@ -1,6 +1,6 @@
 //! Moves and the standing of nodes, as this node's copy of range 0 shows them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::{Cause, NodeState, PlannedMove};
@@ -58,14 +58,19 @@ fn moves(records: &Records) -> v1::MovesResponse {
     }
 }
 
-/// Counts what keeps a node from being removed, also replicas that are only planned. Those that it
-/// has to destroy do not: if it never returns, they stay.
+/// Counts what keeps a node from being removed, also replicas that are only planned, and those that
+/// the published copy of a range still names. Those that it only has to destroy do not count: if it
+/// never returns, they stay.
 fn replicas_of(records: &Records, node: NodeId) -> u32 {
-    let holds = |record: &&Versioned<ReplicaRecord>| {
+    let holds = |(_, record): &(&ReplicaId, &Versioned<ReplicaRecord>)| {
         record.value.node_id == node.0 && !is_removed(&record.value)
     };
-    let count = records.replicas.values().filter(holds).count() + unwritten(records, node);
-    u32::try_from(count).unwrap_or(u32::MAX)
+    let active = records.replicas.iter().filter(holds).map(|(id, _)| id.0);
+    let copies = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+    let published = copies.filter(|range| range.leader_node_id != 0).flat_map(|r| &r.replicas);
+    let published = published.filter(|replica| replica.node_id == node.0).map(|replica| replica.id);
+    let held: BTreeSet<u64> = active.chain(published).collect();
+    u32::try_from(held.len() + unwritten(records, node)).unwrap_or(u32::MAX)
 }
 
 /// Counts the replicas planned on a node that have no records yet, since their ranges have none.
@@ -141,6 +146,20 @@ mod tests {
         records.replicas.insert(ReplicaId(1_000), versioned(written));
         records.ranges.insert(RangeId(9), versioned(RangeRecord { range: Some(range) }));
         assert_eq!(replicas_of(&records, NodeId(2)), 1, "counted once");
+    }
+
+    #[test]
+    fn a_drain_lasts_until_no_published_copy_names_the_node() {
+        let mut records = Records::default();
+        let replicas = vec![v1::Replica { id: 1_000, node_id: 2, voter: true }];
+        let range = Some(v1::Range { id: 9, leader_node_id: 1, replicas, ..<_>::default() });
+        records.ranges.insert(RangeId(9), versioned(RangeRecord { range }));
+        // The leader writes the evidence against a replica before it publishes the new members.
+        for state in [1, 2] {
+            let record = ReplicaRecord { state, node_id: 2, range_id: 9, ..<_>::default() };
+            records.replicas.insert(ReplicaId(1_000), versioned(record));
+            assert_eq!(replicas_of(&records, NodeId(2)), 1, "state {state}");
+        }
     }
 
     #[test]
