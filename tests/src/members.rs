@@ -193,7 +193,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns the remaining problem.
-    pub(crate) async fn whole_without(&self, lost: u64, bytes: u64) -> Result<()> {
+    pub async fn whole_without(&self, lost: u64, bytes: u64) -> Result<()> {
         let whole = eventually(limit(bytes), async || {
             sleep(LOOK).await;
             let map = self.admin(lost).await?.map(v1::MapRequest {}).await?.into_inner();

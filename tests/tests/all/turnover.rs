@@ -1,16 +1,21 @@
 //! Nodes join a cluster that is in use, and leave it again.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit::workload::{Kind, Plan};
 use holdfast_tests::{Cluster, Load, Options, busy, eventually, refusal, scenario};
 use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, MapRequest, NodeStanding, Range};
+use tokio::time::sleep;
 
 use crate::restarts::delay_the_end;
 
 /// Longest time until a removed node that was started again has ended, or a node knows of a change.
 const LIMIT: Duration = Duration::from_secs(30);
+/// The shortest `cluster.dead_after_ms` that a node accepts.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+/// Pause between two looks at a cluster that must stay as it is.
+const LOOK: Duration = Duration::from_millis(500);
 
 /// Drains and removes node `i`, which ends by itself and is refused when it is started again.
 async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
@@ -52,6 +57,13 @@ async fn ranges_of(cluster: &Cluster, name: &str) -> Result<Vec<Range>> {
     Ok(ranges)
 }
 
+/// Returns the ids of the ranges that have a replica on the node with the id `node_id`.
+async fn ranges_on(cluster: &Cluster, node_id: u64) -> Result<Vec<u64>> {
+    let map = cluster.rpc(1).await?.cluster().map(MapRequest {}).await?.into_inner();
+    let there = map.ranges.iter().filter(|range| is_on(range, node_id));
+    Ok(there.map(|range| range.id).collect())
+}
+
 fn is_on(range: &Range, node_id: u64) -> bool {
     range.replicas.iter().any(|replica| replica.node_id == node_id)
 }
@@ -64,6 +76,11 @@ async fn a_new_keyspace_uses(cluster: &Cluster, i: usize) -> Result<()> {
         let nodes = cluster.moves().await?.nodes;
         let has_joined = nodes.iter().any(|node| node.node_id == node_id && node.state == "active");
         ensure!(has_joined, "node {i} has not joined: {nodes:?}");
+        // Any node may place the keyspace, and avoids those that it does not reach.
+        for other in 1..i {
+            let reached = cluster.status(other).await?.connected_node_ids;
+            ensure!(reached.contains(&node_id), "node {other} reaches only {reached:?}");
+        }
         Ok(node_id)
     });
     let node_id = joined.await?;
@@ -91,7 +108,13 @@ async fn move_by_hand(cluster: &Cluster) -> Result<()> {
     let mut nodes = cluster.moves().await?.nodes.into_iter().map(|node| node.node_id);
     let to = nodes.find(|node| !is_on(&range, *node)).context("no node is free")?;
     let line = format!("cluster move {} --from {from} --to {to}", range.id);
-    cluster.cli().run(&line)?.expect_code(0)?;
+    // It is refused while that node still has to destroy an earlier replica of the range.
+    let ordered = eventually(LIMIT, async || {
+        sleep(LOOK).await;
+        cluster.cli().run(&line)?.expect_code(0)?;
+        Ok(())
+    });
+    ordered.await?;
     let moved = eventually(LIMIT, async || {
         let hosts = cluster.hosts(range.id).await?;
         ensure!(hosts.contains(&to) && !hosts.contains(&from), "after `{line}`: on {hosts:?}");
@@ -179,5 +202,37 @@ fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
         let is_refused = info.code() == ErrorCode::FailedPrecondition;
         ensure!(is_refused && info.message.contains("add a node"), "{info:?}");
         Ok(())
+    });
+}
+
+#[test]
+fn a_silent_node_is_replaced_only_when_its_maintenance_has_ended() {
+    let dead_after = format!("cluster.dead_after_ms={}", DEAD_AFTER.as_millis());
+    scenario(Options::nodes(4).set(dead_after), async |cluster| {
+        cluster.settled(0).await?;
+        let node_id = cluster.status(4).await?.node_id;
+        cluster.cli().run(&format!("cluster maintain {node_id} 1h"))?.expect_code(0)?;
+        let held = ranges_on(cluster, node_id).await?;
+        ensure!(!held.is_empty(), "node {node_id} has no replicas");
+        cluster.node_mut(4).kill()?;
+        // The cluster gives this reason only for a node that would count as lost otherwise.
+        let reason = format!("node {node_id} is under maintenance");
+        let spared = eventually(DEAD_AFTER + LIMIT, async || {
+            sleep(LOOK).await;
+            let told = cluster.cli().run("cluster status")?.stderr;
+            ensure!(told.lines().any(|l| l.contains("wait") && l.contains(&reason)), "{told}");
+            Ok(())
+        });
+        spared.await?;
+        let end = Instant::now() + DEAD_AFTER;
+        while Instant::now() < end {
+            sleep(LOOK).await;
+            let moves = cluster.moves().await?.moves;
+            ensure!(moves.is_empty(), "replicas move during the maintenance: {moves:?}");
+        }
+        let kept = ranges_on(cluster, node_id).await?;
+        ensure!(kept == held, "of {held:?}, node {node_id} has kept {kept:?}");
+        cluster.cli().run(&format!("cluster maintain {node_id} 0"))?.expect_code(0)?;
+        cluster.whole_without(node_id, 0).await
     });
 }
