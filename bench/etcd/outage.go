@@ -165,7 +165,9 @@ func isRunning(pid int) bool {
 	}
 	// The state follows the name in parentheses.
 	after := bytes.TrimSpace(stat[bytes.LastIndexByte(stat, ')')+1:])
-	return !bytes.HasPrefix(after, []byte("Z"))
+	// It is that of the first thread. The others keep ports and locks until the last has ended.
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	return !bytes.HasPrefix(after, []byte("Z")) || len(threads) > 1
 }
 
 // healthy waits until all servers say that they are.
@@ -218,9 +220,11 @@ type localNodes struct{ o *options }
 
 func (l localNodes) call(verb string) ([]byte, error) {
 	command := exec.Command(l.o.holdfast, "local", verb, "--dir", folderOf(l.o, holdfastSide))
+	var complaint strings.Builder
+	command.Stderr = &complaint
 	said, err := command.Output()
 	if err != nil {
-		return nil, fmt.Errorf("holdfast local %s: %w", verb, err)
+		return nil, fmt.Errorf("holdfast local %s: %w: %s", verb, err, complaint.String())
 	}
 	return said, nil
 }
