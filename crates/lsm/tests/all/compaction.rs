@@ -210,6 +210,21 @@ fn tables_that_overlap_nothing_move_down_without_being_rewritten() {
 }
 
 #[test]
+fn one_short_table_does_not_have_the_long_ones_beside_it_rewritten() {
+    let mut world = World::new(EngineOptions { level0_tables: 3, ..small_options() });
+    for (part, records) in [("a", 60u32), ("b", 60), ("c", 1)] {
+        for n in 0..records {
+            let noise = n.wrapping_mul(2_654_435_761);
+            world.put(&format!("{part}-{n:03}"), &format!("{noise:x}").repeat(8));
+        }
+        world.flush();
+    }
+    let stats = world.engine.stats();
+    assert_eq!((stats.moves, stats.compacted_bytes_out), (3, 0), "{stats:?}");
+    world.check();
+}
+
+#[test]
 fn levels_come_to_their_sizes_and_level_zero_stays_short() {
     let mut world = World::new(small_options());
     for n in 0..6_000u32 {

@@ -43,6 +43,9 @@ const HIDDEN_SHARE: u64 = 8;
 const TOMBSTONE_SHARE_LEVEL0: u64 = 2;
 /// These tombstones have to free at least one in this many of the bytes to be rewritten.
 const FREED_SHARE_LEVEL0: u64 = 64;
+/// Tables of level 0 are moved only if they have, on average, at least one in this many of the
+/// bytes of a full table. Those of memtables that were sealed early (`early.rs`) should have that.
+const MOVED_SHARE: u64 = 8;
 
 /// If space is wanted, at least one in this many of the bytes to be rewritten has to be freed.
 pub(crate) const WANTED_SHARE: u64 = 32;
@@ -347,10 +350,12 @@ impl Picker<'_> {
         let lower = overlapping(self.version.level(output_level), &hull);
         let apart = lower.is_empty() && are_disjoint(&tables);
         let same_format = self.options.compression[0] == self.options.compression[output_level];
-        // Small tables are merged; if they were moved, they would stay small forever.
-        let all_long = tables.iter().all(|t| t.bytes() >= self.options.table_bytes / 4);
+        // Small tables are merged; if they were moved, they would stay small forever. The mean
+        // counts: one small table is no reason to rewrite many long ones.
+        let mean_bytes = self.version.level_bytes(0) / tables.len() as u64;
+        let are_long = mean_bytes >= self.options.table_bytes / MOVED_SHARE;
         let must_change = tables.iter().any(|t| self.refers_to_dead(t) || self.is_foreign(t));
-        if apart && same_format && all_long && !must_change {
+        if apart && same_format && are_long && !must_change {
             let input = Input { level: 0, tables };
             return self.plan(vec![input], output_level, true);
         }
