@@ -75,9 +75,9 @@ pub(crate) struct Seal {
     pub(crate) gate: u64,
 }
 
-/// Operations whose index slots are prefetched before the first of them is inserted: each is a
-/// cache miss of its own, and so the misses overlap.
-const HASHES_AHEAD: usize = 32;
+/// Operations whose index slots and places in the list are prefetched before the first of them is
+/// inserted: each has cache misses of its own, and so the misses overlap.
+const HASHES_AHEAD: usize = skiplist::SEARCHES_MAX;
 
 /// Log entries between two looks up to which a memtable counts as quiet.
 const QUIET_ENTRIES: u64 = 50;
@@ -162,6 +162,10 @@ impl Memtable {
                 list.prefetch(*hash);
             }
             let mut writer = list.writer();
+            // The other families are written at a few places, which the list remembers.
+            if family.keeps_versions() {
+                writer.prefetch_places(now.iter().map(|o| (&o.key[..], o.seq)));
+            }
             for (o, hash) in now.iter().zip(hashes) {
                 let existed = writer.insert(&o.key, hash, o.seq, o.ordinal, o.value.as_ref());
                 assert!(

@@ -35,6 +35,9 @@ use crate::prefetch::prefetch;
 /// Longer values stay in the `Bytes` they came in; copying them would cost more than sharing.
 const INLINE_BYTES_MAX: usize = 4 * 1024;
 
+/// Length of a line of the processor's cache.
+const LINE_BYTES: usize = 64;
+
 const KIND_TOMBSTONE: u8 = 0;
 const KIND_INLINE: u8 = 1;
 const KIND_SHARED: u8 = 2;
@@ -108,6 +111,13 @@ impl Link {
     #[inline]
     pub(super) fn prefetch(&self) {
         prefetch(self.0.load(Sync::Relaxed));
+    }
+
+    /// Prefetches the first `lines` cache lines of the node it points to, and of what follows it.
+    #[inline]
+    pub(super) fn prefetch_lines(&self, lines: usize) {
+        let node = self.0.load(Sync::Relaxed);
+        (0..lines).for_each(|line| prefetch(node.wrapping_byte_add(line * LINE_BYTES)));
     }
 
     /// Prefetches the link itself.

@@ -29,6 +29,13 @@ const HEIGHT_MAX: usize = 12;
 const FINGERS_LOG2: u32 = 7;
 /// A list has one finger until it holds this many nodes: a search of a small list is cheap.
 const FINGERS_FROM_NODES: usize = 2_048;
+/// The most keys whose places are looked for at once.
+pub(super) const SEARCHES_MAX: usize = 32;
+/// Nodes from which on a list is unlikely to be in the processor's cache.
+const COLD_FROM_NODES: usize = 2_048;
+/// Cache lines that hold what a search reads of a node, and a whole record of usual length.
+const SEARCH_LINES: usize = 2;
+const RECORD_LINES: usize = 5;
 
 /// A skip list. See the module's invariants.
 pub(crate) struct SkipList {
@@ -214,7 +221,57 @@ pub(crate) struct Writer<'a> {
     inner: MutexGuard<'a, Inner>,
 }
 
+/// A search that is carried out step by step, in turns with others.
+struct Search<'a> {
+    target: Target<'a>,
+    /// The last node known to be before the target, none for the head.
+    before: Option<NodeRef<'a>>,
+    level: usize,
+}
+
+impl<'a> Search<'a> {
+    /// Passes one node or goes down one level, and prefetches the node of the next step. Returns
+    /// false once the place of the target is found.
+    #[inline]
+    fn step(&mut self, list: &'a SkipList) -> bool {
+        let next = list.link(self.before, self.level).load();
+        if next.is_some_and(|next| self.target.is_after(next)) {
+            self.before = next;
+        } else if self.level == 0 {
+            return false;
+        } else {
+            self.level -= 1;
+        }
+        list.link(self.before, self.level).prefetch_lines(SEARCH_LINES);
+        true
+    }
+}
+
 impl Writer<'_> {
+    /// Brings the nodes into the processor's cache that inserts of these keys and sequence numbers
+    /// will pass; looks at no more than [`SEARCHES_MAX`] of them, and changes nothing.
+    ///
+    /// A search waits for memory at almost every node, and cannot know the next node before. Many
+    /// searches that take their steps in turns wait at the same time.
+    pub(crate) fn prefetch_places<'k>(&self, keys: impl ExactSizeIterator<Item = (&'k [u8], u64)>) {
+        let list = self.list;
+        if keys.len() < 2 || self.inner.log.len() < COLD_FROM_NODES {
+            return;
+        }
+        let mut targets = keys.map(|(key, seq)| list.target(key, seq)).peekable();
+        let last = &self.inner.fingers[self.inner.last].splice;
+        if targets.peek().is_some_and(|first| self.encloses(last, 0, first)) {
+            // The keys seem to come in order, and need no search.
+            return;
+        }
+        let level = list.height.load(Sync::Relaxed) - 1;
+        let search = |target| Search { target, before: None, level };
+        let mut searches: Vec<_> = targets.take(SEARCHES_MAX).map(search).collect();
+        while !searches.is_empty() {
+            searches.retain_mut(|search| search.step(list));
+        }
+    }
+
     /// Inserts an entry; of equal key and sequence number the newest comes first. `hash` is the
     /// hash of the key.
     ///
@@ -418,7 +475,7 @@ impl Cursor {
         let next = self.node().and_then(|node| node.link(0).load());
         if let Some(next) = next {
             // Nodes that follow each other are rarely close in memory.
-            next.link(0).prefetch();
+            next.link(0).prefetch_lines(RECORD_LINES);
         }
         self.node = NodeId::of(next);
     }
@@ -546,6 +603,20 @@ mod tests {
         }
         assert_eq!(list.keys(), before.keys());
         assert!(list.index.bytes() < before.index.bytes(), "it grew in one step");
+    }
+
+    #[test]
+    fn a_search_in_steps_ends_where_a_whole_one_does() {
+        let (list, model) = filled(3_000);
+        let present = model.keys().step_by(7).map(|key| &key[..]);
+        for key in present.chain([&b""[..], b"5-", b"zzz"]) {
+            for seq in [0, 1_500, u64::MAX] {
+                let level = list.height.load(Sync::Relaxed) - 1;
+                let mut search = Search { target: list.target(key, seq), before: None, level };
+                while search.step(&list) {}
+                assert!(search.before == list.seek_before(Some(&search.target)), "{key:?} {seq}");
+            }
+        }
     }
 
     #[test]
