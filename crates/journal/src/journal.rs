@@ -9,7 +9,7 @@ use holdfast_env::sync::{Condvar, Mutex, MutexGuard};
 
 use crate::error::{Error, Result};
 use crate::group::{Entry, GroupId, LogPosition, LogState};
-use crate::queue::Done;
+use crate::queue::{Done, Wake};
 use crate::read;
 use crate::state::State;
 use crate::stats::Stats;
@@ -96,11 +96,11 @@ impl Journal {
     /// Runs `change` under the lock, then wakes the writer if the change gave it work.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
         let mut state = self.lock();
-        let urgent = state.queue.urgent;
+        let was_wanted = state.queue.wants_writer();
         let work = state.has_work();
         let result = change(&mut state)?;
         let turned_up = !state.looks_soon && state.has_work() != work;
-        let wake = state.queue.urgent != urgent || turned_up;
+        let wake = state.queue.wants_writer() != was_wanted || turned_up;
         let parked = wake && std::mem::take(&mut state.parked);
         drop(state);
         if parked {
@@ -124,8 +124,39 @@ impl Journal {
     /// [`Error::Full`](crate::Error::Full): nothing was queued; purge or wait, then retry. Other
     /// caller errors change nothing. After any error `done` is dropped without being called.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
+        self.append_waking(group, entries, done, Wake::Now)
+    }
+
+    /// Appends like [`Journal::append`], for a caller with more appends to come in a moment: the
+    /// writer may sleep on until [`Journal::release`], so that one sync covers them all.
+    ///
+    /// Nothing else waits for the release: any other write takes these entries with it. Without a
+    /// release they are written when the next mark is due, some milliseconds later.
+    ///
+    /// # Errors
+    /// Those of [`Journal::append`].
+    pub fn append_held(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
+        self.append_waking(group, entries, done, Wake::AtRelease)
+    }
+
+    /// Wakes the writer for the entries of all calls of [`Journal::append_held`] so far.
+    pub fn release(&self) {
+        let released = self.change(|state| {
+            state.queue.release();
+            Ok(())
+        });
+        assert!(released.is_ok(), "a release needs nothing");
+    }
+
+    fn append_waking(
+        &self,
+        group: GroupId,
+        entries: Vec<Entry>,
+        done: Done,
+        wake: Wake,
+    ) -> Result<()> {
         // The superseded callback is dropped here, after the lock was released.
-        let outdated = self.change(|state| state.append(group, entries, done))?;
+        let outdated = self.change(|state| state.append(group, entries, done, wake))?;
         drop(outdated);
         Ok(())
     }

@@ -26,6 +26,13 @@ const BUFFER_BYTES_KEPT_MAX: usize = 8 * 1024 * 1024;
 /// Buffers are shrunk if they have more than this many times the room that was needed lately.
 const ROOM_SHARE: usize = 4;
 
+/// The moment at which an append wakes the writer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Wake {
+    Now,
+    AtRelease,
+}
+
 /// A record that waits, or is being written.
 #[derive(Debug)]
 pub(crate) struct Queued {
@@ -112,6 +119,8 @@ pub(crate) struct Queue {
     pub(crate) next_sequence: u64,
     /// Whether a caller waits for the queued records.
     pub(crate) urgent: bool,
+    /// Whether all such callers are content if the writer is woken later.
+    is_held: bool,
     /// The room that was needed since [`Queue::shrink`] was last called.
     needed: Room,
 }
@@ -120,6 +129,27 @@ impl Queue {
     /// Creates an empty queue that numbers records from `next_sequence` on.
     pub(crate) fn starting_at(next_sequence: u64) -> Self {
         Self { next_sequence, ..Self::default() }
+    }
+
+    /// Notes that a caller waits for the queued records.
+    pub(crate) fn urge(&mut self) {
+        (self.urgent, self.is_held) = (true, false);
+    }
+
+    /// Does the same for a caller that will call [`Queue::release`].
+    pub(crate) fn urge_later(&mut self) {
+        self.is_held |= !self.urgent;
+        self.urgent = true;
+    }
+
+    /// Ends what [`Queue::urge_later`] has begun.
+    pub(crate) fn release(&mut self) {
+        self.is_held = false;
+    }
+
+    /// Whether a writer that sleeps has to be woken for the queued records.
+    pub(crate) fn wants_writer(&self) -> bool {
+        self.urgent && !self.is_held
     }
 
     /// Queues a record and returns its sequence number. `previous` is the number of the group's
@@ -192,7 +222,7 @@ impl Queue {
 
     /// Returns everything queued and leaves `empty` in its place.
     pub(crate) fn take(&mut self, empty: Work) -> Work {
-        self.urgent = false;
+        (self.urgent, self.is_held) = (false, false);
         self.needed.bytes = self.needed.bytes.max(self.work.buffer.len());
         self.needed.records = self.needed.records.max(self.work.records.len());
         std::mem::replace(&mut self.work, empty)

@@ -17,7 +17,7 @@ use crate::group::{Entry, Group, GroupId, Kept, LogPosition};
 use crate::ledger::{Ledger, Place};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
 use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX};
-use crate::queue::{Done, Draft, Queue, Queued};
+use crate::queue::{Done, Draft, Queue, Queued, Wake};
 use crate::record::{RecordKind, record_bytes};
 use crate::stats::Stats;
 
@@ -191,6 +191,7 @@ impl State {
         group: GroupId,
         entries: Vec<Entry>,
         done: Done,
+        wake: Wake,
     ) -> Result<Option<Done>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
         let (bytes, largest) = self.check_entries(group, next, &entries)?;
@@ -218,7 +219,10 @@ impl State {
         if self.cache_order.len() > CACHE_LINES_MAX {
             self.sweep_cache_order();
         }
-        self.queue.urgent = true;
+        match wake {
+            Wake::Now => self.queue.urge(),
+            Wake::AtRelease => self.queue.urge_later(),
+        }
         Ok(self.queue.appended(group, done))
     }
 
@@ -250,7 +254,7 @@ impl State {
         check_size("vote", vote.len(), VOTE_BYTES_MAX)?;
         Self::writable(&mut self.groups, &self.poisoned, group)?.vote = Some(vote.clone());
         self.push_kept(group, RecordKind::Vote, LogPosition::default(), vote);
-        self.queue.urgent = true;
+        self.queue.urge();
         self.queue.done(done);
         Ok(())
     }
@@ -274,7 +278,7 @@ impl State {
         self.queue.push(draft, &mut state.last_sequence);
         let sequence = self.queue.next_sequence;
         self.cached_bytes -= state.truncate_from(index, &mut self.ledger, sequence);
-        self.queue.urgent = true;
+        self.queue.urge();
         self.queue.done(done);
         Ok(())
     }
@@ -338,7 +342,7 @@ impl State {
         }
         self.groups.insert(group, Group::new(descriptor.clone()));
         self.push_kept(group, RecordKind::Created, LogPosition::default(), descriptor);
-        self.queue.urgent = true;
+        self.queue.urge();
         self.queue.done(done);
         Ok(())
     }
@@ -358,7 +362,7 @@ impl State {
         let sequence = self.queue.next_sequence;
         self.cached_bytes -= state.release_all(&mut self.ledger, sequence);
         self.committed_waits.remove(&group);
-        self.queue.urgent = true;
+        self.queue.urge();
         self.queue.done(done);
         Ok(())
     }
@@ -392,7 +396,7 @@ impl State {
             self.counters.rewritten_records += 1;
             self.counters.rewritten_bytes += record_bytes(draft.payload.len()) as u64;
             self.queue.push(draft, &mut state.last_sequence);
-            self.queue.urgent = true;
+            self.queue.urge();
         }
     }
 

@@ -18,7 +18,7 @@ use crate::peers::Peers;
 pub struct Deps {
     /// The node's journal; the replica's group exists in it.
     pub journal: Arc<Journal>,
-    /// The end of the journal's syncs, for the replicas of this reactor.
+    /// The way to the journal and back, for the replicas of this reactor.
     pub landing: Landing,
     /// The replica's engine, opened with this journal's durable position.
     pub engine: Arc<Engine>,

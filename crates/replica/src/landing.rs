@@ -1,4 +1,8 @@
-//! Appends that have become durable, on their way to openraft.
+//! The appends of one reactor, on their way to the journal and back to openraft.
+//!
+//! One turn of a reactor appends entries of many ranges. If the first of them woke the journal's
+//! writer, it would get a sync of its own, and the others would wait for the next one. So the
+//! writer is woken at the end of the turn, unless it has been idle for some milliseconds.
 //!
 //! One sync of the journal makes entries of many ranges durable. Reported one by one, each would
 //! wake its reactor from the journal's thread, and the answers to their leaders would travel one by
@@ -6,10 +10,11 @@
 //! together.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use holdfast_env::lock::Mutex;
-use holdfast_journal::Journal;
-use holdfast_runtime::{Handle, spawn_on};
+use holdfast_journal::{Done, Entry, GroupId, Journal};
+use holdfast_runtime::{Handle, spawn_on, yield_now};
 use openraft::storage::IOFlushed;
 
 use crate::raft::types::TypeConfig;
@@ -20,6 +25,8 @@ pub struct Landing(Option<Arc<Lane>>);
 
 struct Lane {
     reactor: Handle,
+    /// Whether a task is about to wake the journal's writer. Only the reactor uses it.
+    is_release_due: AtomicBool,
     /// Appends that are durable since the last sync. A lock, since the journal has a thread of its
     /// own.
     durable: Mutex<Vec<IOFlushed<TypeConfig>>>,
@@ -31,7 +38,7 @@ impl Landing {
     /// # Panics
     /// On a second call.
     pub fn on(journal: &Journal, reactors: impl IntoIterator<Item = Handle>) -> Vec<Self> {
-        let lane = |reactor| Arc::new(Lane { reactor, durable: Mutex::default() });
+        let lane = |reactor| Arc::new(Lane::new(reactor));
         let lanes: Vec<_> = reactors.into_iter().map(lane).collect();
         let landings = lanes.iter().cloned().map(|lane| Self(Some(lane))).collect();
         journal.set_synced(move || lanes.iter().for_each(|lane| lane.land()));
@@ -44,6 +51,28 @@ impl Landing {
         Self(None)
     }
 
+    /// Appends like [`Journal::append`], together with all others of this turn of the reactor. Must
+    /// be called on the reactor.
+    pub(crate) fn append(
+        &self,
+        journal: &Arc<Journal>,
+        group: GroupId,
+        entries: Vec<Entry>,
+        done: Done,
+    ) -> holdfast_journal::Result<()> {
+        let Some(lane) = &self.0 else { return journal.append(group, entries, done) };
+        journal.append_held(group, entries, done)?;
+        if !lane.is_release_due.swap(true, Ordering::Relaxed) {
+            let (own, journal) = (lane.clone(), Arc::downgrade(journal));
+            spawn_on(&lane.reactor, async move {
+                yield_now().await;
+                own.is_release_due.store(false, Ordering::Relaxed);
+                journal.upgrade().inspect(|journal| journal.release());
+            });
+        }
+        Ok(())
+    }
+
     /// Has openraft learn that an append is durable. Must be called by the journal.
     pub(crate) fn add(&self, append: IOFlushed<TypeConfig>) {
         match &self.0 {
@@ -54,6 +83,10 @@ impl Landing {
 }
 
 impl Lane {
+    fn new(reactor: Handle) -> Self {
+        Self { reactor, is_release_due: AtomicBool::new(false), durable: Mutex::default() }
+    }
+
     fn land(&self) {
         let mut durable = std::mem::take(&mut *self.durable.lock());
         if durable.len() <= 1 {
@@ -69,6 +102,13 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::atomic::AtomicU64;
+
+    use bytes::Bytes;
+    use holdfast_env::sim::{SimClock, SimDisk, SimEntropy};
+    use holdfast_journal::{JournalOptions, LogPosition, Step};
+    use holdfast_model::{RangeId, ReplicaId};
     use openraft::async_runtime::Oneshot;
     use openraft_rt_tokio::TokioOneshot;
 
@@ -76,7 +116,7 @@ mod tests {
 
     #[tokio::test]
     async fn appends_are_reported_together_once_their_sync_has_ended() {
-        let lane = Arc::new(Lane { reactor: Handle::current(), durable: Mutex::default() });
+        let lane = Arc::new(Lane::new(Handle::current()));
         let landing = Landing(Some(lane.clone()));
         let mut reported = [(); 2].map(|()| {
             let (sender, reported) = TokioOneshot::channel();
@@ -92,8 +132,51 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_appends_of_each_turn_wake_the_writer_once_after_the_turn() {
+        let (disk, entropy) = (Arc::new(SimDisk::new()), Arc::new(SimEntropy::new(1)));
+        let options = JournalOptions {
+            segment_bytes: 32 << 10,
+            limit_bytes: 16 * (32 << 10),
+            queue_bytes_max: 16 << 10,
+            retention_group_bytes: 16 << 10,
+            ..JournalOptions::default()
+        };
+        let clock = Arc::new(SimClock::default());
+        let (journal, mut writer, _) =
+            Journal::open(disk, entropy, clock, Path::new("/journal"), options).unwrap();
+        let groups = [1, 2].map(|n| GroupId { range: RangeId(n), replica: ReplicaId(1) });
+        for group in groups {
+            journal.create_group(group, Bytes::new(), Box::new(drop)).unwrap();
+        }
+        let wakes = Arc::new(AtomicU64::new(0));
+        let counter = wakes.clone();
+        journal.set_wake(move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+        });
+        let landing = Landing(Some(Arc::new(Lane::new(Handle::current()))));
+        for index in 0..3 {
+            while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
+            wakes.store(0, Ordering::Relaxed);
+            let (landing, journal, seen) = (landing.clone(), journal.clone(), wakes.clone());
+            let append = move |group| {
+                let position = LogPosition { index, ..LogPosition::default() };
+                let entries = vec![Entry { position, payload: Bytes::from("entry") }];
+                landing.append(&journal, group, entries, Box::new(drop)).unwrap();
+                seen.load(Ordering::Relaxed)
+            };
+            assert_eq!(append(groups[0]), 0);
+            let later_in_the_turn = holdfast_runtime::spawn(async move { append(groups[1]) });
+            assert_eq!(later_in_the_turn.await.unwrap(), 0);
+            for _ in 0..4 {
+                yield_now().await;
+            }
+            assert_eq!(wakes.load(Ordering::Relaxed), 1);
+        }
+    }
+
+    #[tokio::test]
     async fn an_append_that_is_alone_needs_no_turn_of_its_reactor() {
-        let lane = Arc::new(Lane { reactor: Handle::current(), durable: Mutex::default() });
+        let lane = Arc::new(Lane::new(Handle::current()));
         let (sender, mut reported) = TokioOneshot::channel();
         Landing(Some(lane.clone())).add(IOFlushed::signal(sender));
         lane.land();

@@ -356,7 +356,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         loop {
             let (part, later) = rest.split_at(count);
             let done = self.completion(if later.is_empty() { &flushed } else { &not_last }, last);
-            match self.journal.append(self.group, part.to_vec(), done) {
+            match self.landing.append(&self.journal, self.group, part.to_vec(), done) {
                 // All together may be more than the journal ever accepts at once.
                 Err(holdfast_journal::Error::Full { .. }) if count > 1 => count /= 2,
                 Err(error @ holdfast_journal::Error::Full { .. }) => {
