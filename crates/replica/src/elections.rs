@@ -128,14 +128,21 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId) {
     if before.leader.map(|(_, node)| node) != Some(lost) || rank.is_none() {
         return;
     }
-    let stagger = QUICK_STAGGER * rank.unwrap_or_default();
-    sleep(inner.lease_left() + LEASE_MARGIN + stagger).await;
+    let after_lease = LEASE_MARGIN + QUICK_STAGGER * rank.unwrap_or_default();
+    sleep(inner.lease_left() + after_lease).await;
     for _ in 0..QUICK_ATTEMPTS_MAX {
-        // An append that arrived meanwhile has renewed the lease: the leader is alive.
-        if !still_lost(inner.leadership.info()) || !inner.lease_left().is_zero() {
+        if !still_lost(inner.leadership.info()) {
             return;
         }
-        if inner.may_campaign() && inner.raft.trigger().elect(true).await.is_err() {
+        // A message has renewed the lease meanwhile. It may have been the leader's last one.
+        let lease_left = inner.lease_left();
+        if !lease_left.is_zero() {
+            sleep(lease_left + after_lease).await;
+            continue;
+        }
+        // A core that waits may be saving a vote: it would then campaign against its own choice.
+        let is_free = inner.may_campaign() && !inner.waiting.is_now();
+        if is_free && inner.raft.trigger().elect(true).await.is_err() {
             return;
         }
         sleep(QUICK_RETRY).await;

@@ -32,6 +32,11 @@ impl Waiting {
         Wait(self)
     }
 
+    /// Whether the core waits. It publishes no new term or role meanwhile.
+    pub(crate) fn is_now(&self) -> bool {
+        self.since_nanos.load(Ordering::Acquire) != u64::MAX
+    }
+
     /// Whether the core has waited for so long that callers must not wait with it.
     pub(crate) fn is_long(&self) -> bool {
         match self.since_nanos.load(Ordering::Acquire) {

@@ -42,6 +42,33 @@ async fn after_the_leader_dies_the_others_elect_one_soon_and_lose_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_voter_that_is_saving_its_vote_does_not_depose_the_leader_it_elects() {
+    for sync_ms in (10..=140).step_by(10) {
+        let mut cluster = Cluster::start(3).await;
+        cluster.put("k", "v").await;
+        cluster.settle().await;
+        let old = cluster.leader().await;
+        let (old, term) = (old.id(), old.replica.leader().term.0);
+        cluster.crash(old, 0).await;
+        cluster.report_lost(old);
+        let stall = |is_stalled| {
+            for node in cluster.nodes.values() {
+                node.journal_stalls.send_replace(is_stalled);
+            }
+        };
+        for _ in 0..2_000 / sync_ms {
+            stall(true);
+            sleep(Duration::from_millis(sync_ms)).await;
+            stall(false);
+            sleep(Duration::from_millis(1)).await;
+        }
+        let elected = cluster.leader().await.replica.leader().term.0;
+        assert_eq!(elected, term + 1, "with syncs of {sync_ms} ms");
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_the_hint_an_ordinary_election_takes_the_dead_leaders_place() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "v").await;
