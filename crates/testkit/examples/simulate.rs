@@ -320,8 +320,9 @@ fn lease_seed(seed: u64, schedules: u64) -> ExitCode {
         println!("BAD: {violation}");
     }
     println!(
-        "{MARK} {} {} {} {} {} {} {} {}",
+        "{MARK} {} {} {} {} {} {} {} {} {}",
         report.schedules,
+        report.asleep,
         report.reads,
         report.endangered,
         report.writes,
@@ -334,7 +335,7 @@ fn lease_seed(seed: u64, schedules: u64) -> ExitCode {
 }
 
 fn leases(schedules: u64, first: u64) -> ExitCode {
-    let (began, sums) = (Instant::now(), Mutex::new([0_u64; 8]));
+    let (began, sums) = (Instant::now(), Mutex::new([0_u64; 9]));
     let bad = AtomicU64::new(0);
     let seeds = schedules.div_ceil(SCHEDULES_PER_SEED);
     let workers = on_all_processors(first, seeds, |seed| {
@@ -352,14 +353,14 @@ fn leases(schedules: u64, first: u64) -> ExitCode {
             append(FAILED, &format!("lease seed {seed}: {why}"));
         }
     });
-    let [played, reads, endangered, writes, elections, follower_reads, stale, millis] =
+    let [played, asleep, reads, endangered, writes, elections, follower_reads, stale, millis] =
         sums.into_inner().expect("nobody panics with the sum");
     let (bad, simulated) = (bad.into_inner(), millis as f64 / 1_000.0);
     println!(
         "{played} lease schedules, {stale} stale of {reads} lease reads, {endangered} of them by \
          leaders that nobody heard, and of {follower_reads} follower reads; {writes} writes, \
-         {elections} terms, {bad} bad seeds, {simulated:.0} simulated seconds, {:.1} per second \
-         on {workers} cores",
+         {elections} terms, {asleep} began asleep, {bad} bad seeds, {simulated:.0} simulated \
+         seconds, {:.1} per second on {workers} cores",
         simulated / began.elapsed().as_secs_f64(),
     );
     code(bad == 0 && stale == 0 && played >= schedules && endangered > 0)

@@ -7,8 +7,11 @@
 //! as well. A lease read is stale if it shows less than was acknowledged before it began. A
 //! follower read is wrong if it shows less than was acknowledged before the age it reports, or if
 //! that age exceeds the requested bound.
+//!
+//! Before some schedules all tasks rest until the range sleeps. Those of each node go on at a
+//! moment of their own, so that a leader may be deposed in its sleep, and asked only then.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +55,11 @@ const ACTS_WITHIN_MS: u64 = 700;
 const ACT_MAX_MS: u64 = 1_300;
 /// Length of a schedule.
 const SCHEDULE: Duration = Duration::from_millis(2_000);
-/// Longest time until the range has a leader again after a schedule.
+/// One in this many schedules begins with a range that sleeps.
+const ASLEEP_EVERY: u64 = 5;
+/// The tasks of a node go on within this part of such a schedule, in milliseconds.
+const RESTS_WITHIN_MS: u64 = 1_800;
+/// Longest time until the range has a leader again after a schedule, or until it sleeps.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 
 /// The result of many schedules on one cluster.
@@ -62,6 +69,8 @@ pub struct LeaseReport {
     pub seed: u64,
     /// Schedules that ran, each with a disturbance.
     pub schedules: u64,
+    /// Those of them that began with a range that slept.
+    pub asleep: u64,
     /// Lease reads that were answered.
     pub reads: u64,
     /// Lease reads that were answered by a node cut off from all others.
@@ -95,6 +104,8 @@ pub(super) struct Observations {
     pub(super) first_stale: Option<String>,
     /// The node that is cut off from all others.
     isolated: Option<String>,
+    /// The nodes whose tasks neither write nor read.
+    resting: BTreeSet<String>,
 }
 
 impl Observations {
@@ -151,6 +162,7 @@ enum Act {
     EndLinks,
     Resume(usize),
     Start(usize),
+    EndRest(usize),
 }
 
 struct Schedules {
@@ -163,6 +175,7 @@ struct Schedules {
     agenda: BTreeMap<(Duration, u64), Act>,
     count: u64,
     played: u64,
+    asleep: u64,
 }
 
 impl Schedules {
@@ -176,6 +189,7 @@ impl Schedules {
             agenda: BTreeMap::new(),
             count: 0,
             played: 0,
+            asleep: 0,
         }
     }
 
@@ -215,6 +229,7 @@ impl Schedules {
         LeaseReport {
             seed: self.seed,
             schedules: self.played,
+            asleep: self.asleep,
             reads: observed.reads,
             endangered: observed.endangered,
             writes: observed.writes,
@@ -230,7 +245,10 @@ impl Schedules {
     fn play(&mut self, cluster: &mut Cluster, schedules: u64) -> Result<(), Violation> {
         use_every_node(cluster, &self.ledger);
         found(cluster, &self.trace, 1)?;
-        for _ in 0..schedules {
+        for number in 1..=schedules {
+            if number.is_multiple_of(ASLEEP_EVERY) {
+                self.rest(cluster)?;
+            }
             let is_led = |cluster: &Cluster| leads(cluster).is_some();
             cluster.run_until("there is a leader", LEADER_MAX, is_led)?;
             let leader = leads(cluster).map_or(0, |(machine, _)| machine);
@@ -240,6 +258,18 @@ impl Schedules {
         let writes = self.ledger.lock().writes;
         let ledger = self.ledger.clone();
         cluster.run_until("writes go on", LEADER_MAX, move |_| ledger.lock().writes > writes)
+    }
+
+    /// Has all tasks rest until the range sleeps, and plans when they go on.
+    fn rest(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        self.ledger.lock().resting = (0..cluster.nodes()).map(name).collect();
+        cluster.run_until("the range sleeps", LEADER_MAX, sleeps)?;
+        self.asleep += 1;
+        for machine in 0..cluster.nodes() {
+            let later = self.below_ms(RESTS_WITHIN_MS);
+            self.plan(cluster, later, Act::EndRest(machine));
+        }
+        Ok(())
     }
 
     /// Runs one schedule.
@@ -332,6 +362,9 @@ impl Schedules {
                 cluster.repair_links();
                 self.ledger.lock().isolated = None;
             }
+            Act::EndRest(machine) => {
+                self.ledger.lock().resting.remove(&name(machine));
+            }
             Act::Resume(machine) => cluster.resume(machine),
             Act::Start(machine) if cluster.state(machine) == MachineState::Down => {
                 cluster.start(machine);
@@ -372,6 +405,15 @@ fn leads(cluster: &Cluster) -> Option<(usize, u64)> {
     (0..cluster.nodes()).filter_map(of_machine).max_by_key(|(_, term)| *term)
 }
 
+/// Whether the range has a leader, and that has no ticks.
+fn sleeps(cluster: &Cluster) -> bool {
+    let leader = leads(cluster).and_then(|(machine, _)| cluster.node(machine));
+    leader.is_some_and(|node| {
+        let hosted = node.registry().hosted();
+        hosted.last_key_value().is_some_and(|(_, hosted)| hosted.replica.status().parked)
+    })
+}
+
 fn call() -> Call {
     Call { identity: Identity::system(), deadline: Deadline::after(CALL_MAX), direct: true }
 }
@@ -390,12 +432,16 @@ struct Beside {
 }
 
 impl Beside {
+    fn is_resting(&self) -> bool {
+        self.ledger.lock().resting.contains(&self.process.name)
+    }
+
     async fn write(&self) {
         let Process { node, brakes, .. } = &self.process;
         loop {
             sleep(PAUSE).await;
             brakes.pass().await;
-            if !is_leading(node) {
+            if !is_leading(node) || self.is_resting() {
                 continue;
             }
             let put = Put { key: KEY.into(), value: Bytes::from_static(b"v"), ..Put::default() };
@@ -416,6 +462,7 @@ impl Beside {
             sleep(if is_leading(node) { PAUSE } else { FOLLOWER_PAUSE }).await;
             brakes.pass().await;
             match turn {
+                _ if self.is_resting() => {}
                 Turn::Lease => self.read_by_lease().await,
                 Turn::Aged => self.read_as_follower(None).await,
                 Turn::Bounded => self.read_as_follower(Some(AGE_MAX)).await,
