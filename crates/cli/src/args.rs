@@ -895,6 +895,8 @@ pub enum Part {
     Encryption,
     /// Puts and `load` on 8, 64 and 256 ranges, compared with one range.
     Ranges,
+    /// The first answers of 1,024 idle ranges, and their new leaders after a node is killed.
+    Many,
 }
 
 /// `holdfast local …`

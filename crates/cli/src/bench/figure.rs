@@ -67,6 +67,26 @@ pub struct Figure {
 }
 
 impl Figure {
+    /// Returns a figure of several nodes or ranges, all of which should stay below `most`.
+    pub fn highest(
+        what: &str,
+        ranges: u32,
+        values: Vec<f64>,
+        unit: &'static str,
+        most: f64,
+    ) -> Self {
+        let spread = Spread::of(values);
+        Self {
+            what: what.into(),
+            ranges,
+            value: spread.map(|spread| spread.high),
+            unit,
+            spread: spread.map(|spread| (spread.low, spread.high)),
+            aim: Some(Aim::Most(most)),
+            ..Self::default()
+        }
+    }
+
     /// Whether it meets its target; `None` if it has none. Errors and missing measurements miss it.
     pub fn keeps_aim(&self) -> Option<bool> {
         let is_within = match self.aim? {

@@ -8,7 +8,7 @@ use holdfast_client::Client;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
 
 use crate::args::BenchArgs;
-use crate::bench::figure::{Aim, Figure, Spread};
+use crate::bench::figure::Figure;
 use crate::bench::nodes::{Nodes, cpu_of};
 use crate::bench::report::{Idle, Report};
 use crate::bench::workload;
@@ -33,7 +33,7 @@ const RANGE_KB_MAX: f64 = 100.0;
 /// Maximum time until an idle range answers its first request, in milliseconds.
 const ANSWER_MS_MAX: f64 = 50.0;
 /// Pause before idle nodes are measured: for ten seconds after a change they are busier.
-const SETTLE: Duration = Duration::from_secs(15);
+pub const SETTLE: Duration = Duration::from_secs(15);
 /// Time limit of the first answers of all ranges together.
 const ANSWERS_LIMIT: Duration = Duration::from_secs(60);
 /// Number of reads of other ranges that open the connections to all nodes.
@@ -57,10 +57,7 @@ struct Seen {
     fresh: Vec<Quiet>,
     /// The same nodes beside [`RANGES_MORE`] more ranges.
     more: Vec<Quiet>,
-    /// Times until the first answers to reads, in milliseconds; one for every other range.
-    reads_ms: Vec<f64>,
-    /// The same for writes and the other ranges.
-    writes_ms: Vec<f64>,
+    first: FirstAnswers,
 }
 
 impl Seen {
@@ -72,28 +69,50 @@ impl Seen {
         let range_kb = grown.map(|bytes| bytes / f64::from(RANGES_MORE) / 1e3).collect();
         let fresh = RANGES_FRESH;
         let more = RANGES_FRESH + RANGES_MORE;
-        vec![
+        let highest = Figure::highest;
+        let of_nodes = [
             highest("idle node", fresh, percent(&self.fresh), "% of a core", PERCENT_FRESH_MAX),
             highest("idle node", more, percent(&self.more), "% of a core", PERCENT_MORE_MAX),
             highest("memory of a new node", fresh, fresh_mb, "MB", FRESH_MB_MAX),
             highest("memory of another empty range", more, range_kb, "KB", RANGE_KB_MAX),
-            highest("first read of a range", more, self.reads_ms.clone(), "ms", ANSWER_MS_MAX),
-            highest("first write to a range", more, self.writes_ms.clone(), "ms", ANSWER_MS_MAX),
-        ]
+        ];
+        of_nodes.into_iter().chain(self.first.figures(more)).collect()
     }
 }
 
-/// Returns a figure of several nodes or ranges, all of which should stay below `most`.
-fn highest(what: &str, ranges: u32, values: Vec<f64>, unit: &'static str, most: f64) -> Figure {
-    let spread = Spread::of(values);
-    Figure {
-        what: what.into(),
-        ranges,
-        value: spread.map(|spread| spread.high),
-        unit,
-        spread: spread.map(|spread| (spread.low, spread.high)),
-        aim: Some(Aim::Most(most)),
-        ..Figure::default()
+/// Times until the first answers of idle ranges, in milliseconds.
+#[derive(Debug, Default)]
+pub struct FirstAnswers {
+    /// Those to reads; one for every other range.
+    reads_ms: Vec<f64>,
+    /// Those to writes, for the other ranges.
+    writes_ms: Vec<f64>,
+}
+
+impl FirstAnswers {
+    /// Sends one request to each of the `ranges` ranges of `keyspace`, one after another: reads and
+    /// writes in turns.
+    ///
+    /// # Errors
+    /// A request fails, or all take too long; no time is added then.
+    pub async fn measure(
+        &mut self,
+        endpoints: &[String],
+        keyspace: &str,
+        ranges: u32,
+    ) -> Result<()> {
+        let answers = first_answers(endpoints, keyspace, ranges);
+        let answers = tokio::time::timeout(ANSWERS_LIMIT, answers).await;
+        let answers = answers.context("first answers of idle ranges")??;
+        self.reads_ms.extend(answers.reads_ms);
+        self.writes_ms.extend(answers.writes_ms);
+        Ok(())
+    }
+
+    /// Returns the figures of reads and of writes, in a cluster with `ranges` ranges.
+    pub fn figures(&self, ranges: u32) -> [Figure; 2] {
+        [("first read of a range", &self.reads_ms), ("first write to a range", &self.writes_ms)]
+            .map(|(what, ms)| Figure::highest(what, ranges, ms.clone(), "ms", ANSWER_MS_MAX))
     }
 }
 
@@ -117,9 +136,7 @@ async fn measure_new(nodes: &Nodes, seconds: u64, seen: &mut Seen) -> Result<()>
     seen.fresh = rest(nodes, RANGES_FRESH, seconds).await;
     let work = async {
         seen.more = rest(nodes, RANGES_FRESH + RANGES_MORE, seconds).await;
-        let answers = tokio::time::timeout(ANSWERS_LIMIT, first_answers(&endpoints)).await;
-        (seen.reads_ms, seen.writes_ms) = answers.context("first answers of idle ranges")??;
-        anyhow::Ok(())
+        seen.first.measure(&endpoints, KEYSPACE, RANGES_MORE).await
     };
     workload::in_keyspace(&endpoints, KEYSPACE, RANGES_MORE, work).await
 }
@@ -148,16 +165,15 @@ async fn rest(nodes: &Nodes, ranges: u32, seconds: u64) -> Vec<Quiet> {
     pids.iter().zip(&before).map(quiet).collect()
 }
 
-/// Sends one request to each range of the unused keyspace, one after another: reads and writes in
-/// turns. Returns the times until the answers to both, in milliseconds.
-async fn first_answers(endpoints: &[String]) -> Result<(Vec<f64>, Vec<f64>)> {
-    let client = Client::builder(endpoints.iter().cloned()).keyspace(KEYSPACE).connect().await?;
+/// Implements [`FirstAnswers::measure`], without its time limit.
+async fn first_answers(endpoints: &[String], keyspace: &str, ranges: u32) -> Result<FirstAnswers> {
+    let client = Client::builder(endpoints.iter().cloned()).keyspace(keyspace).connect().await?;
     let others = client.keyspace(DEFAULT_KEYSPACE);
     for i in 0..CONNECTING_READS {
         others.get(format!("connect-{i}")).await?;
     }
     let (mut reads_ms, mut writes_ms) = (Vec::new(), Vec::new());
-    for (i, key) in (0_u32..).zip(keys(&client.map(), RANGES_MORE)?) {
+    for (i, key) in (0_u32..).zip(keys(&client.map(), keyspace, ranges)?) {
         let begin = Instant::now();
         let times = if i.is_multiple_of(2) {
             client.get(key).await?;
@@ -168,18 +184,18 @@ async fn first_answers(endpoints: &[String]) -> Result<(Vec<f64>, Vec<f64>)> {
         };
         times.push(begin.elapsed().as_secs_f64() * 1e3);
     }
-    Ok((reads_ms, writes_ms))
+    Ok(FirstAnswers { reads_ms, writes_ms })
 }
 
-/// Returns a key for each of the `ranges` ranges of the unused keyspace.
+/// Returns a key for each of the `ranges` ranges of `keyspace`.
 ///
 /// # Errors
 /// The map lacks some of them.
-fn keys(map: &ClusterMap, ranges: u32) -> Result<Vec<String>> {
+fn keys(map: &ClusterMap, keyspace: &str, ranges: u32) -> Result<Vec<String>> {
     let mut keys = BTreeMap::new();
     for i in 0..KEYS_TRIED {
         let key = format!("first-{i}");
-        let range = map.lookup(KEYSPACE, position(key.as_bytes()))?;
+        let range = map.lookup(keyspace, position(key.as_bytes()))?;
         keys.entry(range.id).or_insert(key);
     }
     ensure!(keys.len() == ranges as usize, "{} of {ranges} ranges have a key", keys.len());
@@ -208,8 +224,7 @@ mod tests {
         let good = Seen {
             fresh: nodes([0.4, 0.9, 0.5], 45.0),
             more: nodes([1.2, 1.9, 1.4], 65.0),
-            reads_ms: vec![0.8, 12.0, 1.1],
-            writes_ms: vec![2.0, 49.0],
+            first: FirstAnswers { reads_ms: vec![0.8, 12.0, 1.1], writes_ms: vec![2.0, 49.0] },
         };
         assert_eq!(verdicts(&good), [Some(true); 6]);
         let figures = good.figures();
@@ -218,8 +233,7 @@ mod tests {
         let bad = Seen {
             fresh: nodes([0.4, 3.8, 0.5], 105.0),
             more: nodes([1.2, 15.7, 1.4], 668.0),
-            reads_ms: vec![0.8, 51.0, 1.1],
-            writes_ms: vec![2.0, 190.0],
+            first: FirstAnswers { reads_ms: vec![0.8, 51.0, 1.1], writes_ms: vec![2.0, 190.0] },
         };
         assert_eq!(verdicts(&bad), [Some(false); 6]);
     }
@@ -258,7 +272,7 @@ mod tests {
                 leader: None,
             });
         }
-        assert_eq!(keys(&map, RANGES_MORE).unwrap().len(), RANGES_MORE as usize);
-        assert!(keys(&map, 2 * RANGES_MORE).is_err());
+        assert_eq!(keys(&map, KEYSPACE, RANGES_MORE).unwrap().len(), RANGES_MORE as usize);
+        assert!(keys(&map, KEYSPACE, 2 * RANGES_MORE).is_err());
     }
 }

@@ -6,6 +6,7 @@ mod encryption;
 mod expiry;
 mod figure;
 mod idle;
+mod many;
 mod measured;
 mod nodes;
 mod paired;

@@ -1,9 +1,11 @@
 //! The nodes of a measurement: three, separate from a running local cluster.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use rustix::process::Signal;
 
 use crate::local::{self, Layout, cpu_seconds, kill_all, resident_bytes};
 use crate::{admin, network};
@@ -71,6 +73,29 @@ impl Nodes {
     /// Sends SIGKILL to all nodes at once.
     pub fn kill(&self) {
         kill_all(&self.0);
+    }
+
+    /// Sends SIGKILL to node `i`.
+    pub fn kill_one(&self, i: u16) {
+        if let Some(process) = self.0.process(i) {
+            // If it has ended already, it is as dead as wanted.
+            let _ = process.signal(Signal::KILL);
+        }
+    }
+
+    /// Returns the ids of the ranges that node `i` leads, as it says itself.
+    ///
+    /// # Errors
+    /// The node does not answer.
+    pub async fn ranges_led_by(&self, i: u16) -> Result<BTreeSet<u64>> {
+        let status = admin::status(&self.0.client(i), STATUS_LIMIT).await?;
+        let led = status.replicas.iter().filter(|replica| replica.role == "leader");
+        Ok(led.map(|replica| replica.range_id).collect())
+    }
+
+    /// Returns the client address of node `i`.
+    pub fn endpoint(&self, i: u16) -> String {
+        self.0.client(i)
     }
 
     /// Returns the client addresses.

@@ -15,7 +15,7 @@ use crate::bench::measured::Measured;
 use crate::bench::nodes::Nodes;
 use crate::bench::report::{Report, Row, told};
 use crate::bench::workload::{self, Plan};
-use crate::bench::{echo, encryption, idle, ranges, rest};
+use crate::bench::{echo, encryption, idle, many, ranges, rest};
 use crate::output;
 
 /// Address of the echo server, next to the suite's own nodes.
@@ -202,7 +202,7 @@ pub fn setting(arguments: &BenchArgs) -> String {
 }
 
 /// Returns the parts to measure. Idle nodes come first, whatever the order in `only`, because they
-/// have to be new.
+/// have to be new; the part that kills a node comes last.
 fn parts(only: &[Part]) -> impl Iterator<Item = Part> {
     let is_wanted = move |part: &Part| only.is_empty() || only.contains(part);
     Part::value_variants().iter().copied().filter(is_wanted)
@@ -223,6 +223,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
             Part::Rest => rest::measure(&nodes, arguments, &mut report).await,
             Part::Encryption => encryption::measure(&nodes, arguments, &mut report).await,
             Part::Ranges => ranges::measure(&nodes, arguments, &mut report).await,
+            Part::Many => many::measure(&nodes, &mut report).await,
         };
         if let Err(error) = done {
             let name = part.to_possible_value();
@@ -242,7 +243,8 @@ mod tests {
     #[test]
     fn parts_keep_their_order_and_are_measured_once() {
         let parts = |only: &[Part]| parts(only).collect::<Vec<_>>();
-        let all = [Part::Idle, Part::Workloads, Part::Rest, Part::Encryption, Part::Ranges];
+        let all =
+            [Part::Idle, Part::Workloads, Part::Rest, Part::Encryption, Part::Ranges, Part::Many];
         assert_eq!(parts(&[]), all);
         assert_eq!(parts(&[Part::Ranges, Part::Idle, Part::Ranges]), [Part::Idle, Part::Ranges]);
     }

@@ -1,0 +1,135 @@
+//! A thousand idle ranges: their first answers, and their new leaders after a node is killed.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+use holdfast_model::History;
+
+use crate::bench::figure::{Aim, Figure};
+use crate::bench::idle::{self, FirstAnswers};
+use crate::bench::nodes::Nodes;
+use crate::bench::report::Report;
+use crate::bench::workload;
+use crate::output;
+
+/// The unused keyspaces; one cannot have that many ranges.
+const KEYSPACES: [&str; 4] = ["many1", "many2", "many3", "many4"];
+/// Number of ranges of each keyspace, and of all.
+const RANGES_EACH: u32 = 256;
+const RANGES: u32 = RANGES_EACH * KEYSPACES.len() as u32;
+/// The node that is killed, and those that are left.
+const KILLED: u16 = 1;
+const SURVIVORS: [u16; 2] = [2, 3];
+/// Maximum time until a range of the killed node has another leader, in milliseconds.
+const LED_MS_MAX: f64 = 2_000.0;
+/// Maximum time until a range answers after that, in milliseconds: less than an election takes.
+const SERVED_MS_MAX: f64 = 500.0;
+/// Fewest ranges that the killed node has to lead: half of its share.
+const ORPHANS_MIN: usize = RANGES as usize / 6;
+/// Pause between two questions for the leaders.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// Time after which ranges without a leader end the measurement.
+const LED_LIMIT: Duration = Duration::from_secs(60);
+
+/// The results; empty lists are missing measurements.
+#[derive(Debug, Default)]
+struct Seen {
+    first: FirstAnswers,
+    /// Times from the kill until the ranges that the node led were led again, in milliseconds.
+    led_ms: Vec<f64>,
+    /// The answers after that: a leader counts only if it serves.
+    after_kill: FirstAnswers,
+}
+
+impl Seen {
+    /// Returns all figures, including those that are missing.
+    fn figures(&self) -> Vec<Figure> {
+        let what = "new leader of a killed node's range";
+        let led = Figure::highest(what, RANGES, self.led_ms.clone(), "ms", LED_MS_MAX);
+        let after_kill = self.after_kill.figures(RANGES).map(|figure| Figure {
+            what: format!("{} after the kill", figure.what),
+            aim: Some(Aim::Most(SERVED_MS_MAX)),
+            ..figure
+        });
+        self.first.figures(RANGES).into_iter().chain([led]).chain(after_kill).collect()
+    }
+}
+
+/// Measures the nodes and adds the results to `report`. The ranges stay and one node is down
+/// afterwards, so nothing can be measured after this.
+///
+/// # Errors
+/// A measurement could not run; the others are in the report.
+pub async fn measure(nodes: &Nodes, report: &mut Report) -> Result<()> {
+    let mut seen = Seen::default();
+    let done = measure_all(nodes, &mut seen).await;
+    report.figures.extend(seen.figures());
+    done
+}
+
+async fn measure_all(nodes: &Nodes, seen: &mut Seen) -> Result<()> {
+    output::note(&format!("{RANGES} idle ranges: first answers, then a node is killed"));
+    let endpoints = nodes.endpoints();
+    for keyspace in KEYSPACES {
+        workload::create_keyspace(&endpoints, keyspace, RANGES_EACH, History::default()).await?;
+    }
+    tokio::time::sleep(idle::SETTLE).await;
+    seen.first = first_answers(&endpoints).await?;
+    tokio::time::sleep(idle::SETTLE).await;
+    let orphans = nodes.ranges_led_by(KILLED).await?;
+    ensure!(orphans.len() >= ORPHANS_MIN, "node {KILLED} leads only {} ranges", orphans.len());
+    let killed_at = Instant::now();
+    nodes.kill_one(KILLED);
+    seen.led_ms = led_again(nodes, orphans, killed_at).await?;
+    let survivors = SURVIVORS.map(|i| nodes.endpoint(i));
+    seen.after_kill = first_answers(&survivors).await.context("after the kill")?;
+    Ok(())
+}
+
+/// Sends one request to each range.
+async fn first_answers(endpoints: &[String]) -> Result<FirstAnswers> {
+    let mut answers = FirstAnswers::default();
+    for keyspace in KEYSPACES {
+        answers.measure(endpoints, keyspace, RANGES_EACH).await?;
+    }
+    Ok(answers)
+}
+
+/// Returns for each of the `orphans` the time from `killed_at` until a survivor said that it leads
+/// it, in milliseconds. The question wakes no range.
+async fn led_again(
+    nodes: &Nodes,
+    mut orphans: BTreeSet<u64>,
+    killed_at: Instant,
+) -> Result<Vec<f64>> {
+    let mut times_ms = Vec::new();
+    while !orphans.is_empty() {
+        if killed_at.elapsed() >= LED_LIMIT {
+            bail!("{} ranges have no leader {LED_LIMIT:?} after the kill", orphans.len());
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+        for survivor in SURVIVORS {
+            let led = nodes.ranges_led_by(survivor).await?;
+            let elapsed_ms = killed_at.elapsed().as_secs_f64() * 1e3;
+            times_ms.extend(led.iter().filter(|range| orphans.remove(range)).map(|_| elapsed_ms));
+        }
+    }
+    Ok(times_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_range_decides_and_no_range_is_no_measurement() {
+        let verdict = |led_ms: &[f64]| {
+            let seen = Seen { led_ms: led_ms.to_vec(), ..Seen::default() };
+            seen.figures().iter().find(|f| f.what.starts_with("new leader")).unwrap().keeps_aim()
+        };
+        assert_eq!(verdict(&[800.0, 1_999.0]), Some(true));
+        assert_eq!(verdict(&[800.0, 2_001.0, 900.0]), Some(false));
+        assert_eq!(verdict(&[]), Some(false));
+    }
+}
