@@ -39,11 +39,11 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test lint verify fix bench bench-engine storm-storage simulate campaign determinism \
         leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage
+        coverage bench-profile
 
 help: ## list the verbs
 	@awk -F':.*## ' '/^[a-z -]+:.*## /{n = split($$1, verbs, " "); \
-		for (i = 1; i <= n; i++) printf "  %-12s %s\n", verbs[i], $$2}' $(MAKEFILE_LIST)
+		for (i = 1; i <= n; i++) printf "  %-13s %s\n", verbs[i], $$2}' $(MAKEFILE_LIST)
 
 build: ## build target/release/{holdfast,holdfastd}
 	@test -x $(HOLDFAST) || echo "The first build takes some minutes."
@@ -186,6 +186,9 @@ storm-storage: ## long crash, fault, kill and peer runs (IMAGES= FAULTS= KILLS= 
 
 bench-engine: ## the storage engine beside RocksDB and fjall, restart, expiry (ONLY= SCALE= ROUNDS= REPORT=)
 	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"
+
+bench-profile: ## where the time of a put goes, with 1 to 256 ranges (SECONDS=10 ROUNDS=3)
+	@CARGO="$(CARGO)" bench/profile/run $(SECONDS) $(or $(ROUNDS),3)
 
 bench-plan: ## plans for 50 nodes and 2,000 ranges; nodes are lost, join, and get another weight
 	@$(CARGO) bench --profile dist --quiet -p holdfast-placement --bench plan
