@@ -1,6 +1,7 @@
 //! Elections: the boot delay, quick campaigns after the leader is lost, leadership transfer.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,31 @@ const TRANSFER_POLL: Duration = Duration::from_millis(20);
 const NOT_TAKEN: &str = "the successor did not take over";
 /// The problem of a transfer that openraft's core cannot begin, because it waits for its log.
 const DISK_HANGS: &str = "the disk does not answer";
+
+/// The nodes whose connection is lost. Numbers tell one loss of a node from the next.
+#[derive(Default)]
+pub(crate) struct Losses {
+    nodes: BTreeMap<NodeId, u64>,
+    count: u64,
+}
+
+impl Losses {
+    /// Records that `node` is lost. Returns the number of the loss, unless it was lost already.
+    pub(crate) fn begin(&mut self, node: NodeId) -> Option<u64> {
+        self.count += 1;
+        (*self.nodes.entry(node).or_insert(self.count) == self.count).then_some(self.count)
+    }
+
+    /// Records that `node` is connected again.
+    pub(crate) fn end(&mut self, node: NodeId) {
+        self.nodes.remove(&node);
+    }
+
+    /// Returns the number of the current loss of `node`; `None` if it is not lost.
+    pub(crate) fn of(&self, node: NodeId) -> Option<u64> {
+        self.nodes.get(&node).copied()
+    }
+}
 
 /// Follows openraft's view of the leader.
 pub(crate) async fn follow(inner: Arc<Inner>) {
@@ -115,31 +141,33 @@ pub(crate) async fn begin_campaigning(inner: Arc<Inner>) {
 /// random election timeout.
 ///
 /// All voters get the same signal. They campaign one after another, and the pre-vote refuses a
-/// voter whose log is behind, so the most up-to-date one wins.
-pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId) {
+/// voter whose log is behind, so the most up-to-date one wins. `loss` is the number of the signal:
+/// a later one has its own campaign.
+pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64) {
     let before = inner.leadership.info();
     let still_lost = |info: LeaderInfo| {
         info.term == before.term
             && info.leader.is_none_or(|(_, node)| node == lost)
             && matches!(info.role, Role::Follower | Role::Candidate)
-            && inner.is_lost(lost)
+            && inner.lost.lock().of(lost) == Some(loss)
     };
     let rank = inner.rank_without(lost);
     if before.leader.map(|(_, node)| node) != Some(lost) || rank.is_none() {
         return;
     }
     let after_lease = LEASE_MARGIN + QUICK_STAGGER * rank.unwrap_or_default();
-    sleep(inner.lease_left() + after_lease).await;
-    for _ in 0..QUICK_ATTEMPTS_MAX {
-        if !still_lost(inner.leadership.info()) {
-            return;
-        }
-        // A message has renewed the lease meanwhile. It may have been the leader's last one.
-        let lease_left = inner.lease_left();
-        if !lease_left.is_zero() {
-            sleep(lease_left + after_lease).await;
+    let turn = inner.options.timings.election_max + after_lease;
+    // All voters may learn of the loss at once, long after the last message.
+    sleep(after_lease).await;
+    let mut attempts = 0;
+    while attempts < QUICK_ATTEMPTS_MAX && still_lost(inner.leadership.info()) {
+        // Any message of the leader may be its last one, and postpones the turns of all voters.
+        let until_turn = turn.saturating_sub(inner.unheard_for());
+        if !until_turn.is_zero() {
+            sleep(until_turn).await;
             continue;
         }
+        attempts += 1;
         // A core that waits may be saving a vote: it would then campaign against its own choice.
         let is_free = inner.may_campaign() && !inner.waiting.is_now();
         if is_free && inner.raft.trigger().elect(true).await.is_err() {

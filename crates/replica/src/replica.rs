@@ -1,6 +1,6 @@
 //! The handle of one replica: the interface of a Raft group for its node and the API above.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ pub(crate) struct Inner {
     pub(crate) boot_delay_over: AtomicBool,
     pub(crate) may_have_granted_lease: bool,
     /// Nodes whose connection is lost. A lock, since other threads report them.
-    lost: Mutex<BTreeSet<NodeId>>,
+    pub(crate) lost: Mutex<elections::Losses>,
     pub(crate) sleep: Arc<Sleep>,
     /// Whether the range had a leader when `tend` was last called.
     led: watch::Sender<bool>,
@@ -317,15 +317,16 @@ impl Replica {
         if !self.inner.sleep.is_leader_calm() {
             self.unpark();
         }
-        if self.inner.lost.lock().insert(node) {
+        let loss = self.inner.lost.lock().begin(node);
+        if let Some(loss) = loss {
             let inner = self.inner.clone();
-            self.inner.spawn(elections::campaign_quickly(inner, node));
+            self.inner.spawn(elections::campaign_quickly(inner, node, loss));
         }
     }
 
     /// Reports that `node` is connected again.
     pub fn peer_back(&self, node: NodeId) {
-        self.inner.lost.lock().remove(&node);
+        self.inner.lost.lock().end(node);
     }
 
     /// Whether the range sleeps, as far as this replica knows.
@@ -724,18 +725,13 @@ impl Inner {
 
     /// Whether the connection to `node` is lost.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
-        self.lost.lock().contains(&node)
+        self.lost.lock().of(node).is_some()
     }
 
     /// Returns the time since the last message of the leader.
     pub(crate) fn unheard_for(&self) -> Duration {
         let heard = Duration::from_nanos(self.heard_at_nanos.load(Ordering::Acquire));
         self.clock.monotonic().saturating_sub(heard)
-    }
-
-    /// Returns the time left of the lease that this replica has granted its leader.
-    pub(crate) fn lease_left(&self) -> Duration {
-        self.options.timings.election_max.saturating_sub(self.unheard_for())
     }
 
     /// Returns the lowest index that a follower with a claim on the log (at

@@ -1,6 +1,7 @@
 //! Changes of leaders: failover, votes after a restart, transfers, parked tickers.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,6 +67,43 @@ async fn a_voter_that_is_saving_its_vote_does_not_depose_the_leader_it_elects() 
         assert_eq!(elected, term + 1, "with syncs of {sync_ms} ms");
         cluster.end().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn voters_keep_their_turns_however_late_the_last_message_of_the_leader_comes() {
+    for late_ms in (0..=120).step_by(10) {
+        let mut cluster = Cluster::start(3).await;
+        cluster.put("k", "v").await;
+        let old = cluster.leader().await.id();
+        cluster.report_lost(old);
+        sleep(Duration::from_millis(late_ms)).await;
+        cluster.put("k", "last").await;
+        cluster.settle().await;
+        cluster.crash(old, 0).await;
+        // An election takes less time than lies between two turns.
+        *cluster.net.delay.lock() = Duration::from_millis(10);
+        sleep(Duration::from_secs(2)).await;
+        let first = cluster.nodes.values().min_by_key(|node| node.replica_id()).unwrap();
+        assert!(first.is_leader(), "the last message came {late_ms} ms after the loss");
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_was_lost_again_and_again_leads_to_one_campaign() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.put("k", "v").await;
+    let old = cluster.leader().await.id();
+    for _ in 0..100 {
+        cluster.nodes.values().for_each(|node| node.replica.peer_back(old));
+        cluster.report_lost(old);
+        sleep(Duration::from_millis(40)).await;
+    }
+    cluster.crash(old, 0).await;
+    let before = cluster.net.votes.load(Ordering::Relaxed);
+    cluster.put("after", "v").await;
+    let asked = cluster.net.votes.load(Ordering::Relaxed) - before;
+    assert!(asked <= 8, "{asked} requests for votes");
 }
 
 #[tokio::test(start_paused = true)]

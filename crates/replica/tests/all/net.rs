@@ -41,6 +41,8 @@ pub struct Net {
     pub appends: AtomicUsize,
     pub heartbeats: AtomicUsize,
     pub urgent_heartbeats: AtomicUsize,
+    /// Requests for votes and pre-votes.
+    pub votes: AtomicUsize,
     /// Nodes that the next request to take over does not reach.
     pub lost_transfers: Mutex<BTreeSet<NodeId>>,
     /// Time for which heartbeats wait for those of other ranges, unless they are urgent.
@@ -278,6 +280,9 @@ impl Peers for End {
         request: peer::VoteRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<peer::VoteResponse, PeerError>> {
+        if let Some(net) = self.net.upgrade() {
+            net.votes.fetch_add(1, Ordering::Relaxed);
+        }
         self.call(to, move |replica| async move { replica.handle_vote(request).await })
     }
 

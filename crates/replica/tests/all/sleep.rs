@@ -175,14 +175,17 @@ async fn the_place_of_a_sleeping_leader_is_taken_as_soon_as_that_of_any_other() 
 
 #[tokio::test(start_paused = true)]
 async fn a_heartbeat_that_is_read_after_the_loss_of_its_node_does_not_prevent_a_quick_election() {
-    let mut cluster = sleeping().await;
-    let old = cluster.leader().await.id();
-    cluster.report_lost(old);
-    sleep(Duration::from_millis(100)).await;
-    cluster.pass(Duration::from_millis(250)).await;
-    cluster.crash(old, 0).await;
-    let took = elected_without(&cluster, old).await;
-    assert!(took < Duration::from_millis(800), "no leader for {took:?}");
+    for heard_for in [Duration::from_millis(250), Duration::from_secs(15)] {
+        let mut cluster = sleeping().await;
+        let old = cluster.leader().await.id();
+        cluster.report_lost(old);
+        sleep(Duration::from_millis(100)).await;
+        cluster.pass(heard_for).await;
+        cluster.crash(old, 0).await;
+        let took = elected_without(&cluster, old).await;
+        assert!(took < Duration::from_millis(800), "after {heard_for:?}, no leader for {took:?}");
+        cluster.end().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
