@@ -320,9 +320,10 @@ fn lease_seed(seed: u64, schedules: u64) -> ExitCode {
         println!("BAD: {violation}");
     }
     println!(
-        "{MARK} {} {} {} {} {} {} {} {} {}",
+        "{MARK} {} {} {} {} {} {} {} {} {} {}",
         report.schedules,
         report.asleep,
+        report.deposed,
         report.reads,
         report.endangered,
         report.writes,
@@ -335,7 +336,7 @@ fn lease_seed(seed: u64, schedules: u64) -> ExitCode {
 }
 
 fn leases(schedules: u64, first: u64) -> ExitCode {
-    let (began, sums) = (Instant::now(), Mutex::new([0_u64; 9]));
+    let (began, sums) = (Instant::now(), Mutex::new([0_u64; 10]));
     let bad = AtomicU64::new(0);
     let seeds = schedules.div_ceil(SCHEDULES_PER_SEED);
     let workers = on_all_processors(first, seeds, |seed| {
@@ -353,17 +354,27 @@ fn leases(schedules: u64, first: u64) -> ExitCode {
             append(FAILED, &format!("lease seed {seed}: {why}"));
         }
     });
-    let [played, asleep, reads, endangered, writes, elections, follower_reads, stale, millis] =
-        sums.into_inner().expect("nobody panics with the sum");
+    let [
+        played,
+        asleep,
+        deposed,
+        reads,
+        endangered,
+        writes,
+        elections,
+        follower_reads,
+        stale,
+        millis,
+    ] = sums.into_inner().expect("nobody panics with the sum");
     let (bad, simulated) = (bad.into_inner(), millis as f64 / 1_000.0);
     println!(
         "{played} lease schedules, {stale} stale of {reads} lease reads, {endangered} of them by \
          leaders that nobody heard, and of {follower_reads} follower reads; {writes} writes, \
-         {elections} terms, {asleep} began asleep, {bad} bad seeds, {simulated:.0} simulated \
-         seconds, {:.1} per second on {workers} cores",
+         {elections} terms, {asleep} began asleep, {deposed} leaders deposed unasked, {bad} bad \
+         seeds, {simulated:.0} simulated seconds, {:.1} per second on {workers} cores",
         simulated / began.elapsed().as_secs_f64(),
     );
-    code(bad == 0 && stale == 0 && played >= schedules && endangered > 0)
+    code(bad == 0 && stale == 0 && played >= schedules && endangered > 0 && deposed > 0)
 }
 
 /// Appends a line to a file among the evidence.

@@ -287,6 +287,7 @@ fn schedules(outcome: &Outcome) -> Vec<Row> {
         none("… stale lease or follower reads", before(line, "stale"), "reads"),
         none("… seeds that failed", before(line, "bad seeds"), "seeds"),
         least("… lease reads by leaders nobody heard", before(line, "of them by leaders"), 1.0),
+        least("… leaders deposed between sleep and a read", before(line, "leaders deposed"), 1.0),
         least("… follower reads", before(line, "follower reads"), 1.0),
     ]
 }
@@ -370,7 +371,8 @@ mod tests {
             (
                 "schedules",
                 "5000 lease schedules, 0 stale of 9000 lease reads, 7 of them by leaders that \
-                 nobody heard, and of 60 follower reads; 9 writes, 3 terms, 0 bad seeds",
+                 nobody heard, and of 60 follower reads; 9 writes, 3 terms, 2 began asleep, 1 \
+                 leaders deposed unasked, 0 bad seeds",
             ),
             ("fuzz", "fuzz: 16 targets, 20000 rounds each, 0 crashes"),
             (

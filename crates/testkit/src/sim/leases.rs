@@ -9,7 +9,8 @@
 //! that age exceeds the requested bound.
 //!
 //! Before some schedules all tasks rest until the range sleeps. Those of each node go on at a
-//! moment of their own, so that a leader may be deposed in its sleep, and asked only then.
+//! moment of their own, so that a leader may be deposed before its first read after sleep. Every
+//! other time this is arranged: the leader is cut off, and rests until shortly before that ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -59,6 +60,10 @@ const SCHEDULE: Duration = Duration::from_millis(2_000);
 const ASLEEP_EVERY: u64 = 5;
 /// The tasks of a node go on within this part of such a schedule, in milliseconds.
 const RESTS_WITHIN_MS: u64 = 1_800;
+/// Time for which a sleeping leader is cut off and rests, if it is to be deposed.
+const DEPOSED_AFTER: Duration = Duration::from_millis(2_400);
+/// Time for which it is then asked before it hears from the others again.
+const DEPOSED_FOR: Duration = Duration::from_millis(200);
 /// Longest time until the range has a leader again after a schedule, or until it sleeps.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 
@@ -71,6 +76,8 @@ pub struct LeaseReport {
     pub schedules: u64,
     /// Those of them that began with a range that slept.
     pub asleep: u64,
+    /// Those of them whose leader had a successor, and did not know it, when it was first asked.
+    pub deposed: u64,
     /// Lease reads that were answered.
     pub reads: u64,
     /// Lease reads that were answered by a node cut off from all others.
@@ -176,6 +183,7 @@ struct Schedules {
     count: u64,
     played: u64,
     asleep: u64,
+    deposed: u64,
 }
 
 impl Schedules {
@@ -190,6 +198,7 @@ impl Schedules {
             count: 0,
             played: 0,
             asleep: 0,
+            deposed: 0,
         }
     }
 
@@ -230,6 +239,7 @@ impl Schedules {
             seed: self.seed,
             schedules: self.played,
             asleep: self.asleep,
+            deposed: self.deposed,
             reads: observed.reads,
             endangered: observed.endangered,
             writes: observed.writes,
@@ -247,7 +257,7 @@ impl Schedules {
         found(cluster, &self.trace, 1)?;
         for number in 1..=schedules {
             if number.is_multiple_of(ASLEEP_EVERY) {
-                self.rest(cluster)?;
+                self.rest(cluster, !number.is_multiple_of(2 * ASLEEP_EVERY))?;
             }
             let is_led = |cluster: &Cluster| leads(cluster).is_some();
             cluster.run_until("there is a leader", LEADER_MAX, is_led)?;
@@ -260,13 +270,21 @@ impl Schedules {
         cluster.run_until("writes go on", LEADER_MAX, move |_| ledger.lock().writes > writes)
     }
 
-    /// Has all tasks rest until the range sleeps, and plans when they go on.
-    fn rest(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+    /// Has all tasks rest until the range sleeps, and plans when they go on. With `deposes`, the
+    /// leader is cut off meanwhile.
+    fn rest(&mut self, cluster: &mut Cluster, deposes: bool) -> Result<(), Violation> {
         self.ledger.lock().resting = (0..cluster.nodes()).map(name).collect();
         cluster.run_until("the range sleeps", LEADER_MAX, sleeps)?;
         self.asleep += 1;
+        let victim = leads(cluster).map(|(machine, _)| machine).filter(|_| deposes);
+        if let Some(leader) = victim {
+            self.plan(cluster, Duration::ZERO, Act::Isolate(leader, DEPOSED_AFTER + DEPOSED_FOR));
+        }
         for machine in 0..cluster.nodes() {
-            let later = self.below_ms(RESTS_WITHIN_MS);
+            let later = match victim == Some(machine) {
+                true => DEPOSED_AFTER,
+                false => self.below_ms(RESTS_WITHIN_MS),
+            };
             self.plan(cluster, later, Act::EndRest(machine));
         }
         Ok(())
@@ -279,7 +297,10 @@ impl Schedules {
             let rate = rate[self.random.below(3) as usize];
             cluster.clock(machine).set_rate(rate);
         }
-        for _ in 0..=self.random.below(3) {
+        // Other acts would soon end an isolation that is planned already.
+        let is_planned = self.agenda.values().any(|act| matches!(act, Act::Isolate(..)));
+        let acts = if is_planned { 0 } else { 1 + self.random.below(3) };
+        for _ in 0..acts {
             let act = self.draw(cluster, leader);
             let later = self.below_ms(ACTS_WITHIN_MS);
             self.plan(cluster, later, act);
@@ -363,6 +384,9 @@ impl Schedules {
                 self.ledger.lock().isolated = None;
             }
             Act::EndRest(machine) => {
+                let is_deposed = cluster.node(machine).is_some_and(|node| is_leading(&node))
+                    && leads(cluster).is_some_and(|(leader, _)| leader != machine);
+                self.deposed += u64::from(is_deposed);
                 self.ledger.lock().resting.remove(&name(machine));
             }
             Act::Resume(machine) => cluster.resume(machine),
@@ -458,14 +482,16 @@ impl Beside {
 
     async fn read(&self) {
         let Process { node, brakes, .. } = &self.process;
-        for turn in TURNS.iter().cycle() {
+        let mut turns = TURNS.iter().cycle();
+        loop {
             sleep(if is_leading(node) { PAUSE } else { FOLLOWER_PAUSE }).await;
             brakes.pass().await;
-            match turn {
-                _ if self.is_resting() => {}
-                Turn::Lease => self.read_by_lease().await,
-                Turn::Aged => self.read_as_follower(None).await,
-                Turn::Bounded => self.read_as_follower(Some(AGE_MAX)).await,
+            match turns.next().filter(|_| !self.is_resting()) {
+                // A rest is followed by a lease read: others may wait until a deposed leader knows.
+                None => turns = TURNS.iter().cycle(),
+                Some(Turn::Lease) => self.read_by_lease().await,
+                Some(Turn::Aged) => self.read_as_follower(None).await,
+                Some(Turn::Bounded) => self.read_as_follower(Some(AGE_MAX)).await,
             }
         }
     }

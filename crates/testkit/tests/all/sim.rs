@@ -140,7 +140,7 @@ fn no_lease_read_is_stale_under_wrong_clocks_pauses_and_restarts() {
     assert_eq!(report.violation, None);
     assert_eq!((report.schedules, report.stale), (SCHEDULES, 0));
     assert!(report.endangered > 0, "no leader was asked that nobody heard");
-    assert!(report.asleep > 0, "no schedule began with a range that slept");
+    assert!(report.deposed > 0, "no leader was deposed before its first read after sleep");
 }
 
 /// Calls `run` with each of `numbers`, on [`THREADS`] threads.
