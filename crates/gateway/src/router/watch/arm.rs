@@ -157,21 +157,24 @@ impl Arm {
     /// Streams the range's items until it fails.
     pub fn items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
         let beat = interval(PROGRESS_EVERY);
-        let state = Some((self, progress, beat));
+        // In a box, because the state is moved several times for each item.
+        let state = Some(Box::new((self, progress, beat)));
         stream::unfold(state, |state| async move {
-            let (mut arm, mut progress, mut beat) = state?;
-            let item = arm.next(&mut progress, &mut beat).await;
+            let mut state = state?;
+            let (arm, progress, beat) = &mut *state;
+            let item = arm.next(progress, beat).await;
             let over = matches!(item, ArmItem::Failed(_));
-            Some((item, (!over).then_some((arm, progress, beat))))
+            Some((item, (!over).then_some(state)))
         })
         .boxed()
     }
 
+    /// Returns the next item. The rare steps are in boxes, so that this future stays small.
     async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
         loop {
             self.come_home();
             if std::mem::take(&mut self.is_unled) {
-                if let Err(error) = self.look_elsewhere().await {
+                if let Err(error) = Box::pin(self.look_elsewhere()).await {
                     return ArmItem::Failed(error);
                 }
                 let is_here = matches!(self.source, Source::Local(_));
@@ -215,7 +218,7 @@ impl Arm {
                     if !matches!(self.source, Source::Broken) {
                         self.rest().await;
                     }
-                    match self.reopen().await {
+                    match Box::pin(self.reopen()).await {
                         Ok(()) => {}
                         // The token was valid when the watch began. A client that opens another
                         // watch gets another one; this one would lack the events of the range.

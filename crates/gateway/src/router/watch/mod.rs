@@ -276,13 +276,15 @@ fn merged(
     delivered: Delivered,
     is_here: impl Fn(RangeId) -> bool + Send + Sync,
 ) -> impl Stream<Item = WatchItem> + Send {
-    let state = Some((sources, delivered, Unled::default(), is_here));
+    // In a box, because the state is moved several times for each item.
+    let state = Some(Box::new((sources, delivered, Unled::default(), is_here)));
     stream::unfold(state, |state| async move {
-        let (mut sources, mut delivered, mut unled, is_here) = state?;
+        let mut state = state?;
+        let (sources, delivered, unled, is_here) = &mut *state;
         loop {
             let item = match sources.next().await? {
                 ArmItem::Events { header, revisions } => {
-                    unled.remove(header.range, &is_here);
+                    unled.remove(header.range, &*is_here);
                     delivered.advance(header.range, header.revision);
                     let resume_token = delivered.token();
                     WatchItem::Events { header, revisions, resume_token }
@@ -292,7 +294,7 @@ fn merged(
                     WatchItem::Progress { header, resume_token: delivered.token() }
                 }
                 ArmItem::Unled { range, error } => {
-                    if !unled.add(range, delivered.ranges.keys(), &is_here) {
+                    if !unled.add(range, delivered.ranges.keys(), &*is_here) {
                         continue;
                     }
                     let resume_token = delivered.token();
@@ -304,7 +306,7 @@ fn merged(
                     return Some((WatchItem::Canceled { error, resume_token }, None));
                 }
             };
-            return Some((item, Some((sources, delivered, unled, is_here))));
+            return Some((item, Some(state)));
         }
     })
 }
