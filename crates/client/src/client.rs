@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_model::limits::{REQUEST_DEADLINE_DEFAULT, REQUEST_DEADLINE_MAX};
-use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE};
+use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
 use holdfast_runtime::{Elapsed, Tasks, sleep, spawn};
 use holdfast_wire::v1;
@@ -50,7 +50,7 @@ pub struct Client {
 }
 
 /// The settings that a client was built with.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) sessions: bool,
     pub(crate) direct: bool,
@@ -218,34 +218,12 @@ impl ClientBuilder {
         self.encrypt()?;
         let pool = Pool::new(&endpoints, self.environment.clone(), self.connect_timeout);
         pool.token.set(&self.token.0)?;
-        let cache = Arc::new(MapCache::new(pool));
-        let tasks = Tasks::new();
-        let inner = Arc::new(Inner {
-            config: Config {
-                sessions: self.sessions && !self.direct,
-                direct: self.direct,
-                follower_choice: self.follower_choice,
-            },
-            sessions: Sessions::new(self.environment.entropy.clone()),
-            environment: self.environment,
-            cache: cache.clone(),
-            tasks: tasks.clone(),
-            farewells: Tasks::new(),
-        });
-        if !self.direct {
-            tasks.spawn(cache.follow(tasks.stop_signal()));
-        }
-        if inner.config.sessions {
-            // The task must not keep the client alive, so it holds a weak reference.
-            let weak = Arc::downgrade(&inner);
-            let stop = tasks.stop_signal();
-            tasks.spawn(async move {
-                while stop.or(sleep(session_beat())).await.is_some() {
-                    let Some(inner) = weak.upgrade() else { return };
-                    inner.keep_sessions_alive().await;
-                }
-            });
-        }
+        let config = Config {
+            sessions: self.sessions && !self.direct,
+            direct: self.direct,
+            follower_choice: self.follower_choice,
+        };
+        let inner = Inner::start(config, self.environment, MapCache::new(pool));
         let keyspace = wire_name(&self.keyspace);
         let deadline = self.deadline;
         let read_level = self.read_level;
@@ -354,6 +332,32 @@ impl Client {
         Self { read_level, ..self.clone() }
     }
 
+    /// Returns another client with the same options and the current token, but with its own
+    /// connections and sessions. A range accepts 1,024 unanswered writes per session, so a fork
+    /// helps with bulk writes into few ranges. Unlike a clone, it is closed separately, and it does
+    /// not notice later logins.
+    #[must_use]
+    pub fn fork(&self) -> Self {
+        let Inner { config, environment, cache, .. } = &*self.inner;
+        let inner = Inner::start(config.clone(), environment.clone(), cache.fork());
+        Self { inner, ..self.clone() }
+    }
+
+    /// Opens this client's session in the range of `key`, so that the first write there does not
+    /// wait for that. Does nothing if it is open, or if the client has no sessions.
+    ///
+    /// # Errors
+    /// As for any call, but never [`Error::Unknown`].
+    pub async fn open_session(&self, key: &[u8]) -> Result<(), Error> {
+        let (target, limit) = (Target::Position(&self.keyspace, position(key)), self.limit());
+        if self.inner.config.sessions
+            && let Some(range) = self.inner.resolve(target, limit).await?
+        {
+            self.inner.session(&self.keyspace, &range, limit).await?;
+        }
+        Ok(())
+    }
+
     /// Logs in as a user of the cluster: from the next call on, all clones of this client show the
     /// token that the cluster has issued. Returns the time for which it is valid; it ends earlier
     /// if the password changes. [`Client::connect`] needs the rights of a user, so build the client
@@ -454,6 +458,34 @@ pub(crate) fn check_deadline(deadline: Duration) -> Result<(), Error> {
 }
 
 impl Inner {
+    /// Creates the state of a new client, and starts its tasks.
+    fn start(config: Config, environment: Environment, cache: MapCache) -> Arc<Self> {
+        let inner = Arc::new(Self {
+            config,
+            sessions: Sessions::new(environment.entropy.clone()),
+            environment,
+            cache: Arc::new(cache),
+            tasks: Tasks::new(),
+            farewells: Tasks::new(),
+        });
+        let tasks = &inner.tasks;
+        if !inner.config.direct {
+            tasks.spawn(inner.cache.clone().follow(tasks.stop_signal()));
+        }
+        if inner.config.sessions {
+            // The task must not keep the client alive, so it holds a weak reference.
+            let weak = Arc::downgrade(&inner);
+            let stop = tasks.stop_signal();
+            tasks.spawn(async move {
+                while stop.or(sleep(session_beat())).await.is_some() {
+                    let Some(inner) = weak.upgrade() else { return };
+                    inner.keep_sessions_alive().await;
+                }
+            });
+        }
+        inner
+    }
+
     /// Returns this client's session in `range`, opening it if needed.
     ///
     /// # Errors

@@ -180,6 +180,14 @@ impl Pool {
         Self { environment, connect_timeout, token, seeds, by_address, turn }
     }
 
+    /// Returns a pool with the same seeds, its own connections, and a copy of the token.
+    fn fork(&self) -> Self {
+        let endpoints: Vec<_> = self.seeds.iter().map(|seed| seed.address().to_owned()).collect();
+        let fork = Self::new(&endpoints, self.environment.clone(), self.connect_timeout);
+        fork.token.copy_from(&self.token);
+        fork
+    }
+
     pub(crate) fn first_seed(&self) -> Option<&Arc<Connection>> {
         self.seeds.first()
     }
@@ -253,6 +261,16 @@ impl MapCache {
 
     pub(crate) fn routes(&self) -> Guard<Arc<Routes>> {
         self.routes.load()
+    }
+
+    /// Returns a cache with its own connections. It starts with this one's map, so that it stays in
+    /// the same cluster, whatever has become of the seeds.
+    pub(crate) fn fork(&self) -> Self {
+        let (fork, routes) = (Self::new(self.pool.fork()), self.routes.load());
+        if !routes.is_empty() {
+            fork.install(routes.map.clone());
+        }
+        fork
     }
 
     /// Returns every known connection, healthy ones first.

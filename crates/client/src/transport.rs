@@ -125,6 +125,11 @@ impl Token {
         Ok(())
     }
 
+    /// Sends what `other` sends now, from the next request on.
+    pub(crate) fn copy_from(&self, other: &Self) {
+        self.0.store(other.0.load_full());
+    }
+
     fn show(&self, headers: &mut http::HeaderMap) {
         if let Some(token) = self.0.load().as_deref() {
             headers.insert(header::AUTHORIZATION, token.clone());

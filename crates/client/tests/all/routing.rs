@@ -356,6 +356,35 @@ async fn every_request_shows_the_token_that_was_set_last() {
 }
 
 #[tokio::test]
+async fn a_fork_has_its_own_sessions_and_keeps_the_token_that_it_was_made_with() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    let client = cluster.builder().token("first").connect().await.unwrap();
+    let fork = client.fork();
+    assert_eq!(fork.map(), client.map(), "its seeds might lead it to another cluster");
+    fork.put("k", "v").await.unwrap();
+    client.put("k", "v").await.unwrap();
+    let id = |(_, put): (u64, v1::PutRequest)| put.session.unwrap().client_id;
+    assert_eq!(cluster.puts().into_iter().map(id).collect::<BTreeSet<_>>().len(), 2);
+    client.set_token("second").unwrap();
+    fork.put("k", "v").await.unwrap();
+    assert_eq!(cluster.take_shown(), BTreeSet::from([Some("first".to_owned())]));
+}
+
+#[tokio::test]
+async fn a_session_that_was_opened_beforehand_serves_the_first_write() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    let opened = || cluster.asked(|call| matches!(call, Call::Open(_)).then_some(())).len();
+    let without = cluster.builder().sessions(false).connect().await.unwrap();
+    without.open_session(b"k").await.unwrap();
+    assert_eq!(opened(), 0);
+    let client = cluster.client().await;
+    client.open_session(b"k").await.unwrap();
+    assert_eq!(opened(), 1);
+    client.put("k", "v").await.unwrap();
+    assert_eq!(opened(), 1);
+}
+
+#[tokio::test]
 async fn a_stream_of_the_map_that_keeps_ending_is_opened_after_growing_pauses() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     cluster.map_streams.are_short.store(true, Ordering::SeqCst);
