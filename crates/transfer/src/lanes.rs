@@ -1,19 +1,25 @@
 //! Records of a load, sorted into batches by range.
 //!
 //! Each batch becomes one log entry of its range, and the number of entries determines the cost of
-//! a load. So records wait here until their range has enough of them. Enough is an equal share of
-//! the room for waiting records: whenever the room is full, some range has enough, however many
-//! ranges there are.
+//! a load. So records wait here until their range has a full batch. If the nodes have little to do,
+//! or the room for waiting records is full, the range with the most records goes first, provided
+//! that it has enough. Enough is an equal share of the room: whenever the room is full, some range
+//! has enough, however many ranges there are.
+//!
+//! A range accepts about one batch per session at a time. If there are few ranges, several
+//! *writers*, each with its own sessions, keep them busy.
 //!
 //! Invariants:
-//! * Records of one key are written in the order of their lines: each range has at most one batch
-//!   in flight, and a batch contains a key only once.
+//! * Records of one key are written in the order of their lines: a key is in flight at most once.
+//! * A writer has at most one batch of a range in flight. When it repeats records, the range thus
+//!   refuses late copies of the earlier attempts from then on.
 //! * What waits and what is in flight are bounded in records and bytes, provided that the caller
 //!   adds at most the rest of one part of the file while [`Lanes::is_full`].
 //! * After two calls of [`Lanes::beat`] a record no longer waits for others.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
+use bytes::Bytes;
 use holdfast_model::RangeId;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 
@@ -31,7 +37,8 @@ const ENOUGH_RECORDS: usize = HELD_RECORDS_MAX / LANES_MAX;
 const ENOUGH_BYTES: usize = HELD_BYTES_MAX / LANES_MAX;
 /// Maximum number of records in a batch.
 const BATCH_RECORDS: usize = 1_000;
-/// Size at which a batch is closed; a larger record is sent alone.
+/// Size of the records of one range in flight at which a batch is closed. On a slow link, more
+/// would not arrive before the SDK stops waiting for the answer.
 const BATCH_BYTES: usize = 1 << 20;
 /// Maximum number of batches in flight. Many small ones share the syncs and messages of the nodes.
 const BATCHES_IN_FLIGHT: usize = 32;
@@ -40,6 +47,8 @@ const BATCHES_IN_FLIGHT: usize = 32;
 const RECORDS_IN_FLIGHT: usize = 8_000;
 /// Size of the records in flight at which no further batch is sent.
 const BYTES_IN_FLIGHT: usize = 8 << 20;
+/// Number of batches in flight that keep the nodes busy.
+const BUSY_BATCHES: usize = 4;
 
 /// A record with its line number.
 pub(super) type Numbered = (u64, Record);
@@ -67,65 +76,95 @@ impl Amount {
     }
 }
 
-/// The state of a lane.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
-    /// Its records wait for others.
-    #[default]
-    Waiting,
-    /// Its next batch is due.
-    Due,
-    /// A batch of this amount is in flight.
-    Busy(Amount),
+/// Records of one range that are sent together.
+pub(super) struct Batch {
+    pub(super) range: RangeId,
+    /// The writer that sends them, counted from 0.
+    pub(super) writer: usize,
+    pub(super) records: Vec<Numbered>,
 }
 
-/// Records of one range that have not been sent.
+/// A batch in flight.
+struct Flight {
+    first_line: u64,
+    keys: HashSet<Bytes>,
+    amount: Amount,
+}
+
+/// Records of one range that are not settled.
 #[derive(Default)]
 struct Lane {
+    /// The records that have not been sent.
     records: VecDeque<Numbered>,
     amount: Amount,
-    state: State,
+    /// The batches in flight, by writer.
+    flights: BTreeMap<usize, Flight>,
+    /// Whether its next batch is due.
+    is_due: bool,
     /// Number of records that already waited here at the last beat.
     waited: usize,
-    /// Number of records that already waited here at the beat before.
+    /// Number of records that should wait for others no longer.
     overdue: usize,
 }
 
 impl Lane {
-    /// Whether the next batch should wait no longer.
-    fn is_ready(&self) -> bool {
-        self.overdue > 0 || self.amount.reaches(ENOUGH_RECORDS, ENOUGH_BYTES)
+    /// Whether nothing of this lane is due or in flight.
+    fn is_idle(&self) -> bool {
+        !self.is_due && self.flights.is_empty()
     }
 
-    /// Makes the next batch due if records wait and none is due or in flight. Returns whether it
-    /// did.
-    fn fall_due(&mut self) -> bool {
-        let is_waiting = self.state == State::Waiting && !self.records.is_empty();
-        if is_waiting {
-            self.state = State::Due;
-        }
-        is_waiting
+    fn is_in_flight(&self, key: &Bytes) -> bool {
+        self.flights.values().any(|flight| flight.keys.contains(key))
     }
 
-    /// Takes out the next batch, which is in flight from now on.
-    fn take(&mut self) -> (Vec<Numbered>, Amount) {
-        let (mut keys, mut batch, mut amount) = (HashSet::new(), Vec::new(), Amount::default());
-        while !amount.reaches(BATCH_RECORDS, BATCH_BYTES) {
-            // A key that is in the batch already waits for the next one.
-            let is_next = |(_, record): &Numbered| !keys.contains(&record.key);
-            if !self.records.front().is_some_and(is_next) {
-                break;
-            }
-            let Some((line, record)) = self.records.pop_front() else { break };
-            keys.insert(record.key.clone());
-            amount.add(&record);
-            batch.push((line, record));
+    /// Returns the size of the records that may still join those in flight.
+    fn bytes_left(&self) -> usize {
+        let in_flight = self.flights.values().map(|flight| flight.amount.bytes);
+        BATCH_BYTES.saturating_sub(in_flight.sum())
+    }
+
+    /// Makes the next batch due if it should wait no longer. Returns whether it did. Only a full
+    /// batch is worth another one of the `writers`.
+    fn fall_due(&mut self, writers: usize) -> bool {
+        let is_full = self.amount.reaches(BATCH_RECORDS, BATCH_BYTES);
+        let is_ready = match self.flights.len() {
+            0 => is_full || self.overdue > 0,
+            busy => is_full && busy < writers && self.bytes_left() >= BATCH_BYTES / BUSY_BATCHES,
+        };
+        let is_free = |(_, record): &Numbered| !self.is_in_flight(&record.key);
+        let falls_due = is_ready && !self.is_due && self.records.front().is_some_and(is_free);
+        self.is_due |= falls_due;
+        falls_due
+    }
+
+    /// Takes out the next batch, which is in flight from now on. Returns it with its writer.
+    fn take(&mut self) -> (usize, Vec<Numbered>, Amount) {
+        let room = self.records.len().min(BATCH_RECORDS);
+        let (mut keys, mut batch) = (HashSet::with_capacity(room), Vec::with_capacity(room));
+        let (mut amount, bytes) = (Amount::default(), self.bytes_left());
+        while !amount.reaches(BATCH_RECORDS, bytes)
+            && let Some((_, next)) = self.records.front()
+            // A key that is in flight, or in this batch already, waits for a later one.
+            && !self.is_in_flight(&next.key)
+            && keys.insert(next.key.clone())
+        {
+            amount.add(next);
+            batch.extend(self.records.pop_front());
         }
+        let writer = (0..).find(|writer| !self.flights.contains_key(writer)).unwrap_or_default();
+        let first_line = batch.first().map_or(u64::MAX, |(line, _)| *line);
+        self.flights.insert(writer, Flight { first_line, keys, amount });
+        self.is_due = false;
         self.amount.subtract(amount);
-        self.state = State::Busy(amount);
         self.waited = self.waited.saturating_sub(amount.records);
         self.overdue = self.overdue.saturating_sub(amount.records);
-        (batch, amount)
+        (writer, batch, amount)
+    }
+
+    /// Returns the first line that waits or is in flight.
+    fn first_line(&self) -> Option<u64> {
+        let in_flight = self.flights.values().map(|flight| flight.first_line);
+        in_flight.chain(self.records.front().map(|(line, _)| *line)).min()
     }
 }
 
@@ -133,6 +172,8 @@ impl Lane {
 #[derive(Default)]
 pub(super) struct Lanes {
     lanes: BTreeMap<RangeId, Lane>,
+    /// Maximum number of batches of one range in flight.
+    writers: usize,
     /// The lanes whose next batch is due, in the order in which they are served.
     due: VecDeque<RangeId>,
     /// All records that have not been sent.
@@ -141,23 +182,27 @@ pub(super) struct Lanes {
     in_flight: Amount,
     /// Number of batches by which fewer may be in flight, because the cluster has refused some.
     held_back: usize,
-    /// Whether no more records follow.
-    is_complete: bool,
-    /// Lines that are neither written nor rejected.
-    open: BTreeSet<u64>,
+    /// The first line that was sent, but is neither written nor rejected.
+    failed: Option<u64>,
 }
 
 impl Lanes {
-    /// Adds a record of `range`.
-    pub(super) fn push(&mut self, range: RangeId, line: u64, record: Record) {
+    /// Returns empty lanes for a keyspace with this number of ranges.
+    pub(super) fn new(ranges: usize) -> Self {
+        Self { writers: (BUSY_BATCHES / ranges.max(1)).max(1), ..Self::default() }
+    }
+
+    /// Adds a record of `range`. Returns whether it is the first one of that range.
+    pub(super) fn push(&mut self, range: RangeId, line: u64, record: Record) -> bool {
+        let known = self.lanes.len();
         let lane = self.lanes.entry(range).or_default();
         lane.amount.add(&record);
         self.held.add(&record);
         lane.records.push_back((line, record));
-        self.open.insert(line);
-        if lane.is_ready() && lane.fall_due() {
+        if lane.fall_due(self.writers) {
             self.due.push_back(range);
         }
+        self.lanes.len() > known
     }
 
     /// Whether a batch must be sent before more records are added.
@@ -168,8 +213,9 @@ impl Lanes {
     /// Makes the records due that have waited since the last call.
     pub(super) fn beat(&mut self) {
         for (range, lane) in &mut self.lanes {
-            lane.overdue = std::mem::replace(&mut lane.waited, lane.records.len());
-            if lane.is_ready() && lane.fall_due() {
+            let waited = std::mem::replace(&mut lane.waited, lane.records.len());
+            lane.overdue = lane.overdue.max(waited);
+            if lane.fall_due(self.writers) {
                 self.due.push_back(*range);
             }
         }
@@ -177,25 +223,38 @@ impl Lanes {
 
     /// Makes all records due, because no more follow.
     pub(super) fn complete(&mut self) {
-        self.is_complete = true;
-        let waiting = self.lanes.iter_mut().filter_map(|(id, lane)| lane.fall_due().then_some(*id));
-        self.due.extend(waiting);
+        self.beat();
+        self.beat();
     }
 
     /// Returns the next batch to send; `None` if none is due or too much is in flight.
-    pub(super) fn take(&mut self) -> Option<(RangeId, Vec<Numbered>)> {
+    pub(super) fn take(&mut self) -> Option<Batch> {
         if self.batches_in_flight + self.held_back >= BATCHES_IN_FLIGHT
             || self.in_flight.reaches(RECORDS_IN_FLIGHT, BYTES_IN_FLIGHT)
         {
             return None;
         }
-        let range = self.due.pop_front()?;
-        let (batch, amount) = self.lanes.get_mut(&range)?.take();
+        let range = self.due.pop_front().or_else(|| self.early())?;
+        let lane = self.lanes.get_mut(&range)?;
+        let (writer, records, amount) = lane.take();
+        if lane.fall_due(self.writers) {
+            self.due.push_back(range);
+        }
         self.held.subtract(amount);
         self.batches_in_flight += 1;
         self.in_flight.records += amount.records;
         self.in_flight.bytes += amount.bytes;
-        Some((range, batch))
+        Some(Batch { range, writer, records })
+    }
+
+    /// Returns the lane that is to go before its batch is full, if any.
+    fn early(&self) -> Option<RangeId> {
+        if self.batches_in_flight >= BUSY_BATCHES && !self.is_full() {
+            return None;
+        }
+        let has_enough = |lane: &Lane| lane.amount.reaches(ENOUGH_RECORDS, ENOUGH_BYTES);
+        let lanes = self.lanes.iter().filter(|(_, lane)| lane.is_idle() && has_enough(lane));
+        lanes.max_by_key(|(_, lane)| lane.amount.bytes).map(|(range, _)| *range)
     }
 
     /// Halves the number of batches that may be in flight: others who write to the keyspace need
@@ -205,32 +264,26 @@ impl Lanes {
         self.held_back = BATCHES_IN_FLIGHT - (allowed / 2).max(1);
     }
 
-    /// Records the end of a batch of `range`; the lines in `unsettled` stay open.
-    pub(super) fn ended(
-        &mut self,
-        range: RangeId,
-        lines: impl IntoIterator<Item = u64>,
-        unsettled: &BTreeSet<u64>,
-    ) {
+    /// Records the end of the batch of `writer` in `range`. `failed` is its first line that is
+    /// neither written nor rejected.
+    pub(super) fn ended(&mut self, range: RangeId, writer: usize, failed: Option<u64>) {
+        self.failed = self.failed.into_iter().chain(failed).min();
         if let Some(lane) = self.lanes.get_mut(&range)
-            && let State::Busy(amount) = lane.state
+            && let Some(flight) = lane.flights.remove(&writer)
         {
             self.batches_in_flight -= 1;
             self.held_back = self.held_back.saturating_sub(1);
-            self.in_flight.subtract(amount);
-            lane.state = State::Waiting;
-            if (self.is_complete || lane.is_ready()) && lane.fall_due() {
+            self.in_flight.subtract(flight.amount);
+            if lane.fall_due(self.writers) {
                 self.due.push_back(range);
             }
-        }
-        for line in lines.into_iter().filter(|line| !unsettled.contains(line)) {
-            self.open.remove(&line);
         }
     }
 
     /// Returns the number of leading lines that are all settled; `read` lines have been read.
     pub(super) fn settled(&self, read: u64) -> u64 {
-        self.open.first().map_or(read, |line| line - 1)
+        let open = self.lanes.values().filter_map(Lane::first_line).chain(self.failed);
+        open.min().map_or(read, |line| line - 1)
     }
 }
 
@@ -246,27 +299,82 @@ mod tests {
         Record { key: key.to_owned().into(), value: "v".into(), ..Record::default() }
     }
 
-    fn lines(batch: &[Numbered]) -> Vec<u64> {
-        batch.iter().map(|(line, _)| *line).collect()
+    fn lines(batch: &Batch) -> Vec<u64> {
+        batch.records.iter().map(|(line, _)| *line).collect()
+    }
+
+    fn end(lanes: &mut Lanes, batch: &Batch) {
+        lanes.ended(batch.range, batch.writer, None);
+    }
+
+    fn taken(lanes: &mut Lanes) -> Vec<Batch> {
+        std::iter::from_fn(|| lanes.take()).collect()
     }
 
     #[test]
     fn lines_of_one_key_are_written_one_after_another() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(1);
         for (line, key) in (1..).zip(["a", "b", "a", "c"]) {
             lanes.push(RANGE, line, record(key));
         }
         lanes.complete();
-        let (_, first) = lanes.take().unwrap();
+        let first = lanes.take().unwrap();
         assert_eq!(lines(&first), [1, 2]);
         assert!(lanes.take().is_none(), "two batches of a range may overtake each other");
-        lanes.ended(RANGE, lines(&first), &BTreeSet::new());
-        assert_eq!(lines(&lanes.take().unwrap().1), [3, 4]);
+        end(&mut lanes, &first);
+        assert_eq!(lines(&lanes.take().unwrap()), [3, 4]);
+    }
+
+    #[test]
+    fn a_lone_range_gets_several_batches_at_once_but_never_a_key_or_a_writer_twice() {
+        // Keys repeat within every batch, now and then between batches, or never.
+        for (keys, most_wanted) in [(700, 1..=1), (3_000_000, 2..=4), (u64::MAX, 4..=4)] {
+            let mut lanes = Lanes::new(1);
+            for line in 1..=20_000_u64 {
+                let key = position(&line.to_le_bytes()) % keys;
+                lanes.push(RANGE, line, record(&key.to_string()));
+            }
+            lanes.complete();
+            let (mut in_flight, mut sent, mut most) = (Vec::new(), Vec::new(), 0);
+            loop {
+                let next = taken(&mut lanes);
+                sent.extend(next.iter().flat_map(lines));
+                in_flight.extend(next);
+                most = most.max(in_flight.len());
+                let records = in_flight.iter().flat_map(|batch| &batch.records);
+                let keys: HashSet<_> = records.clone().map(|(_, record)| &record.key).collect();
+                assert_eq!(keys.len(), records.clone().count());
+                let writers: HashSet<_> = in_flight.iter().map(|batch| batch.writer).collect();
+                assert_eq!(writers.len(), in_flight.len());
+                let Some(first) = records.map(|(line, _)| *line).min() else { break };
+                assert_eq!(lanes.settled(20_000), first - 1);
+                let any = position(&sent.len().to_le_bytes()) as usize % in_flight.len();
+                end(&mut lanes, &in_flight.swap_remove(any));
+            }
+            assert!(sent.into_iter().eq(1..=20_000));
+            assert!(most_wanted.contains(&most), "{most} batches at once with {keys} keys");
+        }
+    }
+
+    #[test]
+    fn further_writers_add_no_bytes_to_what_a_range_may_have_in_flight() {
+        for (bytes, batches) in [(200, 4), (400, 2), (1_100, 1)] {
+            let (mut lanes, value) = (Lanes::new(1), Bytes::from(vec![0; bytes]));
+            for line in 1..=5_000 {
+                lanes.push(
+                    RANGE,
+                    line,
+                    Record { value: value.clone(), ..record(&line.to_string()) },
+                );
+            }
+            assert_eq!(taken(&mut lanes).len(), batches, "values of {bytes} bytes");
+            assert!(lanes.in_flight.bytes <= BATCH_BYTES + 2 * bytes);
+        }
     }
 
     #[test]
     fn a_batch_waits_until_its_range_has_enough_records_but_not_for_ever() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(1);
         let mut all = (1..).map(|line: u64| (line, record(&line.to_string())));
         for (line, record) in all.by_ref().take(ENOUGH_RECORDS - 1) {
             lanes.push(RANGE, line, record);
@@ -274,36 +382,38 @@ mod tests {
         lanes.beat();
         assert!(lanes.take().is_none(), "the last record has just come");
         lanes.beat();
-        let (_, batch) = lanes.take().unwrap();
-        assert_eq!(batch.len(), ENOUGH_RECORDS - 1);
-        lanes.ended(RANGE, lines(&batch), &BTreeSet::new());
+        let batch = lanes.take().unwrap();
+        assert_eq!(batch.records.len(), ENOUGH_RECORDS - 1);
+        end(&mut lanes, &batch);
         for (line, record) in all.take(ENOUGH_RECORDS) {
             assert!(lanes.take().is_none());
             lanes.push(RANGE, line, record);
         }
-        assert_eq!(lanes.take().unwrap().1.len(), ENOUGH_RECORDS);
+        assert_eq!(lanes.take().unwrap().records.len(), ENOUGH_RECORDS);
     }
 
     #[test]
     fn records_of_one_key_wait_for_each_other_but_not_for_more() {
-        let mut lanes = Lanes::default();
-        (1..=3).for_each(|line| lanes.push(RANGE, line, record("a")));
+        let mut lanes = Lanes::new(1);
+        for line in 1..=3 {
+            lanes.push(RANGE, line, record("a"));
+        }
         (0..2).for_each(|_| lanes.beat());
         lanes.push(RANGE, 4, record("b"));
         for wanted in [vec![1], vec![2], vec![3, 4]] {
-            let (_, batch) = lanes.take().unwrap();
+            let batch = lanes.take().unwrap();
             assert_eq!(lines(&batch), wanted);
-            lanes.ended(RANGE, wanted, &BTreeSet::new());
+            end(&mut lanes, &batch);
         }
     }
 
     /// Returns the number of batches of a load into `ranges` ranges that are slower than the file.
     fn batches(records: u64, ranges: u64) -> u64 {
-        let (mut lanes, mut count) = (Lanes::default(), 0);
-        let mut in_flight: VecDeque<(RangeId, Vec<Numbered>)> = VecDeque::new();
+        let (mut lanes, mut count) = (Lanes::new(ranges as usize), 0);
+        let mut in_flight = VecDeque::new();
         let mut end_one = |lanes: &mut Lanes| {
-            if let Some((range, batch)) = in_flight.pop_front() {
-                lanes.ended(range, lines(&batch), &BTreeSet::new());
+            if let Some(batch) = in_flight.pop_front() {
+                end(lanes, &batch);
             }
             while let Some(next) = lanes.take() {
                 in_flight.push_back(next);
@@ -314,8 +424,11 @@ mod tests {
         for line in 1..=records {
             let key = line.to_string();
             lanes.push(RangeId(position(key.as_bytes()) % ranges), line, record(&key));
-            if line % 500 == 0 {
+            if line % 1_000 == 0 {
                 end_one(&mut lanes);
+            }
+            while lanes.is_full() {
+                assert!(end_one(&mut lanes), "nothing makes room");
             }
         }
         lanes.complete();
@@ -326,55 +439,54 @@ mod tests {
 
     #[test]
     fn the_number_of_batches_hardly_depends_on_that_of_the_ranges() {
-        let records = 63_665;
-        for ranges in [1, 8, 64, 256] {
-            let count = batches(records, ranges);
-            let most = records / ENOUGH_RECORDS as u64 + ranges;
+        for (ranges, most) in [(1, 70), (8, 80), (64, 140), (256, 280)] {
+            let count = batches(63_665, ranges);
             assert!(count <= most, "{count} batches for {ranges} ranges, at most {most}");
         }
+        let (count, most) = (batches(150_000, 256), 150_000 / ENOUGH_RECORDS as u64 + 256);
+        assert!(count <= most, "{count} batches for a file that fills the room, at most {most}");
     }
 
     #[test]
     fn refused_batches_make_way_for_others_until_no_more_are_refused() {
-        let mut lanes = Lanes::default();
-        let ranges = 2 * BATCHES_IN_FLIGHT as u64;
-        (1..=ranges).for_each(|line| lanes.push(RangeId(line), line, record(&line.to_string())));
+        let ranges = 2 * BATCHES_IN_FLIGHT;
+        let mut lanes = Lanes::new(ranges);
+        for line in 1..=ranges as u64 {
+            lanes.push(RangeId(line), line, record(&line.to_string()));
+        }
         lanes.complete();
-        let taken = |lanes: &mut Lanes| std::iter::from_fn(|| lanes.take()).collect::<Vec<_>>();
         let first = taken(&mut lanes);
         assert_eq!(first.len(), BATCHES_IN_FLIGHT);
-        for (range, batch) in &first {
-            lanes.ended(*range, lines(batch), &BTreeSet::new());
+        for batch in &first {
+            end(&mut lanes, batch);
             lanes.slow_down();
         }
         for at_once in [1, 2, 4] {
             let next = taken(&mut lanes);
             assert_eq!(next.len(), at_once);
-            for (range, batch) in &next {
-                lanes.ended(*range, lines(batch), &BTreeSet::new());
-            }
+            next.iter().for_each(|batch| end(&mut lanes, batch));
         }
     }
 
     #[test]
     fn a_line_is_settled_only_when_all_before_it_are() {
-        let mut lanes = Lanes::default();
+        let mut lanes = Lanes::new(2);
         lanes.push(RANGE, 1, record("a"));
         lanes.push(RangeId(2), 2, record("b"));
         lanes.push(RANGE, 4, record("c"));
         assert_eq!(lanes.settled(4), 0);
-        lanes.ended(RangeId(2), [2], &BTreeSet::new());
+        lanes.complete();
+        assert_eq!(taken(&mut lanes).len(), 2);
+        lanes.ended(RangeId(2), 0, None);
         assert_eq!(lanes.settled(4), 0);
-        lanes.ended(RANGE, [1, 4], &[4].into());
+        lanes.ended(RANGE, 0, Some(4));
         assert_eq!(lanes.settled(4), 3, "line 3 was rejected, line 4 has failed");
-        lanes.ended(RANGE, [4], &BTreeSet::new());
-        assert_eq!(lanes.settled(4), 4);
     }
 
     #[test]
     fn what_waits_and_what_is_in_flight_are_bounded() {
-        let mut lanes = Lanes::default();
-        let value = bytes::Bytes::from(vec![0; 8 << 20]);
+        let mut lanes = Lanes::new(4);
+        let value = Bytes::from(vec![0; 8 << 20]);
         for line in 1..=4 {
             assert!(!lanes.is_full());
             let key = line.to_string().into();
@@ -382,10 +494,10 @@ mod tests {
             lanes.push(RangeId(line), line, record);
         }
         assert!(lanes.is_full());
-        let (range, batch) = lanes.take().unwrap();
+        let batch = lanes.take().unwrap();
         assert!(!lanes.is_full());
         assert!(lanes.take().is_none(), "enough is in flight");
-        lanes.ended(range, lines(&batch), &BTreeSet::new());
+        end(&mut lanes, &batch);
         assert!(lanes.take().is_some());
     }
 }

@@ -15,7 +15,9 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use holdfast_client::{Client, Error, Operation};
 use holdfast_model::limits::{TTL_MAX, TTL_MIN};
@@ -29,7 +31,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::args::LoadArgs;
 use crate::format::Record;
-use crate::lanes::{Lanes, Numbered};
+use crate::lanes::{Batch, Lanes};
 use crate::note::Note;
 use crate::source::{Asked, LineRead, Lines, open};
 use crate::{RETRY_DELAY, TURNS_MAX, next_turn, wall_ms};
@@ -105,7 +107,9 @@ fn is_rejection(error: &Error) -> bool {
 /// A finished batch.
 struct Sent {
     range: RangeId,
-    lines: Vec<u64>,
+    writer: usize,
+    /// Number of its records.
+    records: usize,
     failures: Vec<(u64, Error)>,
     /// Number of records that expired before they could be written.
     ended: u64,
@@ -139,23 +143,26 @@ impl Attempts {
     }
 }
 
-/// Returns the put of a record with its remaining TTL; `None` if it has expired.
-fn put(record: &Record) -> Option<Operation> {
+/// Returns the put of a record with its remaining TTL; `None` if it has expired, unless an earlier
+/// attempt `is_in_doubt`: only a repeat keeps a late copy of that from undoing later lines.
+fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
     let put = Operation::put(record.key.clone(), record.value.clone());
     let Some(end) = record.expires_at_ms else { return Some(put) };
-    let left = end.checked_sub(wall_ms()).filter(|left| *left > 0)?;
-    Some(put.ttl(Duration::from_millis(left).clamp(TTL_MIN, TTL_MAX)))
+    let left = Duration::from_millis(end.saturating_sub(wall_ms()));
+    (is_in_doubt || !left.is_zero()).then(|| put.ttl(left.clamp(TTL_MIN, TTL_MAX)))
 }
 
 /// Writes the records of one batch and retries those that the cluster cannot accept at the moment.
-async fn send(client: Client, range: RangeId, mut left: Vec<Numbered>) -> Sent {
-    let lines = left.iter().map(|(line, _)| *line).collect();
+async fn send(client: Client, batch: Batch) -> Sent {
+    let Batch { range, writer, records: mut left } = batch;
+    let records = left.len();
     let (mut failures, mut ended, mut attempts) = (Vec::new(), 0, Attempts::default());
+    let mut in_doubt = BTreeSet::new();
     loop {
         let mut batch = client.batch();
         let mut sent = Vec::with_capacity(left.len());
         for (line, record) in left {
-            match put(&record) {
+            match put(&record, in_doubt.contains(&line)) {
                 Some(put) => {
                     batch = batch.push(put);
                     sent.push((line, record));
@@ -172,11 +179,14 @@ async fn send(client: Client, range: RangeId, mut left: Vec<Numbered>) -> Sent {
         let (mut has_failed, mut was_refused) = (false, false);
         for ((line, record), answer) in sent.into_iter().zip(answers) {
             let Err(error) = answer else { continue };
+            if error.is_unknown() {
+                in_doubt.insert(line);
+            }
             let is_refused = next_turn(&error).is_some();
             (has_failed, was_refused) = (has_failed | !is_refused, was_refused | is_refused);
             match attempts.pause(&error) {
-                // It may be repeated whatever the first outcome was: its lane is blocked meanwhile,
-                // so no later line of the key has been written.
+                // It may be repeated whatever the first outcome was: the key counts as in flight
+                // meanwhile, so no later line of it has been written.
                 Some(wait) => {
                     pause = pause.max(wait);
                     again.push((line, record));
@@ -191,7 +201,7 @@ async fn send(client: Client, range: RangeId, mut left: Vec<Numbered>) -> Sent {
         }
         tokio::time::sleep(pause).await;
     }
-    Sent { range, lines, failures, ended, was_too_much: attempts.refused > 0 }
+    Sent { range, writer, records, failures, ended, was_too_much: attempts.refused > 0 }
 }
 
 fn retry(error: &Error) -> bool {
@@ -257,8 +267,12 @@ fn read(mut lines: Lines, file: String, skip: u64) -> mpsc::Receiver<Part> {
 }
 
 /// The state of one file's loading.
-struct Loading {
+struct Loading<'w> {
     client: Client,
+    /// The clients of the writers after the first, as far as they have been needed.
+    forks: &'w mut Vec<Client>,
+    /// A key of each range in which a session is yet to be opened.
+    unopened: Vec<Bytes>,
     /// The map at the beginning; it only decides which records share a batch.
     map: ClusterMap,
     lanes: Lanes,
@@ -269,7 +283,39 @@ struct Loading {
     with_leased: bool,
 }
 
-impl Loading {
+impl<'w> Loading<'w> {
+    /// Begins a file of which `read` lines are skipped.
+    fn new(
+        client: &Client,
+        forks: &'w mut Vec<Client>,
+        tally: Tally,
+        read: u64,
+        with_leased: bool,
+    ) -> Self {
+        let map = client.map();
+        let ranges = map.ranges_of(client.keyspace_name());
+        let lanes = Lanes::new(ranges.map_or(usize::MAX, |ranges| ranges.len()));
+        Self {
+            client: client.clone(),
+            forks,
+            unopened: Vec::new(),
+            map,
+            lanes,
+            tally,
+            read,
+            with_leased,
+        }
+    }
+
+    /// Returns the client of a writer.
+    fn client(&mut self, writer: usize) -> Client {
+        while self.forks.len() < writer {
+            self.forks.push(self.client.fork());
+        }
+        let fork = writer.checked_sub(1).and_then(|index| self.forks.get(index));
+        fork.unwrap_or(&self.client).clone()
+    }
+
     /// Processes a part of the file; returns whether it is the last one.
     fn take_part(&mut self, part: Part) -> bool {
         let is_last = matches!(part.last(), Some((_, Found::End | Found::Failed(_))));
@@ -294,7 +340,10 @@ impl Loading {
                 let range = self.map.lookup(self.client.keyspace_name(), place);
                 // The client routes records for which this map has no range.
                 let range = range.map_or(RangeId::default(), |range| range.id);
-                self.lanes.push(range, line, record);
+                let key = record.key.clone();
+                if self.lanes.push(range, line, record) {
+                    self.unopened.push(key);
+                }
             }
             Found::Rejected(why) => self.tally.reject(line, &why),
             // What came before it is written first.
@@ -305,15 +354,12 @@ impl Loading {
 
     /// Processes the end of a batch.
     fn ended(&mut self, sent: Sent) {
-        let is_open = |error: &Error| !is_rejection(error);
-        let open = sent.failures.iter().filter(|(_, error)| is_open(error));
-        let open: BTreeSet<u64> = open.map(|(line, _)| *line).collect();
-        let records = sent.lines.len();
-        self.lanes.ended(sent.range, sent.lines, &open);
+        let failed = sent.failures.iter().filter(|(_, error)| !is_rejection(error));
+        self.lanes.ended(sent.range, sent.writer, failed.map(|(line, _)| *line).min());
         if sent.was_too_much {
             self.lanes.slow_down();
         }
-        self.tally.take(sent.failures, sent.ended, records);
+        self.tally.take(sent.failures, sent.ended, sent.records);
     }
 
     /// Writes all records that arrive on `found`; calls `progress` after each batch.
@@ -323,12 +369,18 @@ impl Loading {
         mut progress: impl FnMut(&Self),
     ) -> Result<()> {
         let (mut under_way, mut is_read) = (FuturesUnordered::new(), false);
+        // Sessions are opened while the first batches are still being read.
+        let mut opening = FuturesUnordered::new();
         let mut beat = tokio::time::interval(BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let goes_on = self.tally.failure.is_none();
-            while goes_on && let Some((range, batch)) = self.lanes.take() {
-                under_way.push(send(self.client.clone(), range, batch));
+            while goes_on && let Some(batch) = self.lanes.take() {
+                under_way.push(send(self.client(batch.writer), batch));
+            }
+            for key in self.unopened.drain(..) {
+                let client = self.client.clone();
+                opening.push(async move { client.open_session(&key).await });
             }
             if under_way.is_empty() && (is_read || !goes_on) {
                 let unread = self.tally.unread.take().map(Error::Invalid);
@@ -345,6 +397,8 @@ impl Loading {
                     // The reading thread has died before the end of the file.
                     None => return Err(refused("reading the file ended too early".to_owned())),
                 },
+                // After an error, the first batch of the range tries again, and reports it.
+                Some(_) = opening.next(), if !opening.is_empty() => {}
                 _ = beat.tick() => self.lanes.beat(),
             }
         }
@@ -379,6 +433,19 @@ pub async fn run(
     form: Output,
     arguments: &LoadArgs,
 ) -> Result<Exit> {
+    let mut forks = Vec::new();
+    let exit = load_files(client, &mut forks, keyspace, form, arguments).await;
+    join_all(forks.into_iter().map(Client::close)).await;
+    exit
+}
+
+async fn load_files(
+    client: &Client,
+    forks: &mut Vec<Client>,
+    keyspace: &str,
+    form: Output,
+    arguments: &LoadArgs,
+) -> Result<Exit> {
     let started = Instant::now();
     let asked = asked(arguments);
     let mut files = Vec::new();
@@ -404,16 +471,9 @@ pub async fn run(
         }
         let skip = if arguments.resume { note.read() } else { 0 };
         skipped += skip;
-        let mut loading = Loading {
-            client: client.clone(),
-            map: client.map(),
-            lanes: Lanes::default(),
-            tally,
-            read: skip,
-            with_leased: arguments.with_leased,
-        };
+        let mut loading = Loading::new(client, forks, tally, skip, arguments.with_leased);
         let mut noted = Instant::now();
-        let progress = |loading: &Loading| {
+        let progress = |loading: &Loading<'_>| {
             bar.set_position(loading.tally.loaded);
             if noted.elapsed() >= NOTE_INTERVAL {
                 note.write(loading.lanes.settled(loading.read));

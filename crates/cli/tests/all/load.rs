@@ -1,6 +1,7 @@
 //! Tests of the requests that `holdfast load` and `mset` send.
 #![allow(clippy::disallowed_types)] // files are given as standard input
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
@@ -12,7 +13,7 @@ use holdfast_env::real::RealClock;
 use holdfast_wire::v1::batch_write_item::Operation;
 
 use crate::lock::eventually;
-use crate::mock::Mock;
+use crate::mock::{Mock, sessions};
 
 /// Returns the records that the node has got, as `KEY=VALUE`.
 fn written(mock: &Mock) -> Vec<String> {
@@ -209,6 +210,37 @@ fn a_load_into_many_ranges_sends_only_a_few_requests_to_each() {
     assert!(batches.len() < 1_000, "{} requests", batches.len());
     let has_session = |batch: &holdfast_wire::v1::BatchWriteRequest| batch.session.is_some();
     assert!(batches.iter().all(has_session), "a late copy of a put would be carried out again");
+}
+
+#[test]
+fn a_load_into_one_range_uses_several_sessions_and_keeps_the_order_of_each_key() {
+    let (mock, folder) = (Mock::with_ranges(1), tempfile::tempdir().unwrap());
+    let file = folder.path().join("records.tsv");
+    let lines: String = (0..8_000).map(|n| format!("crowd-{}\t{n}\n", n % 4_000)).collect();
+    std::fs::write(&file, lines).unwrap();
+    let mut command = mock.holdfast(&["load", file.to_str().unwrap()]);
+    let load = command.env("XDG_STATE_HOME", folder.path()).output().unwrap();
+    assert!(load.status.success(), "{load:?}");
+    assert_eq!(sessions(&mock.batches()), 4);
+    let mut values: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    for record in written(&mock) {
+        let (key, value) = record.split_once('=').unwrap();
+        values.entry(key.to_owned()).or_default().push(value.parse().unwrap());
+    }
+    assert_eq!(values.len(), 4_000);
+    assert!(values.values().all(|values| values.len() >= 2 && values.is_sorted()));
+}
+
+#[test]
+fn a_record_that_expires_while_its_outcome_is_unknown_is_written_again() {
+    let (mock, end) = (Mock::start(), RealClock.wall().as_millis() + 3_000);
+    let line = format!("{{\"key\": \"first\", \"value\": \"v\", \"expires_at_ms\": {end}}}\n");
+    let (code, said) = load(&mock, &["--timeout", "3s", "-"], pipe(line));
+    assert_eq!(code, Some(0), "{said}");
+    // On a very slow machine, it expires before the first attempt.
+    if let Some(last) = mock.batches().pop() {
+        assert!(last.session.unwrap().watermark > 1, "a late copy would still be written");
+    }
 }
 
 #[test]

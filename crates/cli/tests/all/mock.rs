@@ -1,13 +1,16 @@
 //! A mock node that knows its map, grants every lock, accepts batches of writes but for the keys
 //! `full` and `doubt`, has a key that expires, deletes every prefix in two steps, and ends when it
-//! is asked for a keyspace.
+//! is asked for a keyspace. Batches with a key that begins with `crowd` are answered only once four
+//! sessions have sent some.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId,
@@ -253,13 +256,24 @@ impl Node {
     }
 }
 
-/// Returns the answer to an item of a batch: written, unless its key is `full` or `doubt`.
-fn answer_to(item: &v1::BatchWriteItem) -> v1::BatchWriteResult {
-    let key: &[u8] = match &item.operation {
+fn key_of(item: &v1::BatchWriteItem) -> &[u8] {
+    match &item.operation {
         Some(v1::batch_write_item::Operation::Put(put)) => &put.key,
         _ => b"",
-    };
-    let refusal = match key {
+    }
+}
+
+/// Returns the number of sessions that have sent these batches.
+pub fn sessions(batches: &[v1::BatchWriteRequest]) -> usize {
+    let ids = batches.iter().filter_map(|batch| Some(&batch.session.as_ref()?.client_id));
+    ids.collect::<BTreeSet<_>>().len()
+}
+
+/// Returns the answer to an item of a batch: written, unless its key is `full` or `doubt`, or it
+/// is the first write of its client and has the key `first`.
+fn answer_to(item: &v1::BatchWriteItem) -> v1::BatchWriteResult {
+    let refusal = match key_of(item) {
+        b"first" if item.seq == 1 => Some((Code::Aborted, v1::ErrorCode::OutcomeUnknown)),
         b"full" => Some((Code::ResourceExhausted, v1::ErrorCode::DiskFull)),
         b"doubt" => Some((Code::Aborted, v1::ErrorCode::OutcomeUnknown)),
         _ => None,
@@ -305,7 +319,11 @@ impl kv_server::Kv for Node {
     ) -> Answer<v1::BatchWriteResponse> {
         let request = request.into_inner();
         let results = request.items.iter().map(answer_to).collect();
+        let waits = request.items.iter().any(|item| key_of(item).starts_with(b"crowd"));
         self.batches.lock().unwrap().push(request);
+        while waits && sessions(&self.batches.lock().unwrap()) < 4 {
+            holdfast_runtime::sleep(Duration::from_millis(5)).await;
+        }
         Ok(Response::new(v1::BatchWriteResponse { header: None, results }))
     }
 
