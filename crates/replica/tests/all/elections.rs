@@ -78,7 +78,6 @@ async fn voters_keep_their_turns_however_late_the_last_message_of_the_leader_com
         cluster.report_lost(old);
         sleep(Duration::from_millis(late_ms)).await;
         cluster.put("k", "last").await;
-        cluster.settle().await;
         cluster.crash(old, 0).await;
         // An election takes less time than lies between two turns.
         *cluster.net.delay.lock() = Duration::from_millis(10);
