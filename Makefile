@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test lint verify fix bench bench-engine storm-storage simulate campaign determinism \
         leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile
+        coverage bench-profile dist
 
 help: ## list the verbs
 	@awk -F':.*## ' '/^[a-z -]+:.*## /{n = split($$1, verbs, " "); \
@@ -49,6 +49,9 @@ build: ## build target/release/{holdfast,holdfastd}
 	@test -x $(HOLDFAST) || echo "The first build takes some minutes."
 	@$(CARGO) build --release --workspace --bins
 	@test -x $(HOLDFAST) -a -x "$(BIN)/holdfastd"
+
+dist: ## the fastest programs, for production: target/guided/{holdfast,holdfastd}; slow
+	@CARGO="$(CARGO)" bench/profile/guided
 
 cluster: build ## three local nodes, ready to use; keeps data; NODES=5 has five; TLS=1 encrypts them
 	@$(HOLDFAST) local start $(if $(NODES),--nodes $(NODES)) $(if $(ENCRYPTED),--tls)
@@ -95,8 +98,9 @@ fix: ## format and apply clippy's suggestions
 	@$(CARGO) fmt --all
 
 bench: ## cost of calls, ranges and idle nodes, with aims, on own nodes (SECONDS=10 per cell, ONLY=)
-	@$(CARGO) build --profile dist --workspace --bins --quiet
-	@"$(TARGET)/dist/holdfast" bench suite --seconds $(SECONDS) $(if $(ONLY),--only $(ONLY))
+	@test -n "$(HOLDFAST_BINARY)" || $(CARGO) build --profile dist --workspace --bins --quiet
+	@"$(or $(HOLDFAST_BINARY),$(TARGET)/dist/holdfast)" bench suite --seconds $(SECONDS) \
+		$(if $(ONLY),--only $(ONLY))
 
 simulate: ## one seed on simulated network, time and disks, with its trace: make simulate SEED=7
 	@$(PROGRAMS)
@@ -187,8 +191,10 @@ storm-storage: ## long crash, fault, kill and peer runs (IMAGES= FAULTS= KILLS= 
 bench-engine: ## the storage engine beside RocksDB and fjall, restart, expiry (ONLY= SCALE= ROUNDS= REPORT=)
 	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"
 
-bench-profile: ## where the time of a put goes, with 1 to 256 ranges (SECONDS=10 ROUNDS=3)
+bench-profile: ## where the time of a put goes, and what an entry costs (SECONDS=10 ROUNDS=3)
 	@CARGO="$(CARGO)" bench/profile/run $(SECONDS) $(or $(ROUNDS),3)
+	@echo
+	@CARGO="$(CARGO)" bench/profile/counts $(SECONDS)
 
 bench-plan: ## plans for 50 nodes and 2,000 ranges; nodes are lost, join, and get another weight
 	@$(CARGO) bench --profile dist --quiet -p holdfast-placement --bench plan
