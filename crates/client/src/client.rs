@@ -10,7 +10,7 @@ use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
 use holdfast_runtime::{Elapsed, Tasks, sleep, spawn};
 use holdfast_wire::v1;
 
-use crate::call::{Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
 use crate::endpoint::{parse_endpoint, wants_encryption};
 use crate::environment::Environment;
 use crate::error::Error;
@@ -498,20 +498,57 @@ impl Inner {
         limit: Limit,
     ) -> Result<Arc<RangeSession>, Error> {
         let session = self.sessions.of_range(range.id(), &range.state.session);
-        if session.opened.initialized() {
+        let unfenced = range.state.session.unfenced();
+        if session.opened.initialized() && unfenced.is_empty() {
             return Ok(session);
         }
-        let opening = session.opened.get_or_try_init(|| self.open(keyspace, &session, limit));
+        let opening = async {
+            for (replaced, watermark) in &unfenced {
+                self.fence(keyspace, replaced, *watermark, limit).await?;
+            }
+            session.opened.get_or_try_init(|| self.open(keyspace, &session, limit)).await?;
+            // Only now is it known that a denied fence was not for lack of the permission to write.
+            unfenced.iter().for_each(|(replaced, watermark)| replaced.set_fenced(*watermark));
+            Ok(())
+        };
+        // Rare, and large enough to slow down every write that moves its future.
+        let opening = Box::pin(opening);
         let late = |last: &str| {
             let last = format!("opening a session: {last}");
             Err(Error::Deadline { deadline: limit.total, last })
         };
         // Another call may be opening it, with a later deadline than this one's.
-        match limit.deadline.limit(opening).await {
-            Ok(Ok(_)) => Ok(session),
+        let opened = limit.deadline.limit(opening).await;
+        match opened {
+            Ok(Ok(())) => Ok(session),
             Ok(Err(Error::Unknown(last))) => late(&last),
             Ok(Err(error)) => Err(error),
             Err(Elapsed) => late("no answer in time"),
+        }
+    }
+
+    /// Raises the watermark of a replaced session, unless the range refuses that for good.
+    async fn fence(
+        &self,
+        keyspace: &str,
+        session: &RangeSession,
+        watermark: u64,
+        limit: Limit,
+    ) -> Result<(), Error> {
+        let request = v1::SessionKeepAliveRequest {
+            keyspace: keyspace.to_owned(),
+            range_id: session.range.0,
+            client_id: session.identity.bytes.clone(),
+            watermark,
+        };
+        match self.call(&method::SESSION_KEEP_ALIVE, &request, plan_of(session, limit)).await {
+            // The session has ended, or belongs to another user.
+            Err(
+                Ended { session_expired: true, .. }
+                | Ended { error: Error::FailedPrecondition(_) | Error::PermissionDenied(_), .. },
+            )
+            | Ok(_) => Ok(()),
+            Err(ended) => Err(ended.error),
         }
     }
 
@@ -588,8 +625,7 @@ impl Inner {
         };
         routes
             .all_ranges()
-            .filter_map(|range| Some((named(range)?, range.state.session.load_full()?)))
-            .filter(|(_, session)| session.opened.initialized())
+            .filter_map(|range| Some((named(range)?, range.state.session.opened()?)))
             .collect()
     }
 

@@ -218,7 +218,7 @@ impl Client {
         };
         let sessions = &self.inner.sessions;
         let session = sessions.of_range(range.id(), &range.state.session);
-        let is_open = session.opened.initialized();
+        let is_open = session.opened.initialized() && range.state.session.unfenced().is_empty();
         let ticket = is_open.then(|| sessions.begin_now(&session, open.len())).flatten();
         if ticket.is_none() {
             return Err(Unwritten::New(Some(range), open));

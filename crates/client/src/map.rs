@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, ArcSwapOption, Guard};
+use arc_swap::{ArcSwap, Guard};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
@@ -22,7 +22,7 @@ use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
 use crate::method;
 use crate::pauses::Pauses;
-use crate::session::RangeSession;
+use crate::session::RangeSessions;
 use crate::transport::{Connection, Token};
 
 /// Time limit of one node's answer to a request for the map; then the next node is asked.
@@ -42,7 +42,7 @@ pub(crate) struct RangeState {
     /// The term in which that node led.
     term: AtomicU64,
     /// This client's session in the range.
-    pub(crate) session: ArcSwapOption<RangeSession>,
+    pub(crate) session: RangeSessions,
     /// Whether the range used up the time of its last part of a batch.
     pub(crate) is_late: AtomicBool,
 }
@@ -50,7 +50,7 @@ pub(crate) struct RangeState {
 impl RangeState {
     /// Whether the range has opened a session for this client.
     pub(crate) fn has_session(&self) -> bool {
-        self.session.load().as_ref().is_some_and(|session| session.opened.initialized())
+        self.session.opened().is_some()
     }
 }
 

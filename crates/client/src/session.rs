@@ -6,7 +6,8 @@
 //! * The watermark sent to a range never exceeds a number for which this client still needs an
 //!   answer from that range.
 //! * An operation that was given up is not executed after a later item of a batch, unless an older
-//!   operation of the same range is still open.
+//!   operation of the same range is still open. That holds across identities, unless the user
+//!   changes with them: see [`RangeSessions::unfenced`].
 //! * An id whose session has ended is never used for another operation.
 
 use std::collections::VecDeque;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_model::limits::SESSION_UNANSWERED_MAX;
@@ -62,26 +63,23 @@ impl Sessions {
     }
 
     /// Returns this client's session in a range, creating it if needed.
-    pub(crate) fn of_range(
-        &self,
-        id: RangeId,
-        slot: &arc_swap::ArcSwapOption<RangeSession>,
-    ) -> Arc<RangeSession> {
+    pub(crate) fn of_range(&self, id: RangeId, slot: &RangeSessions) -> Arc<RangeSession> {
         let identity = self.identity.load();
-        if let Some(session) = slot.load().as_ref()
+        if let Some(session) = slot.current.load().as_ref()
             && session.identity.generation == identity.generation
         {
             return session.clone();
         }
         let _changing = self.changing.lock();
         let identity = self.identity.load_full();
-        if let Some(session) = slot.load_full()
-            && session.identity.generation == identity.generation
-        {
-            return session;
+        if let Some(session) = slot.current.load_full() {
+            if session.identity.generation == identity.generation {
+                return session;
+            }
+            slot.replaced.lock().push(session);
         }
         let session = Arc::new(RangeSession::new(id, identity));
-        slot.store(Some(session.clone()));
+        slot.current.store(Some(session.clone()));
         session
     }
 
@@ -154,6 +152,32 @@ struct Slot {
     is_done: bool,
 }
 
+/// One client's sessions in one range.
+#[derive(Debug, Default)]
+pub(crate) struct RangeSessions {
+    current: ArcSwapOption<RangeSession>,
+    /// Sessions of earlier identities that are still in use, or have given up operations that the
+    /// range may still execute.
+    replaced: Mutex<Vec<Arc<RangeSession>>>,
+}
+
+impl RangeSessions {
+    /// Returns the latest session, if the range has opened it.
+    pub(crate) fn opened(&self) -> Option<Arc<RangeSession>> {
+        self.current.load_full().filter(|session| session.opened.initialized())
+    }
+
+    /// Returns the replaced sessions in which the range may still execute operations that were
+    /// given up, each with the watermark that prevents it. No request of the current session
+    /// raises their watermarks, so that has to be done before it is used.
+    pub(crate) fn unfenced(&self) -> Vec<(Arc<RangeSession>, u64)> {
+        let mut replaced = self.replaced.lock();
+        // The count is read first: a ticket gives up its operations before it lets go of this.
+        replaced.retain_mut(|session| Arc::get_mut(session).is_none() || session.fence().is_some());
+        replaced.iter().filter_map(|session| Some((session.clone(), session.fence()?))).collect()
+    }
+}
+
 /// One client's session in one range.
 #[derive(Debug)]
 pub(crate) struct RangeSession {
@@ -167,6 +191,8 @@ pub(crate) struct RangeSession {
     /// The highest number that was given up without an answer. The range may still execute that
     /// operation, until a request with a higher watermark arrives.
     given_up: AtomicU64,
+    /// The highest watermark that the range has taken since the session was replaced.
+    fenced: AtomicU64,
     /// Numbered operations that the range still remembers, in order. The lock makes drawing a
     /// number and appending it one step; it is held for a few instructions, never over an await.
     window: Mutex<VecDeque<Slot>>,
@@ -181,6 +207,7 @@ impl RangeSession {
             is_used: AtomicBool::new(false),
             room: Semaphore::new(SESSION_UNANSWERED_MAX),
             given_up: AtomicU64::new(0),
+            fenced: AtomicU64::new(0),
             window: Mutex::new(VecDeque::new()),
         }
     }
@@ -188,6 +215,21 @@ impl RangeSession {
     /// Returns the lowest unanswered number; `None` if no operation is in flight.
     pub(crate) fn watermark(&self) -> Option<u64> {
         self.window.lock().front().map(|slot| slot.first)
+    }
+
+    /// Returns the watermark with which the range refuses what was given up, as far as no older
+    /// operation is still open. `None` if nothing was given up, or the range has that watermark.
+    fn fence(&self) -> Option<u64> {
+        let window = self.window.lock();
+        let given_up = self.given_up.load(Ordering::Relaxed);
+        let open = window.front().map_or(u64::MAX, |slot| slot.first);
+        let watermark = open.min(given_up + 1);
+        (given_up > 0 && watermark > self.fenced.load(Ordering::Relaxed)).then_some(watermark)
+    }
+
+    /// Records that the range has taken `watermark`, or never will.
+    pub(crate) fn set_fenced(&self, watermark: u64) {
+        self.fenced.fetch_max(watermark, Ordering::Relaxed);
     }
 
     /// Whether it was used since the last call of this method.
@@ -285,13 +327,12 @@ impl Drop for Ticket {
 
 #[cfg(test)]
 mod tests {
-    use arc_swap::ArcSwapOption;
     use holdfast_env::real::RealEntropy;
 
     use super::*;
 
-    fn sessions() -> (Sessions, ArcSwapOption<RangeSession>) {
-        (Sessions::new(Arc::new(RealEntropy)), ArcSwapOption::empty())
+    fn sessions() -> (Sessions, RangeSessions) {
+        (Sessions::new(Arc::new(RealEntropy)), RangeSessions::default())
     }
 
     #[tokio::test]
@@ -325,6 +366,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_replaced_session_is_kept_until_nothing_that_it_gave_up_can_be_executed() {
+        let (sessions, slot) = sessions();
+        let fences = || slot.unfenced().into_iter().map(|(_, fence)| fence).collect::<Vec<_>>();
+        let old = sessions.of_range(RangeId(1), &slot);
+        let [first, second, third] = [(); 3].map(|()| sessions.begin_now(&old, 1).unwrap());
+        sessions.renew();
+        sessions.of_range(RangeId(1), &slot);
+        assert!(fences().is_empty(), "nothing is given up yet");
+        drop((first, third));
+        assert_eq!(fences(), [2], "the second one needs its answer");
+        old.set_fenced(2);
+        assert!(fences().is_empty());
+        drop((second, old));
+        assert_eq!(fences(), [4]);
+        slot.unfenced().into_iter().for_each(|(old, fence)| old.set_fenced(fence));
+        assert!(fences().is_empty() && slot.replaced.lock().is_empty());
+    }
+
+    #[tokio::test]
     async fn no_more_operations_are_numbered_than_a_range_remembers() {
         let (sessions, slot) = sessions();
         let session = sessions.of_range(RangeId(1), &slot);
@@ -342,7 +402,7 @@ mod tests {
 
     #[tokio::test]
     async fn operations_of_several_ranges_share_a_request_unless_a_watermark_is_far_behind() {
-        let (sessions, slots) = (sessions().0, [(); 3].map(|()| ArcSwapOption::empty()));
+        let (sessions, slots) = (sessions().0, [(); 3].map(|()| RangeSessions::default()));
         let in_range = |id: usize| sessions.of_range(RangeId(id as u64), &slots[id]);
         let open = sessions.begin(&in_range(1), 1).await;
         let number = |(id, count)| sessions.begin_now(&in_range(id), count).unwrap();
@@ -390,7 +450,7 @@ mod tests {
     #[tokio::test]
     async fn an_operation_in_several_ranges_carries_a_watermark_that_holds_in_each() {
         let (sessions, slot) = sessions();
-        let other_slot = ArcSwapOption::empty();
+        let other_slot = RangeSessions::default();
         let one = sessions.of_range(RangeId(1), &slot);
         let two = sessions.of_range(RangeId(2), &other_slot);
         let open = sessions.begin(&one, 1).await;

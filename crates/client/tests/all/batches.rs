@@ -254,6 +254,69 @@ async fn a_write_that_was_given_up_cannot_undo_a_later_batch() {
     assert!(watermark > given_up, "range 2 may still execute number {given_up} after {watermark}");
 }
 
+/// Returns a client that has given up a put in range 2, and has a new identity since. Nodes answer
+/// renewals of sessions with `renewal`.
+async fn renewed(renewal: impl Fn() -> Reply + Send + Sync + 'static) -> (Cluster, Client) {
+    let cluster = Cluster::start(move |_, call, _| match call {
+        Call::Put(put) if put.value == "unanswered" => Reply::Silence,
+        Call::SessionAlive(_) => renewal(),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    write(&client, "old").await;
+    drop(unanswered_put(&cluster, &client, 2).await);
+    client.set_token("renewed").unwrap();
+    (cluster, client)
+}
+
+#[tokio::test]
+async fn a_write_that_was_given_up_cannot_undo_a_batch_of_a_later_identity() {
+    for refused in [None, Some(ErrorCode::SessionExpired), Some(ErrorCode::PermissionDenied)] {
+        let (cluster, client) =
+            renewed(move || refused.map_or(Reply::Usual, |code| refusal(code, 0))).await;
+        let given_up = cluster.puts().pop().unwrap().1.session.unwrap();
+        for value in ["new", "newer"] {
+            assert!(write(&client, value).await.iter().all(Result::is_ok), "{refused:?}");
+        }
+        let fences = cluster.asked(|call| match call {
+            Call::SessionAlive(alive) => Some(alive.clone()),
+            _ => None,
+        });
+        let [(_, fence)] = &fences[..] else { panic!("{refused:?}: {fences:?}") };
+        assert_eq!((fence.range_id, &fence.client_id), (2, &given_up.client_id));
+        assert!(fence.watermark > given_up.seq, "{fence:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_fence_that_is_denied_for_lack_of_a_permission_is_sent_again() {
+    let cluster = Cluster::start(|_, call, earlier| match (call, earlier) {
+        (Call::Put(_), 0) => Reply::Silence,
+        (Call::SessionAlive(_), 0) | (Call::Open(_), 1) => refusal(ErrorCode::PermissionDenied, 0),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    drop(unanswered_put(&cluster, &client, 2).await);
+    client.set_token("renewed").unwrap();
+    let denied = client.put(key_in(2), "new").await;
+    assert!(matches!(denied, Err(Error::PermissionDenied(_))), "{denied:?}");
+    client.put(key_in(2), "new").await.unwrap();
+    assert_eq!(cluster.asked(|call| matches!(call, Call::SessionAlive(_)).then_some(())).len(), 2);
+}
+
+#[tokio::test]
+async fn nothing_is_written_to_a_range_that_may_still_execute_what_an_earlier_identity_gave_up() {
+    let (cluster, client) = renewed(|| Reply::Silence).await;
+    cluster.log.lock().clear();
+    let hasty = client.with_deadline(Duration::from_millis(300)).unwrap();
+    let put = hasty.put(key_in(2), "new").await;
+    assert!(matches!(put, Err(Error::Deadline { .. })), "{put:?}");
+    assert!(cluster.puts().is_empty());
+    client.put(key_in(1), "new").await.unwrap();
+}
+
 #[tokio::test]
 async fn a_range_that_was_late_shares_no_request_until_it_has_answered() {
     let (cluster, client) = acquainted(|batch| match ranges(batch)[..] {

@@ -37,6 +37,7 @@ pub enum Call {
     Delete(v1::DeleteRequest),
     BatchWrite(v1::BatchWriteRequest),
     Open(v1::SessionOpenRequest),
+    SessionAlive(v1::SessionKeepAliveRequest),
     Close(v1::SessionCloseRequest),
     Acquire(v1::LockAcquireRequest),
     LockAlive(v1::LockKeepAliveRequest),
@@ -507,9 +508,13 @@ impl session_server::Session for Node {
 
     async fn keep_alive(
         &self,
-        _: Request<v1::SessionKeepAliveRequest>,
+        request: Request<v1::SessionKeepAliveRequest>,
     ) -> Answer<v1::SessionKeepAliveResponse> {
-        Ok(Response::new(v1::SessionKeepAliveResponse::default()))
+        match self.take(Call::SessionAlive(request.into_inner())) {
+            Reply::Refuse(status) => Err(status),
+            Reply::Silence => std::future::pending().await,
+            _ => Ok(Response::new(v1::SessionKeepAliveResponse::default())),
+        }
     }
 
     async fn close(
