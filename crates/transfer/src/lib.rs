@@ -13,6 +13,7 @@ mod lanes;
 mod load;
 mod note;
 mod quotes;
+mod send;
 mod source;
 mod table;
 mod utf16;

@@ -10,7 +10,6 @@
 //! without one may be carried out again much later, by a node that was paused meanwhile, and undo a
 //! later line or what others have written since.
 
-use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -19,8 +18,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use holdfast_client::{Client, Error, Operation};
-use holdfast_model::limits::{TTL_MAX, TTL_MIN};
+use holdfast_client::{Client, Error};
 use holdfast_model::{ClusterMap, RangeId, position};
 use holdfast_terminal::exit::{Exit, call_json, refused};
 use holdfast_terminal::output::{self, Output};
@@ -31,10 +29,10 @@ use tokio::time::MissedTickBehavior;
 
 use crate::args::LoadArgs;
 use crate::format::Record;
-use crate::lanes::{Batch, Lanes};
+use crate::lanes::Lanes;
 use crate::note::Note;
+use crate::send::{Sent, is_rejection, send};
 use crate::source::{Asked, LineRead, Lines, open};
-use crate::{RETRY_DELAY, TURNS_MAX, next_turn, wall_ms};
 
 /// Maximum number of parts of a file in the queue; each may contain one record of any length.
 const PARTS_READ_AHEAD: usize = 4;
@@ -44,8 +42,6 @@ const PART_LINES_MAX: usize = 1_000;
 const BEAT: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
 const REPORTED_MAX: u64 = 10;
-/// Maximum number of attempts to write a record that the cluster cannot accept at the moment.
-const ATTEMPTS_MAX: u32 = 30;
 /// Interval at which the progress is recorded.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -97,115 +93,6 @@ impl Tally {
             }
         }
     }
-}
-
-/// Whether the record itself is invalid, so that loading continues without it.
-fn is_rejection(error: &Error) -> bool {
-    error.is_callers() && !matches!(error, Error::UnknownKeyspace(_))
-}
-
-/// A finished batch.
-struct Sent {
-    range: RangeId,
-    writer: usize,
-    /// Number of its records.
-    records: usize,
-    failures: Vec<(u64, Error)>,
-    /// Number of records that expired before they could be written.
-    ended: u64,
-    /// Whether the cluster has refused some of them for being too many at a time.
-    was_too_much: bool,
-}
-
-/// Numbers of attempts at a batch after which something was left to write.
-#[derive(Clone, Copy, Default)]
-struct Attempts {
-    /// Attempts that the cluster could not serve.
-    failed: u32,
-    /// Attempts in which it refused records because there were too many at a time.
-    refused: u32,
-}
-
-impl Attempts {
-    /// Returns the pause before another attempt at a record that has just failed with `error`;
-    /// `None` if it is given up.
-    fn pause(self, error: &Error) -> Option<Duration> {
-        match next_turn(error) {
-            Some(wait) => (self.refused < TURNS_MAX).then_some(wait),
-            None => (self.failed + 1 < ATTEMPTS_MAX && retry(error)).then_some(RETRY_DELAY),
-        }
-    }
-
-    /// Adds an attempt.
-    fn add(&mut self, has_failed: bool, was_refused: bool) {
-        self.failed += u32::from(has_failed);
-        self.refused += u32::from(was_refused);
-    }
-}
-
-/// Returns the put of a record with its remaining TTL; `None` if it has expired, unless an earlier
-/// attempt `is_in_doubt`: only a repeat keeps a late copy of that from undoing later lines.
-fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
-    let put = Operation::put(record.key.clone(), record.value.clone());
-    let Some(end) = record.expires_at_ms else { return Some(put) };
-    let left = Duration::from_millis(end.saturating_sub(wall_ms()));
-    (is_in_doubt || !left.is_zero()).then(|| put.ttl(left.clamp(TTL_MIN, TTL_MAX)))
-}
-
-/// Writes the records of one batch and retries those that the cluster cannot accept at the moment.
-async fn send(client: Client, batch: Batch) -> Sent {
-    let Batch { range, writer, records: mut left } = batch;
-    let records = left.len();
-    let (mut failures, mut ended, mut attempts) = (Vec::new(), 0, Attempts::default());
-    let mut in_doubt = BTreeSet::new();
-    loop {
-        let mut batch = client.batch();
-        let mut sent = Vec::with_capacity(left.len());
-        for (line, record) in left {
-            match put(&record, in_doubt.contains(&line)) {
-                Some(put) => {
-                    batch = batch.push(put);
-                    sent.push((line, record));
-                }
-                None => ended += 1,
-            }
-        }
-        let answers = match batch.send().await {
-            Ok(answers) => answers,
-            Err(error) => sent.iter().map(|_| Err(error.clone())).collect(),
-        };
-        let mut again = Vec::new();
-        let mut pause = Duration::ZERO;
-        let (mut has_failed, mut was_refused) = (false, false);
-        for ((line, record), answer) in sent.into_iter().zip(answers) {
-            let Err(error) = answer else { continue };
-            if error.is_unknown() {
-                in_doubt.insert(line);
-            }
-            let is_refused = next_turn(&error).is_some();
-            (has_failed, was_refused) = (has_failed | !is_refused, was_refused | is_refused);
-            match attempts.pause(&error) {
-                // It may be repeated whatever the first outcome was: the key counts as in flight
-                // meanwhile, so no later line of it has been written.
-                Some(wait) => {
-                    pause = pause.max(wait);
-                    again.push((line, record));
-                }
-                None => failures.push((line, error)),
-            }
-        }
-        attempts.add(has_failed, was_refused);
-        left = again;
-        if left.is_empty() {
-            break;
-        }
-        tokio::time::sleep(pause).await;
-    }
-    Sent { range, writer, records, failures, ended, was_too_much: attempts.refused > 0 }
-}
-
-fn retry(error: &Error) -> bool {
-    error.is_unknown() || error.is_retryable()
 }
 
 fn bar() -> ProgressBar {
@@ -456,15 +343,14 @@ async fn load_files(
     // Records are assigned to lanes by the map.
     client.ready().await?;
     let target = target(&client.map(), keyspace);
+    let notes: Vec<Note> = files.iter().map(|(file, _)| Note::of(file, &target)).collect();
     if !arguments.resume {
-        files.iter().for_each(|(file, _)| Note::of(file, &target).remove());
+        notes.iter().for_each(Note::remove);
     }
     let mut tally = Tally::default();
     let mut skipped = 0;
     let bar = bar();
-    let mut notes: Vec<Note> = Vec::new();
-    for (file, lines) in files {
-        let note = Note::of(file, &target);
+    for (index, ((file, lines), note)) in files.into_iter().zip(&notes).enumerate() {
         tally.path = file.display().to_string();
         if arguments.files.len() > 1 {
             tally.file = format!("{}: ", tally.path);
@@ -473,7 +359,10 @@ async fn load_files(
         skipped += skip;
         let mut loading = Loading::new(client, forks, tally, skip, arguments.with_leased);
         let mut noted = Instant::now();
+        let mut later = notes.iter().skip(index + 1);
         let progress = |loading: &Loading<'_>| {
+            // This file may have overwritten what later ones have loaded before.
+            later.by_ref().for_each(Note::remove);
             bar.set_position(loading.tally.loaded);
             if noted.elapsed() >= NOTE_INTERVAL {
                 note.write(loading.lanes.settled(loading.read));
@@ -494,7 +383,6 @@ async fn load_files(
         if arguments.files.len() > 1 {
             note.write(settled);
         }
-        notes.push(note);
     }
     bar.finish_and_clear();
     report(form, &tally, skipped, started.elapsed())?;
@@ -505,9 +393,10 @@ async fn load_files(
 /// Reports the error that has ended loading after line `settled`; returns the exit code for it.
 fn stopped(form: Output, error: &Error, tally: &Tally, settled: u64) -> Exit {
     let line = format!("{}line {settled}", tally.file);
-    let text = match tally.path.as_str() {
+    let text = match (tally.path.as_str(), error) {
         // Standard input cannot be read again.
-        "-" => format!("stopped after {line}: {error}"),
+        ("-", _) => format!("stopped after {line}: {error}"),
+        (_, Error::UnknownKeyspace(_)) => format!("stopped: {error}"),
         _ => format!("stopped: {error}; `load --resume` continues after {line}"),
     };
     let mut document = json!({"error": call_json(error)});
@@ -568,20 +457,5 @@ mod tests {
             tally.take((1..).zip(failures.map(Error::clone)).collect(), 0, 2);
             assert_eq!(tally.failure, Some(unknown.clone()));
         }
-    }
-
-    #[test]
-    fn a_load_waits_for_the_rate_of_its_keyspace_however_often_it_is_refused() {
-        let (message, retry_after) = ("limited".to_owned(), Duration::from_secs(59));
-        let limited = Error::Overloaded { message, retry_after };
-        let silent = Error::Unavailable("no node answers".to_owned());
-        let mut attempts = Attempts::default();
-        (0..1_000).for_each(|_| attempts.add(false, true));
-        assert_eq!(attempts.pause(&limited), Some(retry_after));
-        assert_eq!(attempts.pause(&silent), Some(RETRY_DELAY), "none has failed yet");
-        (1..ATTEMPTS_MAX).for_each(|_| attempts.add(true, false));
-        assert_eq!(attempts.pause(&silent), None);
-        assert_eq!(attempts.pause(&limited), Some(retry_after));
-        assert_eq!(Attempts::default().pause(&Error::DiskFull("full".to_owned())), None);
     }
 }

@@ -1,9 +1,10 @@
 //! Tests of the requests that `holdfast load` and `mset` send.
 #![allow(clippy::disallowed_types)] // files are given as standard input
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::Stdio;
 
 use flate2::Compression;
@@ -127,6 +128,69 @@ fn an_interrupted_load_goes_on_only_in_the_cluster_that_has_its_first_records() 
     assert_eq!(resume(&mock), ["a=1", "full=2"]);
     assert_eq!(resume(&other), ["a=1", "full=2"]);
     assert_eq!(resume(&mock), ["a=1", "full=2", "full=2"]);
+}
+
+/// Runs `holdfast load --resume` in `folder`; returns its exit code and report.
+fn resume(mock: &Mock, folder: &Path, arguments: &[&str]) -> (Option<i32>, serde_json::Value) {
+    let mut command = mock.holdfast(&["-o", "json", "load", "--resume"]);
+    command.args(arguments).current_dir(folder).env("XDG_STATE_HOME", folder);
+    let output = command.output().unwrap();
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
+}
+
+#[test]
+fn a_record_that_the_node_refuses_takes_no_others_with_it() {
+    let (mock, folder) = (Mock::start(), tempfile::tempdir().unwrap());
+    let key = |n| if [7, 8, 300].contains(&n) { "huge" } else { "key" };
+    let lines: String = (1..=600).map(|n| format!("{}-{n}\t{n}\n", key(n))).collect();
+    std::fs::write(folder.path().join("a.tsv"), lines).unwrap();
+    let (code, report) = resume(&mock, folder.path(), &["a.tsv"]);
+    assert_eq!(code, Some(2), "{report}");
+    let rejections = report["rejections"].as_array().unwrap();
+    let rejected: Vec<_> = rejections.iter().map(|one| one["line"].as_u64().unwrap()).collect();
+    assert_eq!(rejected, [7, 8, 300]);
+    assert_eq!(report["loaded"], 597);
+    assert_eq!(written(&mock).into_iter().collect::<BTreeSet<_>>().len(), 597);
+}
+
+#[test]
+fn an_expired_token_stops_a_load_before_the_lines_that_it_has_not_written() {
+    let (mock, folder) = (Mock::start(), tempfile::tempdir().unwrap());
+    // The second line of a key goes into the next request.
+    std::fs::write(folder.path().join("a.tsv"), "a\t1\na\t2\nlate\t3\n").unwrap();
+    for skipped in [0, 1] {
+        let (code, report) = resume(&mock, folder.path(), &["a.tsv"]);
+        assert_eq!(code, Some(2), "{report}");
+        assert_eq!(report["rejected"], 0, "{report}");
+        assert!(report["error"].is_object(), "{report}");
+        assert_eq!(report["lines_skipped"], skipped, "{report}");
+    }
+}
+
+#[test]
+fn a_record_stays_unknown_if_its_repeat_is_refused() {
+    let (mock, folder) = (Mock::start(), tempfile::tempdir().unwrap());
+    std::fs::write(folder.path().join("a.tsv"), "first-full\t1\n").unwrap();
+    let (code, report) = resume(&mock, folder.path(), &["--timeout", "3s", "a.tsv"]);
+    assert_eq!(code, Some(4), "{report}");
+    assert_eq!(report["unknown"], 1, "{report}");
+}
+
+#[test]
+fn a_later_file_is_loaded_again_if_an_earlier_one_is() {
+    let (mock, folder) = (Mock::start(), tempfile::tempdir().unwrap());
+    let save = |name, lines| std::fs::write(folder.path().join(name), lines).unwrap();
+    let load = || {
+        let before = written(&mock).len();
+        assert_eq!(resume(&mock, folder.path(), &["a.tsv", "b.tsv"]).0, Some(3));
+        written(&mock).split_off(before)
+    };
+    save("a.tsv", "k\ta\n");
+    save("b.tsv", "k\tb\nfull\t1\n");
+    assert_eq!(load(), ["k=a", "k=b", "full=1"]);
+    assert_eq!(load(), ["full=1"]);
+    save("a.tsv", "k\tchanged\n");
+    assert_eq!(load(), ["k=changed", "k=b", "full=1"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! A mock node that knows its map, grants every lock, accepts batches of writes but for the keys
 //! `full` and `doubt`, has a key that expires, deletes every prefix in two steps, and ends when it
 //! is asked for a keyspace. Batches with a key that begins with `crowd` are answered only once four
-//! sessions have sent some.
+//! sessions have sent some. A whole batch is refused for a key that begins with `huge` or `late`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -270,11 +270,14 @@ pub fn sessions(batches: &[v1::BatchWriteRequest]) -> usize {
 }
 
 /// Returns the answer to an item of a batch: written, unless its key is `full` or `doubt`, or it
-/// is the first write of its client and has the key `first`.
+/// is the first write of its client and has the key `first`. That of `first-full` is unknown, too,
+/// and its repeats find the disk full.
 fn answer_to(item: &v1::BatchWriteItem) -> v1::BatchWriteResult {
     let refusal = match key_of(item) {
-        b"first" if item.seq == 1 => Some((Code::Aborted, v1::ErrorCode::OutcomeUnknown)),
-        b"full" => Some((Code::ResourceExhausted, v1::ErrorCode::DiskFull)),
+        b"first" | b"first-full" if item.seq == 1 => {
+            Some((Code::Aborted, v1::ErrorCode::OutcomeUnknown))
+        }
+        b"full" | b"first-full" => Some((Code::ResourceExhausted, v1::ErrorCode::DiskFull)),
         b"doubt" => Some((Code::Aborted, v1::ErrorCode::OutcomeUnknown)),
         _ => None,
     };
@@ -318,8 +321,14 @@ impl kv_server::Kv for Node {
         request: Request<v1::BatchWriteRequest>,
     ) -> Answer<v1::BatchWriteResponse> {
         let request = request.into_inner();
+        let has = |prefix: &[u8]| request.items.iter().any(|item| key_of(item).starts_with(prefix));
+        if has(b"huge") {
+            return Err(Status::out_of_range("value: at most 1 byte"));
+        } else if has(b"late") {
+            return Err(Status::unauthenticated("the token has expired"));
+        }
         let results = request.items.iter().map(answer_to).collect();
-        let waits = request.items.iter().any(|item| key_of(item).starts_with(b"crowd"));
+        let waits = has(b"crowd");
         self.batches.lock().unwrap().push(request);
         while waits && sessions(&self.batches.lock().unwrap()) < 4 {
             holdfast_runtime::sleep(Duration::from_millis(5)).await;

@@ -1,0 +1,196 @@
+//! Writes one batch of a load, until each of its records has a final outcome.
+//!
+//! Invariants:
+//! * A record is rejected only if it is refused in a request of its own: a node refuses a whole
+//!   request for one record that breaks a limit.
+//! * A record that may have been written fails only as unknown, whatever happens to its repeats.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use holdfast_client::{Client, Error, Operation};
+use holdfast_model::RangeId;
+use holdfast_model::limits::{TTL_MAX, TTL_MIN};
+
+use crate::format::Record;
+use crate::lanes::{Batch, Numbered};
+use crate::{RETRY_DELAY, TURNS_MAX, next_turn, wall_ms};
+
+/// Maximum number of attempts to write a record that the cluster cannot accept at the moment.
+const ATTEMPTS_MAX: u32 = 30;
+
+/// Whether the record itself is invalid, so that loading continues without it. Errors that concern
+/// the caller, such as an expired token, end the load: it can be resumed once they are mended.
+pub(super) fn is_rejection(error: &Error) -> bool {
+    matches!(error, Error::Invalid(_) | Error::TooLarge { .. } | Error::FailedPrecondition(_))
+}
+
+/// A finished batch.
+pub(super) struct Sent {
+    pub(super) range: RangeId,
+    pub(super) writer: usize,
+    /// Number of its records.
+    pub(super) records: usize,
+    pub(super) failures: Vec<(u64, Error)>,
+    /// Number of records that expired before they could be written.
+    pub(super) ended: u64,
+    /// Whether the cluster has refused some of them for being too many at a time.
+    pub(super) was_too_much: bool,
+}
+
+/// Numbers of attempts at a batch after which something was left to write.
+#[derive(Clone, Copy, Default)]
+struct Attempts {
+    /// Attempts that the cluster could not serve.
+    failed: u32,
+    /// Attempts in which it refused records because there were too many at a time.
+    refused: u32,
+}
+
+impl Attempts {
+    /// Returns the pause before another attempt at a record that has just failed with `error`;
+    /// `None` if it is given up.
+    fn pause(self, error: &Error) -> Option<Duration> {
+        match next_turn(error) {
+            Some(wait) => (self.refused < TURNS_MAX).then_some(wait),
+            None => (self.failed + 1 < ATTEMPTS_MAX && retry(error)).then_some(RETRY_DELAY),
+        }
+    }
+
+    /// Adds an attempt.
+    fn add(&mut self, has_failed: bool, was_refused: bool) {
+        self.failed += u32::from(has_failed);
+        self.refused += u32::from(was_refused);
+    }
+}
+
+/// Returns the put of a record with its remaining TTL; `None` if it has expired, unless an earlier
+/// attempt `is_in_doubt`: only a repeat keeps a late copy of that from undoing later lines.
+fn put(record: &Record, is_in_doubt: bool) -> Option<Operation> {
+    let put = Operation::put(record.key.clone(), record.value.clone());
+    let Some(end) = record.expires_at_ms else { return Some(put) };
+    let left = Duration::from_millis(end.saturating_sub(wall_ms()));
+    (is_in_doubt || !left.is_zero()).then(|| put.ttl(left.clamp(TTL_MIN, TTL_MAX)))
+}
+
+/// Writes the records of one batch and retries those that the cluster cannot accept at the moment.
+pub(super) async fn send(client: Client, batch: Batch) -> Sent {
+    let Batch { range, writer, records } = batch;
+    let count = records.len();
+    let mut sending = Sending { parts: vec![records], ..Sending::default() };
+    while let Some(part) = sending.parts.pop() {
+        let answers = sending.write(&client, part).await;
+        if let Some(pause) = sending.judge(answers) {
+            tokio::time::sleep(pause).await;
+        }
+    }
+    let Sending { mut failures, ended, attempts, .. } = sending;
+    failures.sort_by_key(|(line, _)| *line);
+    Sent { range, writer, records: count, failures, ended, was_too_much: attempts.refused > 0 }
+}
+
+/// The state of a batch over its attempts.
+#[derive(Default)]
+struct Sending {
+    /// The records that are left to write, in parts that are sent together; the last one is next.
+    parts: Vec<Vec<Numbered>>,
+    /// The lines that an attempt may have written.
+    in_doubt: BTreeSet<u64>,
+    attempts: Attempts,
+    failures: Vec<(u64, Error)>,
+    /// Number of records that expired before they could be written.
+    ended: u64,
+}
+
+impl Sending {
+    /// Sends the records that have not expired, and returns each with its error, if it has one.
+    async fn write(
+        &mut self,
+        client: &Client,
+        part: Vec<Numbered>,
+    ) -> Vec<(Numbered, Option<Error>)> {
+        let mut batch = client.batch();
+        let mut sent = Vec::with_capacity(part.len());
+        for (line, record) in part {
+            match put(&record, self.in_doubt.contains(&line)) {
+                Some(put) => {
+                    batch = batch.push(put);
+                    sent.push((line, record));
+                }
+                None => self.ended += 1,
+            }
+        }
+        match batch.send().await {
+            Ok(answers) => sent.into_iter().zip(answers.into_iter().map(Result::err)).collect(),
+            Err(error) => sent.into_iter().map(|record| (record, Some(error.clone()))).collect(),
+        }
+    }
+
+    /// Decides on the records of an attempt. Returns the pause before the next one, if any is due.
+    fn judge(&mut self, answers: Vec<(Numbered, Option<Error>)>) -> Option<Duration> {
+        let is_alone = answers.len() == 1;
+        let (mut again, mut suspects, mut pause) = (Vec::new(), Vec::new(), None);
+        let (mut has_failed, mut was_refused) = (false, false);
+        for ((line, record), error) in answers {
+            let Some(error) = error else { continue };
+            if is_rejection(&error) {
+                match is_alone {
+                    true => self.fail(line, error),
+                    false => suspects.push((line, record)),
+                }
+                continue;
+            }
+            if error.is_unknown() {
+                self.in_doubt.insert(line);
+            }
+            let is_refused = next_turn(&error).is_some();
+            (has_failed, was_refused) = (has_failed | !is_refused, was_refused | is_refused);
+            match self.attempts.pause(&error) {
+                // It may be repeated whatever the first outcome was: the key counts as in flight
+                // meanwhile, so no later line of it has been written.
+                Some(wait) => {
+                    pause = pause.max(Some(wait));
+                    again.push((line, record));
+                }
+                None => self.fail(line, error),
+            }
+        }
+        self.attempts.add(has_failed, was_refused);
+        let second_half = suspects.split_off(suspects.len() / 2);
+        self.parts.extend([second_half, suspects, again].into_iter().filter(|p| !p.is_empty()));
+        pause
+    }
+
+    /// Gives up a line.
+    fn fail(&mut self, line: u64, error: Error) {
+        let error = match self.in_doubt.contains(&line) && !error.is_unknown() {
+            true => Error::Unknown(format!("no answer, and the repeat has failed: {error}")),
+            false => error,
+        };
+        self.failures.push((line, error));
+    }
+}
+
+fn retry(error: &Error) -> bool {
+    error.is_unknown() || error.is_retryable()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_waits_for_the_rate_of_its_keyspace_however_often_it_is_refused() {
+        let (message, retry_after) = ("limited".to_owned(), Duration::from_secs(59));
+        let limited = Error::Overloaded { message, retry_after };
+        let silent = Error::Unavailable("no node answers".to_owned());
+        let mut attempts = Attempts::default();
+        (0..1_000).for_each(|_| attempts.add(false, true));
+        assert_eq!(attempts.pause(&limited), Some(retry_after));
+        assert_eq!(attempts.pause(&silent), Some(RETRY_DELAY), "none has failed yet");
+        (1..ATTEMPTS_MAX).for_each(|_| attempts.add(true, false));
+        assert_eq!(attempts.pause(&silent), None);
+        assert_eq!(attempts.pause(&limited), Some(retry_after));
+        assert_eq!(Attempts::default().pause(&Error::DiskFull("full".to_owned())), None);
+    }
+}
