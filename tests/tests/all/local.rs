@@ -28,10 +28,15 @@ impl Local {
     }
 
     fn run(&self, line: &str) -> Result<Finished> {
+        self.cli.run(&self.placed(line))
+    }
+
+    /// Returns the arguments of `holdfast local LINE` for this cluster.
+    fn placed(&self, line: &str) -> String {
         let (folder, address) = (self.folder.display(), &self.address);
         let port_base = self.port_base;
         let place = format!("--dir {folder} --address {address} --port-base {port_base}");
-        self.cli.run(&format!("local {line} {place}"))
+        format!("local {line} {place}")
     }
 
     /// Runs a command beside the folder of the cluster.
@@ -66,7 +71,11 @@ fn a_local_cluster_is_started_broken_mended_and_wiped() {
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let local = Local::beside(cluster)?;
         let address = &local.address;
-        let started = local.run("start --nodes 3")?.expect_code(0)?;
+        let foreign = local.folder.with_file_name("of-another-node");
+        let mut start = local.cli.command(local.placed("start --nodes 3").split(' '));
+        start.env("HOLDFAST_NODE__DATA_DIR", &foreign);
+        let started = Running::start(start, b"")?.finish()?.expect_code(0)?;
+        ensure!(!foreign.exists(), "a node took its data directory from the environment");
         ensure!(started.text().contains("3 nodes are healthy"), "{started:?}");
         let console = format!("{address}:{}", local.port_base + 21);
         let line = format!("  console   http://{console}/\n");

@@ -119,11 +119,20 @@ impl Recorded {
 }
 
 /// Starts `program` in the background: in its own process group, without a terminal, with its
-/// output in `log`, and without descriptors of this process.
-pub fn spawn_detached(program: &Path, arguments: &[String], log: &Path) -> io::Result<Recorded> {
+/// output in `log`, and without descriptors of this process or the `hidden` variables.
+pub fn spawn_detached(
+    program: &Path,
+    arguments: &[String],
+    hidden: &[&str],
+    log: &Path,
+) -> io::Result<Recorded> {
     descriptors::close_on_exec();
     let output = fs::OpenOptions::new().create(true).append(true).open(log)?;
-    let child = Command::new(program)
+    let mut command = Command::new(program);
+    for variable in hidden {
+        command.env_remove(variable);
+    }
+    let child = command
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(output.try_clone()?)

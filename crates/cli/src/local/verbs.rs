@@ -31,6 +31,19 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const UPGRADE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of nodes of a cluster that does not set one.
 const NODES_DEFAULT: u16 = 3;
+/// Variables that place one node. They cannot be meant for several, but are set, for example, in
+/// the container of a real node: these nodes would open its data, or call its cluster.
+const OF_ONE_NODE: &[&str] = &[
+    "HOLDFAST_NODE__DATA_DIR",
+    "HOLDFAST_LISTEN__CLIENT",
+    "HOLDFAST_LISTEN__PEER",
+    "HOLDFAST_LISTEN__HTTP",
+    "HOLDFAST_ADVERTISE__CLIENT",
+    "HOLDFAST_ADVERTISE__PEER",
+    "HOLDFAST_ADVERTISE__HTTP",
+    "HOLDFAST_CLUSTER__SEEDS",
+    "HOLDFAST_ETCD__LISTEN",
+];
 
 fn layout(arguments: &LocalArgs) -> Result<Layout> {
     let existing = u16::try_from(Layout::existing(&arguments.dir).len())?;
@@ -430,7 +443,8 @@ fn launch(layout: &Layout, i: u16) -> Result<()> {
     for setting in layout.settings_of(i) {
         arguments.extend(["--set".to_owned(), setting]);
     }
-    let process = spawn_detached(&layout.server, &arguments, &layout.log(i))
+    let hidden = if layout.nodes > 1 { OF_ONE_NODE } else { &[] };
+    let process = spawn_detached(&layout.server, &arguments, hidden, &layout.log(i))
         .with_context(|| format!("node {i}; its log is {}", layout.log(i).display()))?;
     layout.record(i, process)?;
     Ok(())
