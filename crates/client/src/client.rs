@@ -511,7 +511,7 @@ impl Inner {
             unfenced.iter().for_each(|(replaced, watermark)| replaced.set_fenced(*watermark));
             Ok(())
         };
-        // Rare, and large enough to slow down every write that moves its future.
+        // Rarely needed, so it is kept out of the future of every write.
         let opening = Box::pin(opening);
         let late = |last: &str| {
             let last = format!("opening a session: {last}");

@@ -41,7 +41,7 @@ pub(crate) struct RangeState {
     leader: AtomicU64,
     /// The term in which that node led.
     term: AtomicU64,
-    /// This client's session in the range.
+    /// This client's sessions in the range.
     pub(crate) session: RangeSessions,
     /// Whether the range used up the time of its last part of a batch.
     pub(crate) is_late: AtomicBool,
