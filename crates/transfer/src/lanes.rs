@@ -180,6 +180,8 @@ pub(super) struct Lanes {
     held: Amount,
     batches_in_flight: usize,
     in_flight: Amount,
+    /// Number of sessions that are being opened; each is a log entry, as a batch is.
+    pub(super) opening: usize,
     /// Number of batches by which fewer may be in flight, because the cluster has refused some.
     held_back: usize,
     /// The first line that was sent, but is neither written nor rejected.
@@ -249,7 +251,7 @@ impl Lanes {
 
     /// Returns the lane that is to go before its batch is full, if any.
     fn early(&self) -> Option<RangeId> {
-        if self.batches_in_flight >= BUSY_BATCHES && !self.is_full() {
+        if self.batches_in_flight + self.opening >= BUSY_BATCHES && !self.is_full() {
             return None;
         }
         let has_enough = |lane: &Lane| lane.amount.reaches(ENOUGH_RECORDS, ENOUGH_BYTES);
@@ -390,6 +392,17 @@ mod tests {
             lanes.push(RANGE, line, record);
         }
         assert_eq!(lanes.take().unwrap().records.len(), ENOUGH_RECORDS);
+    }
+
+    #[test]
+    fn no_batch_goes_early_while_sessions_keep_the_nodes_busy() {
+        let mut lanes = Lanes { opening: BUSY_BATCHES, ..Lanes::new(1) };
+        for line in 1..=ENOUGH_RECORDS as u64 {
+            lanes.push(RANGE, line, record(&line.to_string()));
+        }
+        assert!(lanes.take().is_none());
+        lanes.opening -= 1;
+        assert!(lanes.take().is_some());
     }
 
     #[test]

@@ -262,12 +262,13 @@ impl<'w> Loading<'w> {
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let goes_on = self.tally.failure.is_none();
-            while goes_on && let Some(batch) = self.lanes.take() {
-                under_way.push(send(self.client(batch.writer), batch));
-            }
             for key in self.unopened.drain(..) {
                 let client = self.client.clone();
                 opening.push(async move { client.open_session(&key).await });
+            }
+            self.lanes.opening = opening.len();
+            while goes_on && let Some(batch) = self.lanes.take() {
+                under_way.push(send(self.client(batch.writer), batch));
             }
             if under_way.is_empty() && (is_read || !goes_on) {
                 let unread = self.tally.unread.take().map(Error::Invalid);

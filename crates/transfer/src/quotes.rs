@@ -9,6 +9,7 @@
 //! is told. Quotes that join lines are asked about. [`Search`] finds both.
 
 use bytes::Bytes;
+use memchr::memchr;
 
 use crate::format::{
     Format, Record, begins_json, checked, is_blank, is_header, is_quoted, parse as parse_line,
@@ -194,8 +195,9 @@ struct Guess {
 impl Search {
     /// Reads a line; returns what it ends, if hardly anything but a spreadsheet writes that.
     pub fn take(&mut self, number: u64, line: &[u8]) -> Option<Finding> {
-        self.weigh(number, line);
-        if self.open.is_none() && !line.contains(&b'"') {
+        let has_quote = memchr(b'"', line).is_some();
+        self.weigh(number, line, has_quote);
+        if self.open.is_none() && !has_quote {
             return None;
         }
         let mut alone = Row::default();
@@ -233,7 +235,7 @@ impl Search {
         found.filter(|_| !self.has_record)
     }
 
-    fn weigh(&mut self, number: u64, line: &[u8]) {
+    fn weigh(&mut self, number: u64, line: &[u8], has_quote: bool) {
         if self.commas.is_wrong && self.texts.is_wrong && self.keys.is_wrong {
             return;
         }
@@ -242,7 +244,14 @@ impl Search {
             self.keys.is_wrong |= !is_quoted(line);
             self.keys.line.get_or_insert(number);
         }
-        for cell in without_cr(line).split(|byte| *byte == b'\t') {
+        let cells = without_cr(line).split(|byte| *byte == b'\t');
+        // Most lines have none, and most files are known to have text after the first line.
+        if !has_quote {
+            self.commas.is_wrong |= memchr(b',', line).is_some();
+            self.texts.is_wrong = self.texts.is_wrong || cells.into_iter().any(is_text);
+            return;
+        }
+        for cell in cells {
             let quotes = cell.iter().filter(|byte| **byte == b'"').count();
             let is_whole = quotes == 2 && is_quoted(cell);
             let kinds =

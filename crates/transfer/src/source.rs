@@ -16,6 +16,7 @@ use std::path::Path;
 use flate2::bufread::MultiGzDecoder;
 use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use holdfast_terminal::output;
+use memchr::memchr;
 
 use crate::format::{
     Format, OTHER_JSON, Record, begins_json, is_blank, is_header, is_other_json, parse, without_cr,
@@ -554,13 +555,13 @@ impl Lines {
             if buffer.is_empty() {
                 break;
             }
-            let (part, ended) = match buffer.iter().position(|b| *b == b'\n') {
+            let (part, ended) = match memchr(b'\n', buffer) {
                 Some(end) => (buffer.get(..end).unwrap_or_default(), true),
                 None => (buffer, false),
             };
             let consumed = part.len() + usize::from(ended);
             let rest = buffer.get(consumed..).unwrap_or_default();
-            let next = rest.iter().position(|b| *b == b'\n').and_then(|end| rest.get(..end));
+            let next = memchr(b'\n', rest).and_then(|end| rest.get(..end));
             // A cell in quotes may go on in lines that are not here.
             let is_quoted = self.asked.is_quoted == Some(true);
             self.is_next_here = next.is_some_and(|line| !is_quoted || !line.contains(&b'"'));
