@@ -444,13 +444,9 @@ fn revision(header: Option<pb::ResponseHeader>) -> i64 {
 /// Writes the keys, unless an earlier cell has written them.
 async fn fill(channel: Channel) -> Result<()> {
     let mut kv = KvClient::new(channel);
-    let all = pb::RangeRequest {
-        key: key(0),
-        range_end: key(KEYS),
-        count_only: true,
-        ..Default::default()
-    };
-    if kv.range(all).await?.into_inner().count == KEYS as i64 {
+    // They are written in order. Counting them would fill caches with their whole history.
+    let last = pb::RangeRequest { key: key(KEYS - 1), ..Default::default() };
+    if kv.range(last).await?.into_inner().count == 1 {
         return Ok(());
     }
     let mut random = Random(0);

@@ -159,6 +159,8 @@ impl Prepared {
         (look.swept, look.is_answered) = (swept.clone(), is_answered);
         for entry in &decoded {
             if let Body::Envelope(envelope) = &entry.body {
+                let items = envelope.commands.iter().map(|command| command.items.len());
+                look.known.data.reserve(items.sum());
                 let clock_ms = envelope.stamp_ms.max(base.clock_ms);
                 for Command { items, .. } in &envelope.commands {
                     for operation in items.iter().filter_map(|item| item.operation.as_ref()) {

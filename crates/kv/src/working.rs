@@ -264,6 +264,8 @@ impl<'a> Working<'a> {
         swept: Swept,
         counts: bool,
     ) -> Self {
+        // Most keys are prefetched because they are written.
+        let keys = known.data.len();
         Self {
             engine,
             base,
@@ -278,8 +280,8 @@ impl<'a> Working<'a> {
             held: ValueBudget::default(),
             held_in_events: ValueBudget::default(),
             records: known.records,
-            writes: Vec::new(),
-            latest: KeyMap::default(),
+            writes: Vec::with_capacity(keys),
+            latest: KeyMap::with_capacity_and_hasher(keys, BuildHasherDefault::default()),
             internal: BTreeMap::new(),
             cleared: Vec::new(),
             undo: None,

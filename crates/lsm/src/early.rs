@@ -8,8 +8,6 @@
 //! Invariants:
 //! * A memtable is sealed early only while neither flushes nor compactions are behind. So it slows
 //!   writers down only if its flush takes longer than they need to fill the next one.
-//! * Records of a small tree, and those that nothing has followed for some time, stay in memory:
-//!   their blocks go to the cache.
 
 use crate::options::EngineOptions;
 use crate::tree::{State, Tree};
@@ -31,9 +29,6 @@ impl Tree {
         let data_bytes = state.version.data_bytes();
         if bytes < early_bytes(data_bytes, is_quiet) || is_behind(state, &self.options) {
             return;
-        }
-        if is_quiet || data_bytes < BUSY_BYTES_MIN {
-            state.active.keep_warm();
         }
         self.rotate();
     }

@@ -65,7 +65,8 @@ impl Engine {
     /// never waits for a disk.
     ///
     /// # Panics
-    /// If a data key is written twice in one revision, or if `point` goes back.
+    /// If a data key is written twice in one revision or in one after `point`, or if `point`
+    /// goes back.
     ///
     /// # Errors
     /// [`Error::Void`] after [`Engine::destroy`].
@@ -93,7 +94,7 @@ impl Engine {
     /// [`Error::Compacted`] if versions at `at` may be gone. Environment and corruption errors.
     pub fn get(&self, family: Family, key: &[u8], at: ReadPoint) -> Result<Option<Record>> {
         let state = self.tree.state.load();
-        match find(&state, family, key, at, Fill::FromDisk)? {
+        match self.find(&state, family, key, at, Fill::FromDisk)? {
             Lookup::Found(record) => Ok(record),
             Lookup::Absent | Lookup::NeedsIo(_) => Ok(None),
         }
@@ -109,7 +110,11 @@ impl Engine {
         key: &[u8],
         at: ReadPoint,
     ) -> Result<Cached<Option<Record>>> {
-        find_cached(&self.tree.state.load(), family, key, at)
+        Ok(match self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly)? {
+            Lookup::Found(record) => Cached::Answer(record),
+            Lookup::Absent => Cached::Answer(None),
+            Lookup::NeedsIo(_) => Cached::NeedsIo,
+        })
     }
 
     /// Like [`Engine::get`], for many keys and from one consistent state. `keys` may be in any
@@ -151,7 +156,7 @@ impl Engine {
             (Fill::FromDisk, Some(stand_in)) => Fill::SparingLong(stand_in),
             (fill, _) => fill,
         };
-        get_many(keys, |key, fill| find(&state, family, key, at, sparing(fill)), keep)
+        get_many(keys, |key, fill| self.find(&state, family, key, at, sparing(fill)), keep)
     }
 
     /// Like [`Engine::multi_get`], for a result of bounded size: `fits` gets the length of each
@@ -173,7 +178,7 @@ impl Engine {
             if is_full.get() {
                 return Ok(Lookup::Absent);
             }
-            let found = find(&state, family, key, at, fill)?;
+            let found = self.find(&state, family, key, at, fill)?;
             if let Lookup::Found(Some(record)) = &found {
                 is_full.set(!fits(key.len() + record.value.len()));
             }
@@ -298,6 +303,7 @@ impl Engine {
         let is_newer = self.tree.span.load().as_ref().is_none_or(|span| span.epoch < epoch);
         if is_newer {
             self.tree.span.store(Some(Arc::new(SpanFilter { epoch, since, owns })));
+            self.tree.forget_rows();
         }
     }
 
@@ -313,9 +319,8 @@ impl Engine {
     }
 
     /// Seals the active memtable if hardly anything was written since the last call, and if it is
-    /// long enough to be worth a table: its records take less memory in the block cache, where they
-    /// go as far as there is room. Call it every ten seconds or so. Cost: a few loads; it waits for
-    /// nothing.
+    /// long enough to be worth a table: its records take less memory in the caches. Call it every
+    /// ten seconds or so. Cost: a few loads; it waits for nothing.
     pub fn seal_if_quiet(&self) {
         // The lock is held for long while the engine is deleted or replaced by a snapshot, and the
         // flushes of other engines must not wait for that.
@@ -440,27 +445,38 @@ impl Engine {
     pub fn overload_milli(&self) -> u32 {
         overload_milli(&self.tree.state.load(), &self.tree.options)
     }
+
+    /// Looks up the newest record of `key` that `at` covers.
+    fn find(
+        &self,
+        state: &State,
+        family: Family,
+        key: &[u8],
+        at: ReadPoint,
+        fill: Fill,
+    ) -> Result<Lookup> {
+        check_floor(state, family, at)?;
+        let seq_max = at.seq_max(family);
+        let hash = key_hash(family, key);
+        if family == Family::Data
+            && let Some(row) = self.tree.home.shared.rows().get(state.rows, key, hash, seq_max)
+        {
+            return Ok(Lookup::Found(Some(row)));
+        }
+        search(state, family, key, hash, seq_max, fill)
+    }
 }
 
-/// Looks up the newest record of `key` that `at` covers, in memory alone.
-fn find_cached(
+/// Searches memtables and tables for the newest record of `key` up to `seq_max`.
+#[inline]
+fn search(
     state: &State,
     family: Family,
     key: &[u8],
-    at: ReadPoint,
-) -> Result<Cached<Option<Record>>> {
-    Ok(match find(state, family, key, at, Fill::CacheOnly)? {
-        Lookup::Found(record) => Cached::Answer(record),
-        Lookup::Absent => Cached::Answer(None),
-        Lookup::NeedsIo(_) => Cached::NeedsIo,
-    })
-}
-
-/// Looks up the newest record of `key` that `at` covers.
-fn find(state: &State, family: Family, key: &[u8], at: ReadPoint, fill: Fill) -> Result<Lookup> {
-    check_floor(state, family, at)?;
-    let seq_max = at.seq_max(family);
-    let hash = key_hash(family, key);
+    hash: u64,
+    seq_max: u64,
+    fill: Fill,
+) -> Result<Lookup> {
     for memtable in state.memtables() {
         let covering = memtable.covering(family, key, seq_max);
         if let Some(entry) = memtable.get(family, key, hash, seq_max) {

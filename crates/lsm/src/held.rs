@@ -60,7 +60,8 @@ impl HeldState {
         let empty = Memtable::new(tree.home.shared.clone(), now.active.seal(), None);
         let sealed = now.sealed.clone();
         let version = now.version.clone();
-        let state = Arc::new(State { active: Arc::new(empty), sealed, version });
+        let rows = tree.home.shared.rows().new_set();
+        let state = Arc::new(State { active: Arc::new(empty), sealed, version, rows });
         Self { state, point: tree.published.load(), tables }
     }
 
@@ -72,7 +73,8 @@ impl HeldState {
         {
             let active = self.state.active.clone();
             let version = version.clone();
-            self.state = Arc::new(State { active, sealed: Vec::new(), version });
+            self.state =
+                Arc::new(State { active, sealed: Vec::new(), version, rows: self.state.rows });
         }
         self.state.sealed.is_empty()
     }

@@ -1,6 +1,6 @@
 //! The durable engine of one replica: a log-structured merge tree without a log of its own.
 //!
-//! Owns: memtable, tables, manifest, block cache, compaction, snapshots.
+//! Owns: memtable, tables, manifest, caches, compaction, snapshots.
 //! Must never know: Raft, transactions, network, tokio.
 //! Invariants:
 //! * Readers see exactly the state of some published read point, never a part of a batch.
@@ -40,6 +40,7 @@ mod prefetch;
 mod read;
 mod remains;
 mod replace;
+mod rows;
 #[cfg(all(test, shuttle))]
 mod schedules;
 mod scrub;

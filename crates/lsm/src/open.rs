@@ -60,7 +60,8 @@ pub(crate) fn open_tree(
     let point = version.point;
     let floor = version.floor;
     let active = Arc::new(Memtable::new(home.shared.clone(), Seal { point, gate: 0 }, None));
-    let state = State { active, sealed: Vec::new(), version: Arc::new(version) };
+    let rows = home.shared.rows().new_set();
+    let state = State { active, sealed: Vec::new(), version: Arc::new(version), rows };
     let published = PublishedPoint::default();
     published.store(point);
     Ok(Tree {

@@ -295,7 +295,8 @@ fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
     // The caller sets the span again once it has read the state.
     tree.span.store(None);
     let _swap = tree.swap.lock();
-    let state = State { active, sealed: Vec::new(), version: Arc::new(version) };
+    let rows = tree.home.shared.rows().new_set();
+    let state = State { active, sealed: Vec::new(), version: Arc::new(version), rows };
     tree.state.store(Arc::new(state));
     tree.published.store(point);
     point

@@ -159,7 +159,9 @@ fn options() -> EngineOptions {
 fn open(disk: &SimDisk) -> Arc<Engine> {
     let disk = Arc::new(disk.clone());
     let entropy = Arc::new(SimEntropy::new(1));
-    let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
+    // Rows for a few keys, so that reads take both ways.
+    let shared = SharedOptions { row_cache_bytes: 1 << 10, ..SharedOptions::default() };
+    let shared = Arc::new(Shared::new(shared).unwrap());
     let durable = Arc::new(|| u64::MAX);
     Engine::open(disk, entropy, Path::new("/r1"), shared, durable, options()).map(Arc::new).unwrap()
 }

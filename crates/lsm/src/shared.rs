@@ -1,4 +1,4 @@
-//! Resources that all engines of a node share: memory budget, block cache, open files, counters.
+//! Resources that all engines of a node share: memory budget, caches, open files, counters.
 
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -13,6 +13,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use crate::budget::IoBudget;
 use crate::error::{Error, Result};
 use crate::memtable::{ChunkPool, SkipList};
+use crate::rows::Rows;
 use crate::table::Partition;
 
 /// Expected size of a cached block, bytes; only sizes the cache's tables.
@@ -30,6 +31,9 @@ const LONG_VALUES_SHARE: u64 = 8;
 pub struct SharedOptions {
     /// Size of the block cache, bytes. Values above 4 MiB are cached in another eighth of this.
     pub cache_bytes: u64,
+    /// The part of `cache_bytes` that holds the newest records of data keys instead of blocks,
+    /// bytes. It pays if keys are read before they are written, and adds a copy to each write.
+    pub row_cache_bytes: u64,
     /// Memory for filters and indexes that are kept as long as their tables are open, bytes; the
     /// others go through the block cache. Those of level 0 and of small tables are always kept.
     pub index_bytes: u64,
@@ -50,6 +54,7 @@ impl Default for SharedOptions {
     fn default() -> Self {
         Self {
             cache_bytes: 256 << 20,
+            row_cache_bytes: 0,
             index_bytes: 256 << 20,
             open_files_max: 1_000,
             memtable_budget_bytes: 512 << 20,
@@ -67,6 +72,7 @@ impl SharedOptions {
     pub fn validate(&self) -> Result<()> {
         let checks = [
             (self.open_files_max >= 8, "open_files_max", "at least 8"),
+            (self.row_cache_bytes <= self.cache_bytes, "row_cache_bytes", "at most cache_bytes"),
             (self.memtable_budget_bytes >= 64 << 10, "memtable_budget_bytes", "at least 64 KiB"),
         ];
         let rate = self.write_bytes_per_second;
@@ -97,7 +103,7 @@ impl Hash for BlockKey {
 /// Hashes the few numbers that name blocks and files. The result is the same in every run, so that
 /// a simulated node evicts the same blocks for the same seed.
 #[derive(Default)]
-struct NumberHasher(u64);
+pub(crate) struct NumberHasher(u64);
 
 impl Hasher for NumberHasher {
     fn finish(&self) -> u64 {
@@ -149,7 +155,7 @@ impl Weighter<BlockKey, Cached> for ByBytes {
     }
 }
 
-type Numbers = BuildHasherDefault<NumberHasher>;
+pub(crate) type Numbers = BuildHasherDefault<NumberHasher>;
 // The caches have locks of their own, so code that uses one counts as holding a lock.
 type BlockCache = Cache<BlockKey, Cached, ByBytes, Numbers>;
 type FileCache = Cache<u64, Arc<dyn File>, quick_cache::UnitWeighter, Numbers>;
@@ -166,6 +172,7 @@ pub struct Shared {
     /// Values that are too long for the block cache. Without it, each item of a batch and each
     /// watch that needs one would read it again.
     long_values: BlockCache,
+    rows: Rows,
     files: FileCache,
     /// Memory of filters and indexes that are kept.
     index_bytes: AtomicU64,
@@ -190,7 +197,7 @@ pub struct SharedStats {
     /// Memory kept for the next memtables, bytes: at most what the current ones leave of
     /// their budget, and only what was wanted lately; see [`Shared::free_unwanted`].
     pub pooled_bytes: u64,
-    /// Memory the block cache holds, bytes.
+    /// Memory the block cache and the row cache hold, bytes.
     pub cache_bytes: u64,
     /// Memory of filters and indexes that are kept outside the cache, bytes.
     pub index_bytes: u64,
@@ -216,11 +223,12 @@ impl Shared {
     /// [`Error::Option`] if an option is out of its bounds.
     pub fn new(options: SharedOptions) -> Result<Self> {
         options.validate()?;
+        let block_bytes = options.cache_bytes - options.row_cache_bytes;
         let blocks_expected =
-            usize::try_from(options.cache_bytes / BLOCK_BYTES_EXPECTED).unwrap_or(usize::MAX);
+            usize::try_from(block_bytes / BLOCK_BYTES_EXPECTED).unwrap_or(usize::MAX);
         let blocks = Cache::with(
             blocks_expected,
-            options.cache_bytes,
+            block_bytes,
             ByBytes,
             Numbers::default(),
             DefaultLifecycle::default(),
@@ -237,6 +245,7 @@ impl Shared {
         let chunks =
             Arc::new(ChunkPool::new(options.memtable_budget_bytes, memtable_bytes.clone()));
         Ok(Self {
+            rows: Rows::new(options.row_cache_bytes),
             options,
             memtable_bytes,
             no_records: Arc::new(SkipList::new(chunks.clone(), None)),
@@ -278,7 +287,7 @@ impl Shared {
         SharedStats {
             memtable_bytes: self.memtable_bytes(),
             pooled_bytes: self.chunks.bytes(),
-            cache_bytes: self.blocks.weight(),
+            cache_bytes: self.blocks.weight() + self.rows.bytes(),
             index_bytes: self.index_bytes.load(Ordering::Relaxed),
             blocks_read: self.blocks_read.load(Ordering::Relaxed),
             open_files: self.files.len() as u64,
@@ -294,6 +303,10 @@ impl Shared {
 
     pub(crate) fn chunks(&self) -> &Arc<ChunkPool> {
         &self.chunks
+    }
+
+    pub(crate) fn rows(&self) -> &Rows {
+        &self.rows
     }
 
     pub(crate) fn no_records(&self) -> &Arc<SkipList> {

@@ -15,6 +15,7 @@ use crate::memtable::{Memtable, Seal};
 use crate::options::EngineOptions;
 use crate::point::PublishedPoint;
 use crate::read::{Direction, KeyRange, MemorySource, Source};
+use crate::rows::{self, RowSet};
 use crate::span::SpanFilter;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
@@ -53,6 +54,8 @@ pub(crate) struct State {
     /// Newest first.
     pub(crate) sealed: Vec<Arc<Memtable>>,
     pub(crate) version: Arc<Version>,
+    /// The cached rows that belong to this state.
+    pub(crate) rows: RowSet,
 }
 
 impl State {
@@ -78,6 +81,10 @@ impl State {
                     memtable.backward(family, range.upper.as_deref().map(|k| (k, u64::MAX)))
                 }
             };
+            let is_inside = || cursor.entry().is_some_and(|e| !range.is_passed(e.key, direction));
+            if family == Family::Data && is_inside() {
+                memtable.count_scan();
+            }
             let source = MemorySource::new(cursor, direction, seqs.max);
             sources.push(Source::Memory(source));
         }
@@ -142,8 +149,17 @@ impl Tree {
             point.index >= before.index && point.revision >= before.revision,
             "read points never go back"
         );
+        assert!(rows::is_covered(batch, point.revision), "a read point covers its batch");
         let state = self.state.load();
         state.active.insert(batch, Seal { point, gate });
+        if rows::can_follow(batch, before.revision) {
+            // A foreign key may be dropped from the tables at any time, and its row would stay.
+            let span = self.span.load();
+            let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(key));
+            self.home.shared.rows().write(state.rows, batch, owns);
+        } else {
+            self.forget_rows();
+        }
         self.published.store(point);
         let bytes = state.active.bytes();
         if bytes >= self.options.memtable_bytes || state.active.is_full_of_ranges() {
@@ -152,6 +168,16 @@ impl Tree {
             self.seal_early(&state, bytes, false);
         }
         Ok(())
+    }
+
+    /// Hides all cached rows from the readers that follow. The caller holds `writer`.
+    pub(crate) fn forget_rows(&self) {
+        let _swap = self.swap.lock();
+        let state = self.state.load();
+        let State { active, sealed, version, .. } = &**state;
+        let (active, sealed, version) = (active.clone(), sealed.clone(), version.clone());
+        let rows = self.home.shared.rows().new_set();
+        self.state.store(Arc::new(State { active, sealed, version, rows }));
     }
 
     /// Seals the active memtable and begins another. The caller holds `writer`.
@@ -169,7 +195,7 @@ impl Tree {
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
         let version = state.version.clone();
-        self.state.store(Arc::new(State { active, sealed, version }));
+        self.state.store(Arc::new(State { active, sealed, version, rows: state.rows }));
     }
 
     /// Makes `proposal` durable and visible.
@@ -232,7 +258,7 @@ impl Tree {
             self.holds.flushed(flushed, &version);
         }
         let active = state.active.clone();
-        self.state.store(Arc::new(State { active, sealed, version }));
+        self.state.store(Arc::new(State { active, sealed, version, rows: state.rows }));
     }
 
     /// Replaces a manifest that has grown. If there is no space, the long one stays in use.

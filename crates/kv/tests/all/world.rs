@@ -146,7 +146,8 @@ pub fn open_uncached(disk: &SimDisk) -> StateMachine {
 }
 
 fn open_with(disk: &SimDisk, options: EngineOptions) -> StateMachine {
-    open_in(disk, options, SharedOptions::default())
+    // Rows for a few keys, so that look-ups take both ways.
+    open_in(disk, options, SharedOptions { row_cache_bytes: 1 << 10, ..SharedOptions::default() })
 }
 
 fn open_in(disk: &SimDisk, options: EngineOptions, shared: SharedOptions) -> StateMachine {

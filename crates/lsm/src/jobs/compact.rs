@@ -145,7 +145,7 @@ fn merge_family(
             let fetched = fetch(plan, head, value)?;
             let value = fetched.as_deref().map_or(value, Stored::Inline);
             output.add(family, key, seq, head.ordinal(), value)?;
-            if head.is_warm() {
+            if head.is_warm(family) {
                 output.keep_warm();
             }
         } else {

@@ -38,9 +38,10 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
 
 /// Writes the records that readers may still need and returns how many were left out.
 ///
-/// If the memtable was read from, its blocks go to the cache as long as nothing is evicted for
-/// them; data that is only loaded would take memory that no reader uses. Tombstones stay in the
-/// table: what they hide may be in any table below.
+/// Blocks go to the cache as long as nothing is evicted for them: those of the data only if it was
+/// read here, since what is only loaded would take memory that no reader uses; the others always,
+/// since a reactor scans some of them. Tombstones stay in the table: what they hide may be in any
+/// table below.
 fn write_out(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> Result<u64> {
     let memtable = &work.memtable;
     let mut dropped = 0;
@@ -49,7 +50,7 @@ fn write_out(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> R
         retain.obey(&ranges);
         dropped += u64::from(family.keeps_versions() && ranges.is_thinned());
         output.begin_family(family, ranges);
-        let is_warm = memtable.is_read() && output.has_room_in_cache();
+        let is_warm = (family != Family::Data || memtable.is_read()) && output.has_room_in_cache();
         let mut cursor = memtable.forward(family, None);
         while let Some(entry) = cursor.entry() {
             work.generation.check()?;

@@ -275,7 +275,7 @@ impl Memtable {
         seq_max: u64,
     ) -> Option<Entry<'_>> {
         let found = self.lists[family.index()].get()?.get(key, list_hash(hash), seq_max);
-        if found.is_some() {
+        if found.is_some() && family == Family::Data {
             self.hits.count();
         }
         found
@@ -287,7 +287,13 @@ impl Memtable {
         self.lists[family.index()].get().unwrap_or(self.shared.no_records())
     }
 
-    /// Whether reads have found records here, which does not happen while data is only loaded.
+    /// Counts a scan that has found data here.
+    pub(crate) fn count_scan(&self) {
+        self.hits.count();
+    }
+
+    /// Whether reads have found data here, which does not happen while it is only loaded, or while
+    /// the row cache answers.
     pub(crate) fn is_read(&self) -> bool {
         self.hits.0.load(Ordering::Relaxed) >= HITS_READ
     }
@@ -297,11 +303,6 @@ impl Memtable {
         let last = self.seal().point.index.0;
         let before = self.looked_at.swap(last, Ordering::Relaxed);
         last.saturating_sub(before) <= QUIET_ENTRIES
-    }
-
-    /// Has its flush put its records into the block cache, as if they had been read.
-    pub(crate) fn keep_warm(&self) {
-        self.hits.0.store(HITS_READ, Ordering::Relaxed);
     }
 
     /// Returns the entries of `family` with these sequence numbers, both included, in

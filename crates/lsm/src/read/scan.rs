@@ -48,7 +48,7 @@ impl KeyRange {
     }
 
     /// Whether `key` is past the end that a stream in `direction` runs towards.
-    fn is_passed(&self, key: &[u8], direction: Direction) -> bool {
+    pub(crate) fn is_passed(&self, key: &[u8], direction: Direction) -> bool {
         match direction {
             Direction::Forward => self.upper.as_ref().is_some_and(|u| key >= u.as_ref()),
             Direction::Backward => self.lower.as_ref().is_some_and(|l| key < l.as_ref()),

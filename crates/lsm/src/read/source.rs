@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::error::Result;
 use crate::memtable::{Cursor, Entry, Logged};
 use crate::table::{LevelSource, Stored, TableSource};
+use crate::types::Family;
 
 /// The direction of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,12 +65,12 @@ impl Source {
         }
     }
 
-    /// Whether the block of the record was read lately, as far as is known.
-    pub(crate) fn is_warm(&self) -> bool {
+    /// Whether the block of the record, which is of `family`, was read lately, as far as is known.
+    pub(crate) fn is_warm(&self, family: Family) -> bool {
         match self {
             Self::Memory(_) | Self::Logged(_) => false,
-            Self::Table(s) => s.is_warm(),
-            Self::Level(s) => s.current().is_some_and(TableSource::is_warm),
+            Self::Table(s) => s.is_warm(family),
+            Self::Level(s) => s.current().is_some_and(|s| s.is_warm(family)),
         }
     }
 

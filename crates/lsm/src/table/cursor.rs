@@ -101,6 +101,7 @@ impl TableSource {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Self> {
+        table.count_read(family);
         let mut blocks = table.blocks(family);
         let edge = match direction {
             Direction::Forward => range.lower.clone(),
@@ -203,10 +204,11 @@ impl TableSource {
         self.walk.record().map_or(0, |r| r.ordinal)
     }
 
-    /// Whether the record is in a block that was read lately: a stream that reads past the cache
-    /// found the block there.
-    pub(crate) fn is_warm(&self) -> bool {
-        self.is_warm
+    /// Whether the record, which is of `family`, is in a block that may have been read lately: a
+    /// stream that reads past the cache found the block there. Data counts only if readers have
+    /// used the table: it would otherwise stay cached for ever, with all versions that join it.
+    pub(crate) fn is_warm(&self, family: Family) -> bool {
+        self.is_warm && (family != Family::Data || self.table.is_read())
     }
 
     /// Returns the value as it is stored.

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -118,6 +118,8 @@ impl Spot<'_> {
 struct Counts {
     checks: AtomicU64,
     useful: AtomicU64,
+    /// See [`Table::is_read`].
+    is_read: AtomicBool,
 }
 
 impl fmt::Debug for Table {
@@ -188,7 +190,9 @@ impl Table {
     /// Opens the same file again as a table of `level`; its cached blocks stay in use.
     pub(crate) fn at_level(&self, level: usize) -> Result<Self> {
         let blobs = |number| self.blobs.iter().find(|b| b.number() == number).cloned();
-        Self::open(self.file.clone(), self.descriptor, level, &blobs)
+        let table = Self::open(self.file.clone(), self.descriptor, level, &blobs)?;
+        table.counts.is_read.store(self.is_read(), Ordering::Relaxed);
+        Ok(table)
     }
 
     pub(crate) fn descriptor(&self) -> &FileDescriptor {
@@ -296,6 +300,19 @@ impl Table {
         (load(&self.counts.checks), load(&self.counts.useful))
     }
 
+    /// Whether a reader has needed a block of the data since the table was written or opened.
+    pub(crate) fn is_read(&self) -> bool {
+        self.counts.is_read.load(Ordering::Relaxed)
+    }
+
+    /// Records that a reader needs a block of `family`.
+    #[inline]
+    pub(crate) fn count_read(&self, family: Family) {
+        if family == Family::Data && !self.is_read() {
+            self.counts.is_read.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the blocks of `family`; empty if it has none.
     pub(crate) fn blocks(&self, family: Family) -> Range<usize> {
         self.section(family).map_or(0..0, |s| s.blocks.clone())
@@ -383,6 +400,7 @@ impl Table {
             if part == first && kept.is_none() && self.refuses(partition.filter(), hash) {
                 return Ok(Lookup::Absent);
             }
+            self.count_read(section.properties.family);
             match self.search(&partition, key, seq_max, fill)? {
                 Searched::Decided(lookup) => return Ok(lookup),
                 Searched::GoesOn => {}

@@ -21,7 +21,9 @@ fn account(number: u64) -> Bytes {
 
 fn open() -> (tempfile::TempDir, Engine) {
     let dir = tempfile::tempdir().unwrap();
-    let shared = SharedOptions { cache_bytes: 64 << 10, ..SharedOptions::default() };
+    // Rows for about half of the accounts, so that reads take both ways.
+    let row_cache_bytes = 1 << 10;
+    let shared = SharedOptions { cache_bytes: 64 << 10, row_cache_bytes, ..<_>::default() };
     let engine = Engine::open(
         Arc::new(RealDisk),
         Arc::new(RealEntropy),

@@ -133,6 +133,8 @@ pub struct World {
     /// The position up to which the simulated journal is durable.
     pub durable: Arc<AtomicU64>,
     pub gate: u64,
+    /// Size of the row cache of engines that are opened from now on.
+    pub row_bytes: u64,
     seed: u64,
 }
 
@@ -177,11 +179,23 @@ pub fn open_engine(
     options: &EngineOptions,
     seed: u64,
 ) -> Result<Engine, Error> {
+    open_with_rows(disk, dir, durable, options, seed, 0)
+}
+
+fn open_with_rows(
+    disk: &SimDisk,
+    dir: &Path,
+    durable: &Arc<AtomicU64>,
+    options: &EngineOptions,
+    seed: u64,
+    row_bytes: u64,
+) -> Result<Engine, Error> {
     let durable = durable.clone();
     let durable: Durable = Arc::new(move || durable.load(Ordering::Relaxed));
     // A cache of a few blocks: most reads go to the disk, some do not.
     let shared = SharedOptions {
-        cache_bytes: 16 << 10,
+        cache_bytes: (16 << 10) + row_bytes,
+        row_cache_bytes: row_bytes,
         index_bytes: options.resident_index_bytes.saturating_mul(4),
         open_files_max: 8,
         ..Default::default()
@@ -201,6 +215,13 @@ impl World {
         Self::on(SimDisk::new(), options).unwrap()
     }
 
+    /// Creates a world whose engine has a row cache of `row_bytes`.
+    pub fn with_rows(options: EngineOptions, row_bytes: u64) -> Self {
+        let mut world = Self { row_bytes, ..Self::new(options) };
+        world.restart();
+        world
+    }
+
     pub fn on(disk: SimDisk, options: EngineOptions) -> Result<Self, Error> {
         let dir = PathBuf::from("/data/r1");
         disk.create_dir_all(Path::new("/data"))
@@ -209,7 +230,7 @@ impl World {
         let durable = Arc::new(AtomicU64::new(u64::MAX));
         let engine = open_engine(&disk, &dir, &durable, &options, 1)?;
         let model = Model { point: engine.read_point(), ..Model::default() };
-        Ok(Self { disk, dir, options, engine, model, durable, gate: 0, seed: 1 })
+        Ok(Self { disk, dir, options, engine, model, durable, gate: 0, row_bytes: 0, seed: 1 })
     }
 
     /// Writes one batch of `(family, key, value)`: data gets the next revision, the rest the next
@@ -359,7 +380,8 @@ impl World {
         let known_durable = self.engine.durable_point();
         self.seed += 1;
         self.disk = image;
-        self.engine = open_engine(&self.disk, &self.dir, &self.durable, &self.options, self.seed)?;
+        let Self { disk, dir, durable, options, seed, row_bytes, .. } = self;
+        self.engine = open_with_rows(disk, dir, durable, options, *seed, *row_bytes)?;
         let point = self.engine.durable_point();
         assert!(point.index >= known_durable.index, "durable state was lost");
         assert_eq!(self.engine.read_point(), point);

@@ -16,6 +16,7 @@ mod pace;
 mod parts;
 mod ranges;
 mod reads;
+mod rows;
 mod scrub;
 mod space;
 mod span;

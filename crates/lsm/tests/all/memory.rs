@@ -11,7 +11,8 @@ use holdfast_lsm::{
 use holdfast_model::{LogIndex, Revision};
 
 fn open() -> (tempfile::TempDir, Engine) {
-    let (dir, _shared, engine) = open_with(SharedOptions::default());
+    let options = SharedOptions { row_cache_bytes: 128 << 20, ..SharedOptions::default() };
+    let (dir, _shared, engine) = open_with(options);
     (dir, engine)
 }
 

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use holdfast_env::sim::SimDisk;
 use holdfast_lsm::{
     CompactionStyle, Completed, Compression, EngineOptions, ExpiresAt, Family, Staging,
 };
@@ -157,7 +156,8 @@ fn run(world: &mut World, step: &Step) {
 /// Checks that an engine with other content can install a snapshot, and keeps it after a power cut.
 fn transfer(world: &mut World) {
     world.flush();
-    let mut receiver = World::on(SimDisk::new(), world.options.clone()).unwrap();
+    let mut receiver = World::with_rows(world.options.clone(), world.row_bytes);
+    receiver.put("a0", "of the receiver");
     receiver.put("of the receiver", "only");
     let snapshot = world.engine.pin();
     world.put("after the pin", "not in the snapshot");
@@ -199,9 +199,10 @@ proptest! {
     #[test]
     fn any_operations_under_any_options_answer_like_the_model(
         options in options(),
+        row_bytes in prop_oneof![Just(0u64), Just(2 << 10), Just(1 << 20)],
         steps in prop::collection::vec(step(), 1..150),
     ) {
-        let mut world = World::new(options);
+        let mut world = World::with_rows(options, row_bytes);
         for step in &steps {
             run(&mut world, step);
         }

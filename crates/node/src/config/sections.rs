@@ -320,7 +320,7 @@ pub struct EngineSection {
     pub memtable_bytes: u64,
     /// All memtables of the node together; above it the largest one is sealed.
     pub memtable_budget_bytes: u64,
-    /// Block cache of the node.
+    /// Cache of the node: an eighth for the rows of keys that were written, the rest for blocks.
     pub cache_bytes: u64,
     /// Filters and indexes kept outside the block cache: about 2.5 bytes per key. Those beyond this
     /// size go through the block cache.

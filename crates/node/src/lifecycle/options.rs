@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use holdfast_env::squeezed;
 use holdfast_journal::JournalOptions;
 use holdfast_lsm::SharedOptions;
 use holdfast_replica::Timings;
@@ -13,6 +14,8 @@ use crate::registry::{RegistryOptions, SpaceOptions};
 
 /// Missed heartbeats after which a peer counts as lost.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
+/// One in this many bytes of the engine's cache holds rows instead of blocks.
+const ROW_CACHE_SHARE: u64 = 8;
 
 /// Returns the options of the registry.
 pub(super) fn registry_options(config: &Config) -> RegistryOptions {
@@ -62,6 +65,8 @@ fn journal_options(config: &Config) -> JournalOptions {
 fn shared_options(config: &Config) -> SharedOptions {
     SharedOptions {
         cache_bytes: config.engine.cache_bytes,
+        // The few keys of a simulation would all have rows, and hardly a read would reach a table.
+        row_cache_bytes: squeezed!("rows", config.engine.cache_bytes / ROW_CACHE_SHARE, 0),
         index_bytes: config.engine.index_bytes,
         open_files_max: config.engine.open_files_max,
         memtable_budget_bytes: config.engine.memtable_budget_bytes,

@@ -333,7 +333,7 @@ impl Sources {
     fn engines(&self, page: &mut Page<'_>) -> Encoded {
         let memory = self.registry.memory().stats();
         page.gauge("memtable_bytes", "Memory of all memtables", memory.memtable_bytes)?;
-        page.gauge("block_cache_bytes", "Memory of the block cache", memory.cache_bytes)?;
+        page.gauge("block_cache_bytes", "Memory of cached blocks and rows", memory.cache_bytes)?;
         page.gauge("open_table_files", "Table files held open", memory.open_files)?;
         page.counter(
             "blocks_read",

@@ -107,11 +107,13 @@ impl Stores {
             .unwrap();
         let durable = journal.clone();
         let engine_dir = root.join("engine");
+        // No cache: tables are read from the disk, which may fail.
+        let shared = SharedOptions { cache_bytes: 0, ..SharedOptions::default() };
         let engine = Engine::open(
             self.disk.clone(),
             entropy,
             &engine_dir,
-            Arc::new(Shared::new(SharedOptions::default()).unwrap()),
+            Arc::new(Shared::new(shared).unwrap()),
             Arc::new(move || durable.durable()),
             EngineOptions::default(),
         );

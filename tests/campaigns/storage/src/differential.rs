@@ -29,7 +29,8 @@ struct Peers {
 }
 
 fn open(dir: &Path, options: &EngineOptions) -> Peers {
-    let shared = Arc::new(Shared::new(SharedOptions::default()).unwrap());
+    let shared = SharedOptions { row_cache_bytes: 16 << 10, ..SharedOptions::default() };
+    let shared = Arc::new(Shared::new(shared).unwrap());
     let (disk, entropy) = (Arc::new(RealDisk), Arc::new(RealEntropy));
     let at = dir.join("holdfast");
     let durable = Arc::new(|| u64::MAX);

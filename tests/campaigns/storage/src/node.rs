@@ -224,7 +224,9 @@ pub struct Node {
 
 /// Returns small caches, so that most reads go to the disk.
 fn shared() -> Arc<Shared> {
-    let options = SharedOptions { cache_bytes: 16 << 10, open_files_max: 8, ..<_>::default() };
+    let (cache_bytes, row_cache_bytes) = (18 << 10, 2 << 10);
+    let options =
+        SharedOptions { cache_bytes, row_cache_bytes, open_files_max: 8, ..<_>::default() };
     Arc::new(Shared::new(options).unwrap())
 }
 
