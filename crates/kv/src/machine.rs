@@ -244,7 +244,7 @@ impl StateMachine {
         let base = self.progress.applied().point;
         let counts = self.progress.tally.counts();
         let decoded = (decoded, is_answered);
-        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, counts)
+        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, &self.sessions, counts)
     }
 
     /// Applies committed entries, in log order. Only tests call it: a replica takes the two steps

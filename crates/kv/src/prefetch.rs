@@ -15,8 +15,8 @@ use holdfast_model::LeaseId;
 
 use crate::Result;
 use crate::command::{
-    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Operation, Txn, TxnOperation,
-    TxnStep,
+    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Item, Operation, SessionTag,
+    Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{Body, Decoded};
 use crate::entry::unread_record;
@@ -24,6 +24,7 @@ use crate::records::{
     Attachment, Class, Due, Floors, LockRecord, Subject, attachment_from_key, attachments_of,
     lease_key, unseal,
 };
+use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::{
     KeyMap, Room, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
@@ -153,6 +154,7 @@ impl Prepared {
         (decoded, is_answered): (Vec<Decoded>, bool),
         floors: Floors,
         swept: &Swept,
+        sessions: &Sessions,
         counts: bool,
     ) -> Result<Self> {
         let mut look = Look::new(engine, base, false, Rooms::default());
@@ -162,8 +164,10 @@ impl Prepared {
                 let items = envelope.commands.iter().map(|command| command.items.len());
                 look.known.data.reserve(items.sum());
                 let clock_ms = envelope.stamp_ms.max(base.clock_ms);
-                for Command { items, .. } in &envelope.commands {
-                    for operation in items.iter().filter_map(|item| item.operation.as_ref()) {
+                for command in &envelope.commands {
+                    look.again.has_value |= repeats_from_history(command, sessions);
+                    for operation in command.items.iter().filter_map(|item| item.operation.as_ref())
+                    {
                         look.operation(operation, floors, clock_ms)?;
                     }
                 }
@@ -239,6 +243,21 @@ impl ColdPart {
         }
         Ok(Warmed { known: look.known, again: look.again })
     }
+}
+
+/// Whether `command` repeats an operation whose answer is rebuilt from older versions. They may be
+/// on the disk although the newest ones are in memory.
+fn repeats_from_history(command: &Command, sessions: &Sessions) -> bool {
+    let Some(client) = command.session.as_ref().and_then(SessionTag::client_id) else {
+        return false;
+    };
+    let returns_entry = |item: &&Item| match &item.operation {
+        Some(Operation::Put(put)) => put.return_previous || put.condition.is_some(),
+        Some(Operation::Delete(delete)) => delete.return_previous || delete.condition.is_some(),
+        Some(Operation::Txn(_)) => true,
+        _ => false,
+    };
+    command.items.iter().filter(returns_entry).any(|item| sessions.has_answer(client, item.seq))
 }
 
 /// A lookup of records, in memory only or also on the disk.

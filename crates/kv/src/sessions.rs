@@ -224,6 +224,11 @@ impl Sessions {
         }
     }
 
+    /// Whether a session has the answer to its operation `seq`.
+    pub fn has_answer(&self, client: ClientId, seq: u64) -> bool {
+        self.table.get(&client).is_some_and(|session| session.answers.contains_key(&seq))
+    }
+
     /// Remembers an answer that entry `index` gave.
     pub fn remember(&mut self, client: ClientId, index: u64, remembered: Remembered) {
         let Some(session) = self.table.get_mut(&client) else { return };

@@ -7,9 +7,10 @@ use holdfast_env::sim::{Effect, Fault, Operation as DiskOperation};
 use holdfast_kv::command::{
     Compare, Comparison, Condition, Delete, DeleteRange, EtcdCompare, EtcdDelete, EtcdOperation,
     EtcdPut, EtcdRange, EtcdTarget, EtcdTxn, Expire, Get, Increment, LeaseGrant, LeaseRevoke,
-    LockAcquire, LockRelease, Put, RangeRead, Renew, Txn, TxnOperation, TxnStep,
+    LockAcquire, LockRelease, Put, RangeRead, Renew, SessionOpen, SessionTag, Txn, TxnOperation,
+    TxnStep,
 };
-use holdfast_kv::{Command, Kind, Operation, Outcome};
+use holdfast_kv::{Command, Item, Kind, Operation, Outcome};
 use holdfast_model::LeaseId;
 use prost::Message;
 
@@ -486,4 +487,34 @@ fn etcds_removal_of_what_is_gone_already_is_not_long_again() {
     world.one(removal.clone());
     append(&mut world, vec![removal]);
     assert!(!is_long_when_warm(&world));
+}
+
+#[test]
+fn a_repeat_whose_answer_needs_an_older_version_is_long() {
+    let client = Bytes::from_static(&[7; 16]);
+    let replace = Put { key: "k".into(), return_previous: true, ..Put::default() };
+    let get = step(TxnOperation::Get(Get { key: "k".into() }));
+    let operations = [
+        (Operation::Put(Put { key: "k".into(), ..Put::default() }), false),
+        (Operation::Put(replace), true),
+        (Operation::Txn(Txn { success: vec![get], ..Txn::default() }), true),
+    ];
+    for (operation, is_long) in operations {
+        let mut world = World::new();
+        world.one(SessionOpen { client: client.clone() });
+        world.one(put("k".into(), 0, 0));
+        let command = Command {
+            session: Some(SessionTag { client: client.clone(), watermark: 0 }),
+            items: vec![Item { seq: 1, operation: Some(operation) }],
+            user: None,
+        };
+        for expected in [false, is_long] {
+            let envelope = world.envelope(vec![command.clone()]);
+            world.append(Kind::Normal(envelope.encode_to_vec().into()));
+            let entries = &world.log[world.log.len() - 1..];
+            let prepared = world.machine.prepare(entries).unwrap();
+            assert_eq!(prepared.is_long(), expected, "{command:?}");
+            world.machine.apply_prepared(prepared, 0).unwrap();
+        }
+    }
 }
