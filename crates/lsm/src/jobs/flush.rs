@@ -38,10 +38,10 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
 
 /// Writes the records that readers may still need and returns how many were left out.
 ///
-/// Blocks go to the cache as long as nothing is evicted for them: those of the data only if it was
-/// read here, since what is only loaded would take memory that no reader uses; the others always,
-/// since a reactor scans some of them. Tombstones stay in the table: what they hide may be in any
-/// table below.
+/// Blocks go to the cache unless it is full: those of the data only if it was read here, since what
+/// is only loaded would take memory that no reader uses; the others always, since a reactor scans
+/// some of them. A cache that is nearly full evicts for them. Tombstones stay in the table: what
+/// they hide may be in any table below.
 fn write_out(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> Result<u64> {
     let memtable = &work.memtable;
     let mut dropped = 0;
