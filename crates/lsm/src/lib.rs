@@ -40,6 +40,7 @@ mod prefetch;
 mod read;
 mod remains;
 mod replace;
+mod row_table;
 mod rows;
 #[cfg(all(test, shuttle))]
 mod schedules;

@@ -11,80 +11,54 @@
 //! * A change that concerns many keys begins another set, in the state that readers load. The rows
 //!   of the old set stay until they are evicted.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
-use holdfast_env::lock::Held;
+use holdfast_env::sync::Mutex;
 use holdfast_model::Revision;
-use quick_cache::Weighter;
-use quick_cache::sync::{Cache, DefaultLifecycle};
 
-use crate::shared::Numbers;
+use crate::prefetch::prefetch;
+use crate::row_table::RowTable;
 use crate::table::key_hash;
 use crate::types::{Batch, Family, Operation, Record};
 
 /// Longest row, bytes of key and value. A block holds few longer records, so it wastes little.
 const ROW_BYTES_MAX: usize = 4 << 10;
-/// Expected size of a row, bytes; only sizes the cache's tables.
-const ROW_BYTES_EXPECTED: u64 = 1 << 10;
-/// Bytes that the cache and the allocator need for a row.
-const ENTRY_BYTES: u64 = 128;
-/// Size of a shard of the cache, bytes. Its table is copied when it grows, while a writer waits.
+/// Length of what precedes key and value in a row: set, sequence number, ordinal, length of the key.
+const HEADER_BYTES: usize = 24;
+/// Size of a shard of the cache, bytes. Others wait while its table is copied to a larger one,
+/// or searched from end to end because a client has chosen keys that crowd.
 const SHARD_BYTES: u64 = 1 << 20;
 /// Maximum number of shards; they take memory even if they are empty.
 const SHARDS_MAX: u64 = 4_096;
+/// Size of a line of the processor's cache, and the number of them that are loaded ahead for a row.
+const LINE_BYTES: usize = 64;
+const LINES_AHEAD: usize = 8;
 
 /// The name under which an engine keeps its rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RowSet(u64);
 
 impl RowSet {
-    /// Returns the place of the key with this [`key_hash`]. Keys with the same place replace each
-    /// other.
-    fn place(self, hash: u64) -> u64 {
-        hash ^ self.0
-    }
-}
-
-#[derive(Clone)]
-struct Row {
-    set: RowSet,
-    seq: u64,
-    ordinal: u32,
-    key_bytes: u32,
-    /// The key, followed by the value.
-    content: Arc<[u8]>,
-}
-
-#[derive(Clone)]
-struct ByBytes;
-
-impl Weighter<u64, Row> for ByBytes {
-    fn weight(&self, _: &u64, row: &Row) -> u64 {
-        row.content.len() as u64 + ENTRY_BYTES
+    /// Returns a hash of it. With its number, the same key of many sets would fill adjacent slots.
+    fn scattered(self) -> u64 {
+        self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15)
     }
 }
 
 /// The rows of all engines of a node.
 pub(crate) struct Rows {
-    /// `None` if it has no memory.
-    cache: Option<Cache<u64, Row, ByBytes, Numbers>>,
+    /// None if it has no memory. Readers lock them, too, since they mark what they use.
+    shards: Box<[Mutex<RowTable>]>,
     sets: AtomicU64,
 }
 
 impl Rows {
     /// Creates a cache of at most `bytes`.
     pub(crate) fn new(bytes: u64) -> Self {
-        let cache = || {
-            let rows = usize::try_from(bytes / ROW_BYTES_EXPECTED).unwrap_or(usize::MAX);
-            let shards = (bytes / SHARD_BYTES).clamp(1, SHARDS_MAX) as usize;
-            let mut options = quick_cache::OptionsBuilder::new();
-            options.shards(shards).estimated_items_capacity(rows.max(1)).weight_capacity(bytes);
-            let options = options.build().expect("both capacities are set");
-            Cache::with_options(options, ByBytes, Numbers::default(), DefaultLifecycle::default())
-        };
-        Self { cache: (bytes > 0).then(cache), sets: AtomicU64::new(0) }
+        let count = (bytes / SHARD_BYTES).clamp(bytes.min(1), SHARDS_MAX);
+        let shards = (0..count).map(|_| Mutex::new(RowTable::new(bytes / count))).collect();
+        Self { shards, sets: AtomicU64::new(0) }
     }
 
     /// Returns a set without rows.
@@ -94,48 +68,67 @@ impl Rows {
 
     /// Returns the memory that the rows hold, bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.cache.as_ref().map_or(0, Cache::weight)
+        self.shards.iter().map(|shard| shard.lock().bytes()).sum()
     }
 
     /// Returns the newest record of `key`, whose [`key_hash`] is `hash`, if it is cached and its
     /// sequence number is at most `seq_max`.
     #[inline]
     pub(crate) fn get(&self, set: RowSet, key: &[u8], hash: u64, seq_max: u64) -> Option<Record> {
-        let cache = self.cache.as_ref()?;
+        let (shard, tag) = self.place(set, hash)?;
         let row = {
-            let _held = Held::new();
-            cache.get(&set.place(hash))?
+            let mut shard = shard.lock();
+            let row = shard.get(tag)?;
+            // The rest of it arrives while its reference count is waited for.
+            row.chunks(LINE_BYTES).take(LINES_AHEAD).for_each(|line| prefetch(line.as_ptr()));
+            row.clone()
         };
-        let Row { seq, ordinal, key_bytes, content, .. } = row;
-        if row.set != set || seq > seq_max || content.get(..key_bytes as usize)? != key {
+        let mut rest = &row[..];
+        let (row_set, seq) = (RowSet(rest.get_u64_le()), rest.get_u64_le());
+        let (ordinal, key_bytes) = (rest.get_u32_le(), rest.get_u32_le());
+        if row_set != set || seq > seq_max || rest.get(..key_bytes as usize)? != key {
             return None;
         }
-        let mut value = Bytes::from_owner(content);
-        value.advance(key.len());
+        let mut value = Bytes::from_owner(row);
+        value.advance(HEADER_BYTES + key.len());
         Some(Record { seq, ordinal, value })
     }
 
     /// Brings the rows up to date with a batch that they [`can_follow`]. Keys for which `owns`
     /// returns false get none.
     pub(crate) fn write(&self, set: RowSet, batch: &Batch, owns: impl Fn(&[u8]) -> bool) {
-        let Some(cache) = &self.cache else { return };
-        let _held = Held::new();
-        let mut content = Vec::new();
+        if self.shards.is_empty() {
+            return;
+        }
+        let mut row = Vec::new();
         for operation in batch.operations().iter().filter(|o| o.family == Family::Data) {
             let Operation { key, seq, ordinal, value, .. } = operation;
-            let place = set.place(key_hash(Family::Data, key));
+            let Some((shard, tag)) = self.place(set, key_hash(Family::Data, key)) else { return };
             let is_kept = |value: &&Bytes| key.len() + value.len() <= ROW_BYTES_MAX && owns(key);
             let Some(value) = value.as_ref().filter(is_kept) else {
-                cache.remove(&place);
+                shard.lock().remove(tag);
                 continue;
             };
-            content.clear();
-            content.reserve(key.len() + value.len());
-            content.extend_from_slice(key);
-            content.extend_from_slice(value);
-            let (key_bytes, content) = (key.len() as u32, content.as_slice().into());
-            cache.insert(place, Row { set, seq: *seq, ordinal: *ordinal, key_bytes, content });
+            row.clear();
+            row.reserve(HEADER_BYTES + key.len() + value.len());
+            row.extend_from_slice(&set.0.to_le_bytes());
+            row.extend_from_slice(&seq.to_le_bytes());
+            row.extend_from_slice(&ordinal.to_le_bytes());
+            row.extend_from_slice(&(key.len() as u32).to_le_bytes());
+            row.extend_from_slice(key);
+            row.extend_from_slice(value);
+            let row = row.as_slice().into();
+            shard.lock().insert(tag, row);
         }
+    }
+
+    /// Returns the shard and the tag of the key with this [`key_hash`]. Keys with the same place
+    /// replace each other.
+    #[inline]
+    fn place(&self, set: RowSet, hash: u64) -> Option<(&Mutex<RowTable>, u32)> {
+        let place = hash ^ set.scattered();
+        let shard = ((place >> 32) * self.shards.len() as u64) >> 32;
+        Some((self.shards.get(shard as usize)?, place as u32))
     }
 }
 
@@ -153,4 +146,27 @@ pub(crate) fn is_covered(batch: &Batch, revision: Revision) -> bool {
     let single = batch.operations().iter().map(|o| (o.family, o.seq));
     let ranges = batch.range_tombstones().iter().map(|(family, range)| (*family, range.seq));
     single.chain(ranges).all(|(family, seq)| family != Family::Data || seq <= revision.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_key_or_set_with_the_same_place_does_not_get_the_row() {
+        let rows = Rows::new(SHARD_BYTES);
+        let [set, other] = [rows.new_set(), rows.new_set()];
+        let mut batch = Batch::new();
+        batch.put(Family::Data, "key".into(), 7, 2, "value".into());
+        rows.write(set, &batch, |_| true);
+        let hash = key_hash(Family::Data, b"key");
+        let found = rows.get(set, b"key", hash, 7).unwrap();
+        assert_eq!((found.seq, found.ordinal, found.value), (7, 2, "value".into()));
+        assert!(rows.get(set, b"key", hash, 6).is_none());
+        for key in ["ke", "kez", "keyv"] {
+            assert!(rows.get(set, key.as_bytes(), hash, 7).is_none(), "{key}");
+        }
+        let colliding = hash ^ set.scattered() ^ other.scattered();
+        assert!(rows.get(other, b"key", colliding, 7).is_none());
+    }
 }

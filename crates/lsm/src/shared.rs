@@ -155,7 +155,7 @@ impl Weighter<BlockKey, Cached> for ByBytes {
     }
 }
 
-pub(crate) type Numbers = BuildHasherDefault<NumberHasher>;
+type Numbers = BuildHasherDefault<NumberHasher>;
 // The caches have locks of their own, so code that uses one counts as holding a lock.
 type BlockCache = Cache<BlockKey, Cached, ByBytes, Numbers>;
 type FileCache = Cache<u64, Arc<dyn File>, quick_cache::UnitWeighter, Numbers>;
