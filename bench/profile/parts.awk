@@ -13,7 +13,7 @@ BEGIN {
   part("the journal's thread: writes and syncs", "^sample +journal")
   part("flushes, compactions, other threads", "^sample +([^r ]|r[^e]|re[^a]|rea[^c])")
   part("kernel on reactors: sockets, pages, switches", "kernel[.]kallsyms")
-  part("allocator, copies, comparisons", " _?mi_|_mem(move|cpy|set|cmp)")
+  part("allocator, copies, comparisons", " _?mi_|thread_cache|server::allocator|__rust_[a-z]*alloc|_mem(move|cpy|set|cmp)")
   part("consensus: openraft", "openraft|quorum_set")
   part("consensus: replica, links between nodes", "holdfast_(replica|journal|node::peers)")
   part("apply: state machine, engine", "holdfast_(kv|lsm|watch)|lz4_flex|quick_cache")

@@ -27,8 +27,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use libmimalloc_sys::{mi_collect, mi_option_set};
-use mimalloc::MiMalloc;
 use rustix::time::{ClockId, clock_gettime};
+
+use crate::thread_cache::{self, Cached};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -63,33 +64,33 @@ thread_local! {
 /// mimalloc, which returns the memory that it keeps before it allocates a long block.
 struct Allocator;
 
-// SAFETY: each method passes its arguments on to mimalloc, and `make_room` does not allocate.
+// SAFETY: each method passes its arguments on to `Cached`, and `make_room` does not allocate.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         make_room(layout.size());
-        // SAFETY: the caller's guarantees are those that mimalloc needs.
-        unsafe { MiMalloc.alloc(layout) }
+        // SAFETY: the caller's guarantees are those that it needs.
+        unsafe { Cached.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         make_room(layout.size());
         // SAFETY: as in `alloc`.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        unsafe { Cached.alloc_zeroed(layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         make_room(bytes);
-        // SAFETY: as in `alloc`; mimalloc has allocated the block.
-        unsafe { MiMalloc.realloc(block, layout, bytes) }
+        // SAFETY: as in `alloc`; it has allocated the block.
+        unsafe { Cached.realloc(block, layout, bytes) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as in `realloc`.
-        unsafe { MiMalloc.dealloc(block, layout) }
+        unsafe { Cached.dealloc(block, layout) }
     }
 }
 
@@ -105,8 +106,10 @@ fn make_room(bytes: usize) {
     }
 }
 
-/// Calls [`return_memory_of_thread`] again and again.
+/// Calls [`return_memory_of_thread`] again and again. The thread caches blocks from now on,
+/// since this frees them in time.
 pub async fn return_memory() -> Infallible {
+    thread_cache::enable();
     let mut beat = holdfast_runtime::interval(RETURN_INTERVAL);
     loop {
         beat.tick().await;
@@ -140,7 +143,8 @@ fn time_of(clock: ClockId) -> Duration {
 }
 
 /// Returns the memory that was freed before the purge delay, or `all` that is free.
-fn give_back(all: bool) {
+pub(crate) fn give_back(all: bool) {
+    thread_cache::empty();
     // SAFETY: it may be called at any time.
     unsafe { mi_collect(all) };
 }

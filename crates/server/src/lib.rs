@@ -16,6 +16,7 @@ mod machine;
 mod panics;
 mod process;
 mod signals;
+mod thread_cache;
 
 use std::ffi::OsString;
 use std::io::Write;
