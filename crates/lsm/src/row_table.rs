@@ -194,6 +194,20 @@ mod tests {
     }
 
     #[test]
+    fn it_shrinks_while_long_rows_evict_short_ones() {
+        let mut table = table(1_000);
+        (0..1_100).for_each(|number| table.insert(hash(number) as u32, row(0)));
+        for number in 0..10 {
+            table.insert(!hash(number) as u32, row(100_000));
+            assert!(table.bytes <= table.bytes_max);
+        }
+        assert!(table.slots.len() <= 128, "{} slots for {} rows", table.slots.len(), table.rows);
+        let tags = (0..1_100).flat_map(|number| [hash(number) as u32, !hash(number) as u32]);
+        let found: u64 = tags.filter_map(|tag| table.get(tag).map(|row| weight(row))).sum();
+        assert_eq!(found, table.bytes);
+    }
+
+    #[test]
     fn rows_that_are_read_or_replaced_outlast_a_load_which_leaves_no_crowded_slots() {
         for is_replaced in [false, true] {
             let mut table = table(3_000);

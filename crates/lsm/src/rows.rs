@@ -24,10 +24,10 @@ use crate::types::{Batch, Family, Operation, Record};
 
 /// Longest row, bytes of key and value. A block holds few longer records, so it wastes little.
 const ROW_BYTES_MAX: usize = 4 << 10;
-/// Length of what precedes key and value in a row: set, sequence number, ordinal, length of the key.
+/// Length of what precedes key and value in a row: set, sequence number, ordinal and key length.
 const HEADER_BYTES: usize = 24;
-/// Size of a shard of the cache, bytes. Others wait while its table is copied to a larger one,
-/// or searched from end to end because a client has chosen keys that crowd.
+/// Size of a shard of the cache, bytes. Others wait while its table is copied to a larger
+/// one, or searched from end to end because a client has chosen keys that crowd.
 const SHARD_BYTES: u64 = 1 << 20;
 /// Maximum number of shards; they take memory even if they are empty.
 const SHARDS_MAX: u64 = 4_096;

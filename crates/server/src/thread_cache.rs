@@ -211,7 +211,8 @@ mod tests {
     fn check(block: *mut u8, layout: Layout) {
         // SAFETY: mimalloc has allocated the block.
         let bytes = unsafe { mi_usable_size(block.cast()) };
-        assert!(bytes >= layout.size() && block.addr() % layout.align() == 0, "{layout:?}");
+        assert!(bytes >= layout.size(), "{layout:?}");
+        assert!(block.addr().is_multiple_of(layout.align()), "{layout:?}");
         if let Some(class) = Class::of(layout) {
             assert_eq!((bytes, block.addr() % ALIGNMENT), (class.bytes, 0), "{layout:?}");
         }
