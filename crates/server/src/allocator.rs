@@ -15,8 +15,8 @@
 //! ever happens in a quiet process. So after a burst, or after the start, it has to be asked. A
 //! calm process keeps nothing for the next burst: the page faults with which that begins are few.
 //!
-//! Huge pages save some processor time and cost a third of the memory: if two megabytes are mapped
-//! for a few kilobytes, no budget holds.
+//! Huge pages save little processor time and cost a third of the memory: if two megabytes are
+//! mapped for a few kilobytes, no budget holds.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
