@@ -199,11 +199,14 @@ impl System {
         for (range, hosted) in &*self.registry.hosted() {
             let is_distrusted = records.distrusted(*range) == Some(hosted.group.replica);
             hosted.replica.distrust(is_distrusted);
-            // One that waits for a disk that hangs cannot hand over.
-            if !is_distrusted || !hosted.leads() || hosted.replica.waits_for_disk() {
+            if !is_distrusted || !hosted.leads() {
                 continue;
             }
             self.rounds.go_on();
+            // One that waits for a disk that hangs cannot hand over.
+            if hosted.replica.waits_for_disk() {
+                continue;
+            }
             let differing = records.divergences.get(range).map(|record| &record.value.replica_ids);
             let differing = differing.map(Vec::as_slice).unwrap_or_default();
             let members = hosted.replica.membership().members;

@@ -163,6 +163,11 @@ impl<'a> Led<'a> {
         Self { system, hosted, known, copy, progress, memory, reports, present }
     }
 
+    /// Whether the range's last step had to wait, or has failed.
+    pub(super) fn is_held_up(&self) -> bool {
+        self.memory.reason().is_some() || self.memory.problem.lock().is_some()
+    }
+
     /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
     pub(super) fn remember(&self, stepped: &Result<Option<Step>, ApiError>) {
         match stepped {

@@ -148,7 +148,7 @@ impl System {
     pub(super) async fn move_replicas(self: Arc<Self>, stop: Stop) {
         let system = &*self;
         let mut rounds = self.rounds.follow();
-        let mut turns: FuturesUnordered<BoxFuture<'_, RangeId>> = FuturesUnordered::new();
+        let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut memories: BTreeMap<RangeId, Arc<Memory>> = BTreeMap::new();
         let mut known = self.records.load_full();
@@ -156,19 +156,27 @@ impl System {
         let unknown = Records::default();
         while !stop.is_wanted() {
             // A range that has taken a turn may have more to do.
-            let goes_on = !busy.is_empty();
+            let had_turns = !busy.is_empty();
             let woken = async {
-                match goes_on {
+                match had_turns {
                     true => system.rest(LOOK).await,
                     false => rounds.due().await,
                 }
             };
             let mut woken = pin!(stop.or(woken));
+            let mut do_all_rest = true;
             loop {
                 tokio::select! {
                     _ = &mut woken => break,
-                    Some(range) = turns.next() => drop(busy.remove(&range)),
+                    Some((range, rests)) = turns.next() => {
+                        busy.remove(&range);
+                        do_all_rest &= rests;
+                    }
                 }
+            }
+            if had_turns && do_all_rest && busy.is_empty() {
+                // Otherwise ranges that are written to would have each other looked at for ever.
+                continue;
             }
             let records = self.records.load_full();
             if !Arc::ptr_eq(&records, &known) {
@@ -192,7 +200,7 @@ impl System {
                 let copy = copy.clone();
                 let memory = memory.clone();
                 let turn = take_turn(Led::new(system, hosted, known.clone(), copy, memory));
-                turns.push(Box::pin(turn.map(move |()| range)));
+                turns.push(Box::pin(turn.map(move |rests| (range, rests))));
             }
         }
     }
@@ -211,13 +219,16 @@ impl System {
     }
 }
 
-/// Takes the next step of a range.
-async fn take_turn(mut led: Led<'_>) {
+/// Takes the next step of a range. Returns whether it leaves nothing for another pass.
+async fn take_turn(mut led: Led<'_>) -> bool {
     led.ask_hosts().await;
     let stepped = advance(&led).await;
+    // Only the next pass tells operators that the range no longer waits.
+    let was_held_up = led.is_held_up();
     led.remember(&stepped);
     drop(led);
     if stepped.is_err() {
         holdfast_runtime::sleep(RETRY).await;
     }
+    matches!(stepped, Ok(Some(Step::Rest))) && !was_held_up
 }

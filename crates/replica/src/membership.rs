@@ -71,6 +71,15 @@ impl Replica {
         MembershipInfo::of(effective, effective.log_id() == committed.log_id())
     }
 
+    /// The entry that set the members, and whether it is committed. Allocates nothing.
+    pub fn membership_position(&self) -> (Option<LogPosition>, bool) {
+        let metrics = self.inner.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let position = metrics.membership_config.log_id();
+        let is_committed = position == metrics.committed_membership_config.log_id();
+        (position.as_ref().map(codec::to_kv), is_committed)
+    }
+
     /// The last members that this replica knows to be committed.
     pub fn committed_membership(&self) -> MembershipInfo {
         let metrics = self.inner.raft.server_metrics();

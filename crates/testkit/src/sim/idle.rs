@@ -110,6 +110,11 @@ fn look(cluster: &Cluster, slept: &mut BTreeSet<RangeId>) -> Option<RangeId> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use holdfast_client::{Error, KeyspaceOptions};
+    use holdfast_env::lock::Mutex;
+    use holdfast_model::KeyspaceLimits;
     use holdfast_runtime::sleep;
 
     use super::*;
@@ -140,6 +145,47 @@ mod tests {
             let Violation(why) = rest(cluster, false).unwrap_err();
             assert!(why.ends_with("but its leader does not sleep"), "{why}");
             Ok(())
+        });
+        assert_eq!(verdict, Ok(()));
+    }
+
+    #[test]
+    fn a_cluster_that_rests_notices_at_once_that_a_quota_is_used_up() {
+        let options = Options { ranges: 1, tick: Duration::from_millis(4), ..Options::calm(1) };
+        let (verdict, _) = scheduled(1, options, |cluster| {
+            found(cluster, &Trace::default(), 1)?;
+            let counts = Arc::new(Mutex::new(Vec::new()));
+            let noted = counts.clone();
+            cluster.run_client("writer", DEADLINE, |client| async move {
+                let limits = KeyspaceLimits { keys: 3, ..KeyspaceLimits::default() };
+                let options = KeyspaceOptions { ranges: 1, ..KeyspaceOptions::default() };
+                let limited = client.cluster().limits(limits);
+                limited.create_keyspace_with("small", options).await.unwrap();
+                let client = client.keyspace("small");
+                // Nodes that rest look for work every 5 s anyway, which helps only one of these.
+                for pause in [RESTLESS, RESTLESS + Duration::from_millis(2_500)] {
+                    sleep(pause).await;
+                    let mut stored = 0;
+                    let refusal = loop {
+                        match client.put(format!("k{stored}"), "v").await {
+                            Ok(_) => stored += 1,
+                            Err(error) => break error,
+                        }
+                        sleep(LOOK).await;
+                    };
+                    assert!(matches!(refusal, Error::QuotaUsedUp(_)), "{refusal}");
+                    for key in 0..stored {
+                        client.delete(format!("k{key}")).await.unwrap();
+                    }
+                    noted.lock().push(stored);
+                }
+            });
+            cluster.run_until("both fills end", 6 * RESTLESS, |_| counts.lock().len() == 2)?;
+            let counts = counts.lock();
+            match counts.iter().all(|stored| (3..=7).contains(stored)) {
+                true => Ok(()),
+                false => Err(Violation(format!("a quota of 3 keys admitted {counts:?}"))),
+            }
         });
         assert_eq!(verdict, Ok(()));
     }
