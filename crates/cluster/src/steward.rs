@@ -235,9 +235,17 @@ impl System {
 fn untaken(error: &Error) -> ApiError {
     let reason = error.to_string();
     match error {
-        Error::Unconfirmed(_) => ApiError::OutcomeUnknown { reason, deadline: false },
+        // A replica may stop after it has asked its successor.
+        Error::Unconfirmed(_) | Error::Stopped(_) => {
+            ApiError::OutcomeUnknown { reason, deadline: false }
+        }
         _ => ApiError::FailedPrecondition(reason),
     }
+}
+
+/// Whether leadership was not handed over because the replica did not have it.
+pub(super) fn is_not_leader(refusal: &ApiError) -> bool {
+    *refusal == untaken(&Error::NotLeader { leader: None })
 }
 
 /// Whether publishing `new` would go back in (epoch, membership).
@@ -278,7 +286,15 @@ mod tests {
     #[test]
     fn a_leadership_that_may_have_changed_hands_is_not_called_refused() {
         assert!(untaken(&Error::Unconfirmed("the disk does not answer")).is_unknown());
+        assert!(untaken(&Error::Stopped("while leadership was handed over".into())).is_unknown());
         assert!(!untaken(&Error::Timeout("no other voter has caught up")).is_unknown());
+    }
+
+    #[test]
+    fn only_a_replica_that_does_not_lead_refers_to_another() {
+        let leader = Some((ReplicaId(1_001), NodeId(2)));
+        assert!(is_not_leader(&untaken(&Error::NotLeader { leader })));
+        assert!(!is_not_leader(&untaken(&Error::Timeout("the successor did not take over"))));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Cli, Finished, Options, Running, eventually, scenario, shared};
 use serde_json::Value;
 
-/// Longest time until the keys of a keyspace are counted.
+/// Longest time until the keys of a keyspace are counted, or a leadership has moved.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Parses the only JSON document on standard output.
@@ -386,7 +386,9 @@ fn a_leadership_goes_to_the_node_that_is_named() {
         let cli = cluster.cli();
         for node in [1, 2, 3, 1] {
             let line = format!("-o json cluster transfer 9 --to {node}");
-            let moved = json(&cli.run(&line)?.expect_code(0)?)?;
+            // On a busy machine a successor may answer too late; it must never be another one.
+            let done = async || cli.run(&line)?.expect_code(0);
+            let moved = json(&eventually(PATIENCE, done).await?)?;
             ensure!(moved["leader"] == node, "{line}: {moved}");
         }
         Ok(())

@@ -44,6 +44,8 @@ mod shrinking;
 mod steps;
 mod system;
 mod trace;
+#[cfg(test)]
+mod transfers;
 mod turnover;
 mod verdict;
 mod zones;
