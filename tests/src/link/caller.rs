@@ -72,10 +72,12 @@ fn owns(id: u32, socket: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
-    #[test]
-    fn the_process_that_dialled_is_found_by_its_socket_and_no_other() {
+    #[tokio::test]
+    async fn the_process_that_dialled_is_found_by_its_socket_and_no_other() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let here = listener.local_addr().expect("it is bound");
         let stream = std::net::TcpStream::connect(here).expect("it listens");
@@ -87,6 +89,11 @@ mod tests {
         callers.is(2, std::process::id());
         assert_eq!(callers.who(there, here), Some(2));
         drop(stream);
-        assert_eq!(callers.who(there, here), None);
+        // A child of another test may hold a copy of the socket for a moment.
+        let closed = async || {
+            anyhow::ensure!(callers.who(there, here).is_none(), "the socket still has an owner");
+            Ok(())
+        };
+        crate::eventually(Duration::from_secs(10), closed).await.expect("it is closed");
     }
 }

@@ -247,6 +247,12 @@ mod tests {
         near.write_all(&[7]).await.expect("the connection stands");
         let (stream, there) = outside.accept().await.expect("node 1 has dialled");
         drop(near);
+        // A child of another test may hold a copy of the socket for a moment.
+        let closed = async || {
+            anyhow::ensure!(links.callers().who(there, here).is_none(), "it still has an owner");
+            Ok(())
+        };
+        crate::eventually(LIMIT, closed).await.expect("it is closed");
         let served = links.serve(2, stream, (there, Some(here)), &inside_at);
         assert!(timeout(LIMIT, served).await.is_ok(), "it was forwarded to node 2");
     }

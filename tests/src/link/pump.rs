@@ -213,10 +213,8 @@ mod tests {
     /// Connects node 1, which is this process, to node 2; returns what each end reads.
     async fn dialled(links: &Links) -> [JoinHandle<std::io::Result<usize>>; 2] {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let free = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let [inside, outside] =
-            [&listener, &free].map(|bound| bound.local_addr().expect("it is bound").to_string());
-        drop(free);
+        let inside = listener.local_addr().expect("it is bound").to_string();
+        let outside = crate::address::Addresses::next().peer(1);
         links.open(2, &outside, &inside).await.expect("the listener opens");
         let mut near = TcpStream::connect(&outside).await.expect("the listener is open");
         let (mut far, _) = listener.accept().await.expect("somebody dialled");

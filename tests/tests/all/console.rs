@@ -110,24 +110,26 @@ fn a_web_page_of_another_server_learns_nothing_and_hands_nothing_over() {
 
 #[test]
 fn a_leadership_is_handed_over_and_a_dead_node_is_missed() {
-    scenario(Options::nodes(3), async |cluster| {
+    // Otherwise the range may be handed back before the console shows its leader.
+    scenario(Options::nodes(3).set("cluster.balance_leaders=false"), async |cluster| {
         let fine = eventually(LIMIT, async || {
             let overview = document(cluster, 1, "overview")?;
             ensure!(overview["health"]["level"] == "good", "{overview}");
             overview["node"].as_u64().context("no node")
         });
         let own = fine.await?;
+        let to = if cluster.leader(1).await? == 1 { cluster.status(2).await?.node_id } else { own };
         let leader = |range: u64| -> Result<Value> {
             let ranges = document(cluster, 1, "ranges")?;
             let found = list(&ranges, "ranges")?.iter().find(|one| one["id"] == range);
             Ok(found.context("no such range")?["leader"].clone())
         };
         let http = &cluster.node(1).http;
-        let wish = json!({ "range": 1, "node": own }).to_string();
+        let wish = json!({ "range": 1, "node": to }).to_string();
         let answer = http_post(http, "/console/api/leader", &wish)?;
         ensure!(answer.status == 200, "{answer:?}");
         eventually(LIMIT, async || {
-            ensure!(leader(1)? == own, "another node leads");
+            ensure!(leader(1)? == to, "another node leads");
             Ok(())
         })
         .await?;

@@ -22,7 +22,8 @@ async fn load(client: &Client) -> Result<(), Error> {
 
 #[test]
 fn removing_many_keys_by_prefix_leaves_other_keyspaces_alone() {
-    scenario(Options::nodes(3), async |cluster| {
+    // A leader that moves for balance would begin a new term too.
+    scenario(Options::nodes(3).set("cluster.balance_leaders=false"), async |cluster| {
         let client = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
         client.cluster().create_keyspace("bulk", 1, 0, None).await?;
         let bulk = client.keyspace("bulk");

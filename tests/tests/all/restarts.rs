@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::NodeId;
 use holdfast_tests::{Cluster, Load, Options, Rpc, busy, eventually, scenario};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request;
@@ -125,7 +125,10 @@ fn a_node_that_is_about_to_stop_is_handed_no_leadership() {
             Ok(())
         });
         led.await?;
-        let back = client.cluster().transfer_leader(RangeId(range), Some(leaving)).await;
+        // The third node may still take the leaving one for the leader.
+        let mut leader = cluster.rpc(cluster.leader(range).await?).await?.cluster();
+        let back = v1::TransferLeaderRequest { range_id: range, to_node_id: leaving.0 };
+        let back = leader.transfer_leader(back).await;
         let refusal = back.err().context("a leaving node took over")?.to_string();
         ensure!(refusal.contains("is about to stop"), "{refusal}");
         ensure!(cluster.node_mut(1).is_running(), "node 1 was gone before it was asked");

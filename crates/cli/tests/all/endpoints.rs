@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use crate::mock::{Mock, holdfast};
+use crate::mock::{Mock, holdfast, refusing};
 
 fn run(endpoints: &str, line: &str) -> Output {
     let words: Vec<&str> = line.split(' ').collect();
@@ -108,7 +108,7 @@ fn all_frozen_endpoints_together_cost_a_look_at_the_versions_one_time_limit() {
 
 #[test]
 fn where_no_node_runs_the_address_and_the_remedy_are_told() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let (free, _held) = refusing();
     for line in ["--timeout 3s get k", "cluster nodes", "keyspace create k"] {
         let output = run(&free, line);
         assert_eq!(output.status.code(), Some(3), "{output:?}");

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::TcpListener;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use crate::mock::{Mock, holdfast};
+use crate::mock::{Mock, holdfast, refusing};
 
 fn run(endpoints: &str, line: &str) -> Output {
     let words: Vec<&str> = line.split(' ').collect();
@@ -70,7 +69,7 @@ fn the_page_names_every_field_that_a_healthy_cluster_does_not_show() {
 
 #[test]
 fn every_error_is_a_document_with_its_name_and_whether_the_outcome_is_unknown() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let (free, _held) = refusing();
     let mock = Mock::start();
     mock.die_over_changes();
     for (endpoints, line, code, exit) in [
@@ -94,7 +93,7 @@ fn every_error_is_a_document_with_its_name_and_whether_the_outcome_is_unknown() 
 
 #[test]
 fn where_no_node_runs_the_document_names_the_remedy() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let (free, _held) = refusing();
     let (error, ended) = error(&run(&free, "cluster nodes"));
     assert_eq!(ended, Some(3), "{error}");
     let message = error["message"].as_str().unwrap();

@@ -4,10 +4,10 @@
 //! sessions have sent some. A whole batch is refused for a key that begins with `huge` or `late`.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,6 +24,7 @@ use holdfast_runtime::tls::{
 use holdfast_wire::v1::{
     self, auth_server, cluster_server, kv_server, lock_server, session_server,
 };
+use tokio::net::TcpSocket;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -69,6 +70,20 @@ impl Drop for Mock {
     }
 }
 
+/// Returns a loopback address for one mock, so that no other takes its port once it has ended.
+fn own_host() -> Ipv4Addr {
+    static NEXT: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    Ipv4Addr::new(127, 43, high, low)
+}
+
+/// Returns an address that refuses connections, and the socket that keeps others from using it.
+pub fn refusing() -> (String, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    (socket.local_addr().unwrap().to_string(), socket)
+}
+
 impl Mock {
     pub fn start() -> Self {
         Self::with_ranges(1)
@@ -76,12 +91,12 @@ impl Mock {
 
     /// Starts a node that leads all ranges of the keyspace `default`.
     pub fn with_ranges(ranges: u32) -> Self {
-        Self::serving(Arc::new(RealNet), ranges, true)
+        Self::serving(Arc::new(RealNet), own_host(), ranges, true)
     }
 
     /// Starts a server that speaks gRPC and is not a client port, like the peer port of a node.
     pub fn for_peers() -> Self {
-        Self::serving(Arc::new(RealNet), 1, false)
+        Self::serving(Arc::new(RealNet), own_host(), 1, false)
     }
 
     /// Starts a node that shows the certificate in `folder`, and demands one of its clients.
@@ -92,16 +107,16 @@ impl Mock {
         let rules =
             PortRules { client_auth: ClientAuth::Required, protocols, accepts_plain: false };
         let net = ServerNet::new(Arc::new(RealNet), ServerTls::new(&keyring, rules));
-        Self::serving(Arc::new(net), 1, true)
+        Self::serving(Arc::new(net), Ipv4Addr::LOCALHOST, 1, true)
     }
 
-    fn serving(net: Arc<dyn Net>, ranges: u32, clients: bool) -> Self {
+    fn serving(net: Arc<dyn Net>, host: Ipv4Addr, ranges: u32, clients: bool) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .unwrap();
-        let listener = runtime.block_on(net.bind("127.0.0.1:0".parse().unwrap())).unwrap();
+        let listener = runtime.block_on(net.bind((host, 0).into())).unwrap();
         let address = listener.local_address();
         let (end, ended) = sync_channel(1);
         let releases = Arc::new(AtomicUsize::new(0));

@@ -5,7 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
@@ -336,7 +336,10 @@ pub fn header(range_id: u64, leader: u64) -> Option<v1::Header> {
 
 impl Node {
     async fn serve(self, tell: tokio::sync::oneshot::Sender<String>) {
-        let listener = RealNet.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+        // A host of its own: no node of another test takes the port once this one is killed.
+        static NEXT: AtomicU16 = AtomicU16::new(1);
+        let [high, low] = NEXT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+        let listener = RealNet.bind(([127, 44, high, low], 0).into()).await.unwrap();
         tell.send(listener.local_address().to_string()).unwrap();
         let shown = self.shown.clone();
         let note = move |request: Request<()>| {
