@@ -1,30 +1,17 @@
 //! Administrative operations on the cluster, carried out through range 0.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use holdfast_gateway::api::{ApiError, Call, ClusterAdmin, Items, Reply};
 use holdfast_gateway::roles::UserChange;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_replica::{LeaderInfo, Role};
-use holdfast_runtime::{Deadline, sleep};
-use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
 use super::System;
-use super::steward::is_not_leader;
 
 /// Version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Longest time to hand over a leadership.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Leaders that are asked one after another to hand over to one node.
-const LEADERS_ASKED_MAX: usize = 4;
-/// Longest wait of a node that was asked to hand over, and no longer leads, to learn who does.
-const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval at which it looks.
-const SUCCESSOR_POLL: Duration = Duration::from_millis(10);
 
 impl System {
     /// Returns this node's identity, replicas and connections.
@@ -57,109 +44,6 @@ impl System {
             waits: self.waits.told(),
             ..v1::StatusResponse::default()
         })
-    }
-
-    /// Hands the leadership of a range to node `to` (0: any other).
-    ///
-    /// A leader that is asked to hand over twice at once, as by a user and to balance leaders,
-    /// obeys one of the requests. The other one then goes on to the new leader, as does one that
-    /// comes just after the handover.
-    async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
-        let mut leader = self.leader_of(range)?;
-        for _ in 0..LEADERS_ASKED_MAX {
-            if leader == to {
-                return Ok(leader);
-            }
-            leader = self.ask_to_hand_over(leader, range, to).await?;
-            if to.0 == 0 {
-                return Ok(leader);
-            }
-        }
-        if leader == to {
-            return Ok(leader);
-        }
-        let why = format!("others hand range {} over too: node {} leads it", range.0, leader.0);
-        Err(ApiError::FailedPrecondition(why))
-    }
-
-    /// Returns the node that leads a range, as far as this one knows.
-    fn leader_of(&self, range: RangeId) -> Result<NodeId, ApiError> {
-        let hosted = self.registry.hosted();
-        let local = hosted.get(&range);
-        let leader = local.and_then(|h| h.replica.leader().leader).map(|(_, node)| node);
-        let leader = leader.or_else(|| self.map.peek().ranges.get(&range).and_then(|r| r.leader));
-        leader.ok_or_else(|| match self.map.peek().ranges.contains_key(&range) {
-            true => ApiError::NoQuorum(format!("range {} has no known leader", range.0)),
-            false => ApiError::Invalid(format!("there is no range {}", range.0)),
-        })
-    }
-
-    /// Has `leader` hand a range over to `to`, and returns the next leader.
-    async fn ask_to_hand_over(
-        &self,
-        leader: NodeId,
-        range: RangeId,
-        to: NodeId,
-    ) -> Result<NodeId, ApiError> {
-        if leader == self.node() {
-            return match self.hand_over(range, to).await {
-                Err(error) if to.0 != 0 => self.referral(range, &error).await.ok_or(error),
-                ended => ended,
-            };
-        }
-        let request = wire::TransferLeadershipRequest {
-            cluster_id: self.cluster().to_bytes().to_vec().into(),
-            range_id: range.0,
-            to_node_id: to.0,
-        };
-        let call = self.transport.transfer_leadership(leader, request);
-        let call = call.map_err(ApiError::NotReady)?;
-        let answer = holdfast_runtime::timeout(TRANSFER_TIMEOUT, call).await;
-        let unknown = |reason: String, deadline| ApiError::OutcomeUnknown { reason, deadline };
-        let answer = answer
-            .map_err(|_| unknown(format!("node {} does not answer", leader.0), true))?
-            .map_err(|problem| unknown(problem, false))?;
-        next_leader(answer, to)
-    }
-
-    pub(super) async fn on_transfer(
-        &self,
-        request: wire::TransferLeadershipRequest,
-    ) -> wire::TransferLeadershipResponse {
-        let range = RangeId(request.range_id);
-        match self.hand_over(range, NodeId(request.to_node_id)).await {
-            Ok(node) => wire::TransferLeadershipResponse { leader_node_id: node.0, error: None },
-            // With the error: the first release takes any answer without one for a success.
-            Err(error) => wire::TransferLeadershipResponse {
-                leader_node_id: self.referral(range, &error).await.unwrap_or_default().0,
-                error: Some(error.info()),
-            },
-        }
-    }
-
-    /// Returns the leader of a range if this node has refused to hand it over only because it does
-    /// not lead it.
-    async fn referral(&self, range: RangeId, refusal: &ApiError) -> Option<NodeId> {
-        let hosted = self.registry.hosted().get(&range).cloned();
-        let hosted = hosted.filter(|_| is_not_leader(refusal))?;
-        let patience = Deadline::after(SUCCESSOR_TIMEOUT);
-        while !patience.has_passed() {
-            match hosted.replica.leader() {
-                LeaderInfo { role: Role::Stopped, .. } => break,
-                LeaderInfo { leader: Some((_, node)), .. } => return Some(node),
-                _ => sleep(SUCCESSOR_POLL).await,
-            }
-        }
-        None
-    }
-}
-
-/// Returns the leader after a node was asked to hand over to `to`: its successor, or the leader to
-/// which it refers. A caller that names no node would take that one for a successor.
-fn next_leader(answer: wire::TransferLeadershipResponse, to: NodeId) -> Result<NodeId, ApiError> {
-    match answer.error {
-        Some(error) if answer.leader_node_id == 0 || to.0 == 0 => Err(ApiError::from_info(error)),
-        _ => Ok(NodeId(answer.leader_node_id)),
     }
 }
 
@@ -299,22 +183,5 @@ impl ClusterAdmin for Admin {
 
     fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
         Box::pin(self.0.change_users(change, call.deadline))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_referral_is_followed_only_on_the_way_to_a_named_node() {
-        let refusal = ApiError::FailedPrecondition("not the leader".into()).info();
-        let next = |leader_node_id, to| {
-            let error = Some(refusal.clone());
-            next_leader(wire::TransferLeadershipResponse { leader_node_id, error }, NodeId(to))
-        };
-        assert_eq!(next(2, 3), Ok(NodeId(2)));
-        assert_eq!(next(2, 0), Err(ApiError::from_info(refusal.clone())));
-        assert_eq!(next(0, 3), Err(ApiError::from_info(refusal.clone())));
     }
 }

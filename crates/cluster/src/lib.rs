@@ -23,6 +23,7 @@ mod figures;
 mod finish;
 mod follow;
 mod founding;
+mod handover;
 mod health;
 mod join;
 mod keyspaces;

@@ -193,6 +193,9 @@ impl System {
                 let why = "is moving: its leader stays until that has ended";
                 return refused(format!("range {} {why}", range.0));
             }
+            if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
+                return refused(format!("node {} has no replica of range {}", to.0, range.0));
+            }
             if self.has_less_room(to) {
                 return refused(format!("node {} has no room on its disk", to.0));
             }
@@ -232,7 +235,7 @@ impl System {
 }
 
 /// Returns the error of an attempt to hand leadership over.
-fn untaken(error: &Error) -> ApiError {
+pub(super) fn untaken(error: &Error) -> ApiError {
     let reason = error.to_string();
     match error {
         // A replica may stop after it has asked its successor.
@@ -243,9 +246,10 @@ fn untaken(error: &Error) -> ApiError {
     }
 }
 
-/// Whether leadership was not handed over because the replica did not have it.
+/// Whether leadership was not handed over because the replica, here or on another node, did not
+/// have it.
 pub(super) fn is_not_leader(refusal: &ApiError) -> bool {
-    *refusal == untaken(&Error::NotLeader { leader: None })
+    refusal.info() == untaken(&Error::NotLeader { leader: None }).info()
 }
 
 /// Whether publishing `new` would go back in (epoch, membership).
@@ -293,7 +297,9 @@ mod tests {
     #[test]
     fn only_a_replica_that_does_not_lead_refers_to_another() {
         let leader = Some((ReplicaId(1_001), NodeId(2)));
-        assert!(is_not_leader(&untaken(&Error::NotLeader { leader })));
+        let refusal = untaken(&Error::NotLeader { leader });
+        assert!(is_not_leader(&refusal));
+        assert!(is_not_leader(&ApiError::from_info(refusal.info())));
         assert!(!is_not_leader(&untaken(&Error::Timeout("the successor did not take over"))));
     }
 

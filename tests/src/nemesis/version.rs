@@ -66,9 +66,8 @@ async fn lead(field: &Field<'_>, node: usize, range: u64) -> Result<()> {
     let id = NodeId(field.cluster.status(node).await?.node_id);
     let admin = field.client.cluster();
     let led = eventually(LEAD_LIMIT, async || {
-        if field.cluster.leader(range).await? != node {
-            admin.transfer_leader(RangeId(range), Some(id)).await?;
-        }
+        // Even if it leads: nodes of both versions must confirm that.
+        admin.transfer_leader(RangeId(range), Some(id)).await?;
         ensure!(field.cluster.leader(range).await? == node, "it is led by another one");
         Ok(())
     });

@@ -1,0 +1,220 @@
+//! Leadership transfers that a user asks for: the way to the leader, and its answer.
+//!
+//! Invariants:
+//! * A transfer succeeds only if the node that it returns has led the range during the call. What a
+//!   node knows of the leader only says whom to ask. A leader of the first release is taken at its
+//!   word, since it asks no quorum.
+//! * A named node is refused only by a leader that a quorum confirms.
+
+use std::time::Duration;
+
+use holdfast_gateway::api::ApiError;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_replica::{Error, Hosted, LeaderInfo, ReadLevel, ReadRequest, Role};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::peer::v1 as wire;
+
+use super::System;
+use super::steward::{is_not_leader, untaken};
+
+/// Longest time to hand over a leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Leaders that are asked one after another on the way to one node.
+const LEADERS_ASKED_MAX: usize = 8;
+/// Longest wait of a leader for a quorum to confirm it. After a second the SDK asks another node.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(750);
+/// Longest wait of a node that was asked to hand over, and no longer leads, to learn who does.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which it looks.
+const SUCCESSOR_POLL: Duration = Duration::from_millis(10);
+/// The answer of a leader of the first release that is asked to hand over to itself.
+const LEADS_ALREADY: &str = "membership change refused: there is no other voter to hand over to";
+
+/// The answer of a node that was asked to hand over.
+#[derive(Debug, PartialEq, Eq)]
+enum Answer {
+    /// This node has led since the question.
+    Leads(NodeId),
+    /// The asked node does not lead, and takes this one for the leader.
+    Referral(NodeId),
+}
+
+impl System {
+    /// Hands the leadership of a range to node `to` (0: any other).
+    ///
+    /// A leader that is asked to hand over twice at once, as by a user and to balance leaders,
+    /// obeys one of the requests. The other one then goes on to the new leader, as does one that
+    /// comes just after the handover.
+    pub(super) async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+        let mut leader = self.leader_of(range)?;
+        for _ in 0..LEADERS_ASKED_MAX {
+            leader = match self.ask_to_hand_over(leader, range, to).await {
+                Ok(Answer::Leads(next)) if next == to || to.0 == 0 => return Ok(next),
+                Ok(Answer::Leads(next) | Answer::Referral(next)) => next,
+                Err(error) if to.0 != 0 && is_not_leader(&error) => return Err(leaderless(range)),
+                Err(error) => return Err(error),
+            };
+        }
+        Err(ApiError::FailedPrecondition(format!("others hand range {} over too", range.0)))
+    }
+
+    /// Returns the node that leads a range, as far as this one knows.
+    fn leader_of(&self, range: RangeId) -> Result<NodeId, ApiError> {
+        let hosted = self.registry.hosted();
+        let local = hosted.get(&range);
+        let leader = local.and_then(|h| h.replica.leader().leader).map(|(_, node)| node);
+        let leader = leader.or_else(|| self.map.peek().ranges.get(&range).and_then(|r| r.leader));
+        leader.ok_or_else(|| match self.map.peek().ranges.contains_key(&range) {
+            true => leaderless(range),
+            false => ApiError::Invalid(format!("there is no range {}", range.0)),
+        })
+    }
+
+    /// Has `leader` hand a range over to `to`, or confirm that it leads if it is that node.
+    async fn ask_to_hand_over(
+        &self,
+        leader: NodeId,
+        range: RangeId,
+        to: NodeId,
+    ) -> Result<Answer, ApiError> {
+        if leader == self.node() {
+            return match self.obey(range, to).await {
+                Err(error) if to.0 != 0 => {
+                    self.referral(range, &error).await.map(Answer::Referral).ok_or(error)
+                }
+                ended => ended.map(Answer::Leads),
+            };
+        }
+        let request = wire::TransferLeadershipRequest {
+            cluster_id: self.cluster().to_bytes().to_vec().into(),
+            range_id: range.0,
+            to_node_id: to.0,
+        };
+        let call = self.transport.transfer_leadership(leader, request);
+        let call = call.map_err(ApiError::NotReady)?;
+        let answer = holdfast_runtime::timeout(TRANSFER_TIMEOUT, call).await;
+        let unanswered = |reason: String, deadline| match leader == to {
+            true => ApiError::NoQuorum(reason),
+            false => ApiError::OutcomeUnknown { reason, deadline },
+        };
+        let answer = answer
+            .map_err(|_| unanswered(format!("node {} does not answer", leader.0), true))?
+            .map_err(|problem| unanswered(problem, false))?;
+        decode(answer, leader, to)
+    }
+
+    pub(super) async fn on_transfer(
+        &self,
+        request: wire::TransferLeadershipRequest,
+    ) -> wire::TransferLeadershipResponse {
+        let range = RangeId(request.range_id);
+        match self.obey(range, NodeId(request.to_node_id)).await {
+            Ok(node) => wire::TransferLeadershipResponse { leader_node_id: node.0, error: None },
+            // With the error: the first release takes any answer without one for a success.
+            Err(error) => wire::TransferLeadershipResponse {
+                leader_node_id: self.referral(range, &error).await.unwrap_or_default().0,
+                error: Some(error.info()),
+            },
+        }
+    }
+
+    /// Hands a range over to `to` at the request of a user. If that is this node, it has a quorum
+    /// confirm that it leads.
+    async fn obey(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+        let hosted = self.registry.hosted().get(&range).cloned();
+        let Some(hosted) = hosted.filter(|_| to.0 != 0) else {
+            return self.hand_over(range, to).await;
+        };
+        if !hosted.leads() {
+            return Err(untaken(&Error::NotLeader { leader: None }));
+        }
+        if to == self.node() {
+            return confirm(&hosted).await.map(|()| to);
+        }
+        match self.hand_over(range, to).await {
+            // The reasons of a leader that has been deposed do not count: `to` may even lead.
+            Err(refusal) if !refusal.is_unknown() => confirm(&hosted).await.and(Err(refusal)),
+            ended => ended,
+        }
+    }
+
+    /// Returns the leader of a range if this node has refused to hand it over only because it does
+    /// not lead it.
+    async fn referral(&self, range: RangeId, refusal: &ApiError) -> Option<NodeId> {
+        let hosted = self.registry.hosted().get(&range).cloned();
+        let hosted = hosted.filter(|_| is_not_leader(refusal))?;
+        let patience = Deadline::after(SUCCESSOR_TIMEOUT);
+        while !patience.has_passed() {
+            match hosted.replica.leader() {
+                LeaderInfo { role: Role::Stopped, .. } => break,
+                LeaderInfo { leader: Some((_, node)), .. } => return Some(node),
+                _ => sleep(SUCCESSOR_POLL).await,
+            }
+        }
+        None
+    }
+}
+
+fn leaderless(range: RangeId) -> ApiError {
+    ApiError::NoQuorum(format!("range {} has no known leader", range.0))
+}
+
+/// Has a quorum confirm that a replica leads. One that is cut off does not know that it no longer
+/// does.
+async fn confirm(hosted: &Hosted) -> Result<(), ApiError> {
+    let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CONFIRM_TIMEOUT));
+    let confirmed = hosted.replica.read(&request).await;
+    let now = hosted.replica.leader();
+    match confirmed {
+        Ok(view) if now.role == Role::Leader && now.term == view.term => Ok(()),
+        Err(error) if now.role == Role::Leader => Err(ApiError::NoQuorum(format!(
+            "the leader of range {} is not confirmed: {error}",
+            hosted.group.range.0
+        ))),
+        _ => Err(untaken(&Error::NotLeader { leader: now.leader })),
+    }
+}
+
+/// Decodes the answer of the node `asked` to hand over to `to`. A referral is of no use to a caller
+/// that names no node: it would hand the range on once more.
+fn decode(
+    answer: wire::TransferLeadershipResponse,
+    asked: NodeId,
+    to: NodeId,
+) -> Result<Answer, ApiError> {
+    let leader = NodeId(answer.leader_node_id);
+    match answer.error {
+        None => Ok(Answer::Leads(leader)),
+        Some(_) if leader.0 != 0 && to.0 != 0 => Ok(Answer::Referral(leader)),
+        Some(error) if asked == to && error.message == LEADS_ALREADY => Ok(Answer::Leads(to)),
+        Some(error) => Err(ApiError::from_info(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Decodes a refusal of node 1.
+    fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, ApiError> {
+        let error = Some(ApiError::FailedPrecondition(why.into()).info());
+        decode(wire::TransferLeadershipResponse { leader_node_id, error }, NodeId(1), NodeId(to))
+    }
+
+    #[test]
+    fn a_referral_is_followed_only_on_the_way_to_a_named_node() {
+        let refusal = ApiError::FailedPrecondition("not the leader".into()).info();
+        let refusal = Err(ApiError::from_info(refusal));
+        assert_eq!(refused("not the leader", 2, 3), Ok(Answer::Referral(NodeId(2))));
+        assert_eq!(refused("not the leader", 3, 3), Ok(Answer::Referral(NodeId(3))));
+        assert_eq!(refused("not the leader", 2, 0), refusal);
+        assert_eq!(refused("not the leader", 0, 3), refusal);
+    }
+
+    #[test]
+    fn a_leader_of_the_first_release_confirms_by_finding_no_other_voter_on_its_node() {
+        assert_eq!(refused(LEADS_ALREADY, 0, 1), Ok(Answer::Leads(NodeId(1))));
+        assert!(refused(LEADS_ALREADY, 0, 2).is_err());
+        assert!(refused("not the leader", 0, 1).is_err());
+    }
+}
