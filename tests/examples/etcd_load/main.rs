@@ -19,6 +19,8 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
+mod channel;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -39,7 +41,13 @@ use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Endpoint;
+
+use crate::channel::Channel;
+
+/// The allocator of `holdfast`, which is cheaper than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Number of keys written before the measurement; loops choose them at random.
 const KEYS: u64 = 100_000;
@@ -197,8 +205,7 @@ impl Recorder {
 }
 
 async fn connect(endpoint: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))?;
-    endpoint.connect().await.context("a server was not reached")
+    Channel::connect(endpoint).await.context("a server was not reached")
 }
 
 /// Returns the endpoint of the server that leads.
