@@ -260,7 +260,7 @@ async fn measure(mut options: Options) -> Result<serde_json::Value> {
     }
     let (servers, client, resident) = used.await??;
     let mut micros = recorder.micros.take();
-    ensure!(!micros.is_empty(), "nothing was done in the measured time");
+    ensure!(!micros.is_empty(), "no {} was done in the measured time", options.workload);
     micros.sort_unstable();
     let count = micros.len();
     let at = |share: f64| micros[((share * count as f64) as usize).min(count - 1)];
