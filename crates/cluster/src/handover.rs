@@ -2,15 +2,16 @@
 //!
 //! Invariants:
 //! * A transfer succeeds only if the node that it returns has led the range during the call. What a
-//!   node knows of the leader only says whom to ask. A leader of the first release is taken at its
-//!   word, since it asks no quorum.
-//! * A named node is refused only by a leader that a quorum confirms.
+//!   node knows of the leader only says whom to ask.
+//! * A leader's reason to refuse a named node counts only if a quorum confirms that leader.
+//!
+//! A leader of the first release asks no quorum, and is taken at its word in both cases.
 
 use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_replica::{Error, Hosted, LeaderInfo, ReadLevel, ReadRequest, Role};
+use holdfast_replica::{Error, Hosted, LeaderInfo, ReadError, ReadLevel, ReadRequest, Role};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
 
@@ -163,15 +164,28 @@ fn leaderless(range: RangeId) -> ApiError {
 /// does.
 async fn confirm(hosted: &Hosted) -> Result<(), ApiError> {
     let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(CONFIRM_TIMEOUT));
-    let confirmed = hosted.replica.read(&request).await;
-    let now = hosted.replica.leader();
-    match confirmed {
-        Ok(view) if now.role == Role::Leader && now.term == view.term => Ok(()),
-        Err(error) if now.role == Role::Leader => Err(ApiError::NoQuorum(format!(
+    let before = hosted.replica.leader();
+    let read = hosted.replica.read(&request).await.map(drop);
+    confirmation(hosted.group.range, before, read, hosted.replica.leader())
+}
+
+/// Judges a linearizable read of a replica by what that knew of the leader before and after it.
+fn confirmation(
+    range: RangeId,
+    before: LeaderInfo,
+    read: Result<(), ReadError>,
+    after: LeaderInfo,
+) -> Result<(), ApiError> {
+    if after.role != Role::Leader || after != before {
+        return Err(untaken(&Error::NotLeader { leader: after.leader }));
+    }
+    match read {
+        // A read waits for the log to be applied only once the quorum has answered.
+        Ok(()) | Err(ReadError::Behind { .. }) => Ok(()),
+        Err(error) => Err(ApiError::NoQuorum(format!(
             "the leader of range {} is not confirmed: {error}",
-            hosted.group.range.0
+            range.0
         ))),
-        _ => Err(untaken(&Error::NotLeader { leader: now.leader })),
     }
 }
 
@@ -193,7 +207,30 @@ fn decode(
 
 #[cfg(test)]
 mod tests {
+    use holdfast_model::{LogIndex, Revision, Term};
+
     use super::*;
+
+    const FOLLOWER: LeaderInfo = LeaderInfo { role: Role::Follower, leader: None, term: Term(2) };
+    const LEADER: LeaderInfo = LeaderInfo { role: Role::Leader, ..FOLLOWER };
+
+    #[test]
+    fn a_leader_is_confirmed_by_its_quorum_even_if_it_applies_slowly() {
+        let of = |read| confirmation(RangeId(1), LEADER, read, LEADER);
+        assert_eq!(of(Ok(())), Ok(()));
+        let behind = ReadError::Behind { revision: Revision(1), index: LogIndex(1) };
+        assert_eq!(of(Err(behind)), Ok(()));
+        assert!(matches!(of(Err(ReadError::Deadline)), Err(ApiError::NoQuorum(_))));
+    }
+
+    #[test]
+    fn a_read_that_another_leader_may_have_answered_confirms_nothing() {
+        let later = LeaderInfo { term: Term(4), ..LEADER };
+        for (before, after) in [(FOLLOWER, FOLLOWER), (LEADER, FOLLOWER), (LEADER, later)] {
+            let refusal = confirmation(RangeId(1), before, Ok(()), after).unwrap_err();
+            assert!(is_not_leader(&refusal), "{refusal}");
+        }
+    }
 
     /// Decodes a refusal of node 1.
     fn refused(why: &str, leader_node_id: u64, to: u64) -> Result<Answer, ApiError> {
