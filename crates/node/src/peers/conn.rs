@@ -418,6 +418,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_commands_of_a_batch_for_many_ranges_share_their_frames() {
+        let (conn, mut outbox) = conn().await;
+        let command = |range_id| ForwardRequest { range_id, ..operation(1_000) };
+        let _asked: Vec<_> = (0..256).map(|id| conn.forward(command(id), LIMIT).unwrap()).collect();
+        // A task of tokio takes 128 messages from a channel in one turn.
+        for ranges in [0..128, 128..256] {
+            let sent = outbox.next().await.unwrap().messages;
+            assert!(sent.iter().map(|message| message.range_id).eq(ranges), "{} left", sent.len());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_forwarded_operation_that_nobody_waits_for_is_not_sent() {
         let (conn, mut outbox) = conn().await;
         drop(conn.forward(operation(1), LIMIT).unwrap());
