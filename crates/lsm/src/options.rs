@@ -8,7 +8,7 @@ use crate::limits::LEVELS;
 pub enum Compression {
     /// No compression.
     None,
-    /// LZ4, if it saves at least an eighth.
+    /// LZ4, if it saves at least an eighth. While it does not, ever fewer blocks are tried.
     Lz4,
 }
 

@@ -23,6 +23,7 @@
 //! them whole. So both are cut into partitions, which are read when they are needed and evicted
 //! from the cache when they are not; the partitions of a small file are always kept.
 
+mod backoff;
 mod block;
 mod builder;
 mod cursor;

@@ -12,10 +12,11 @@ use crate::limits::BLOCK_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::{BlockKey, Shared};
 use crate::sink::{Pace, Sink};
+use crate::table::backoff::Backoff;
 use crate::table::block::Stored;
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::key_hash;
-use crate::table::format::{FOOTER_BYTES, Footer, Handle};
+use crate::table::format::{FOOTER_BYTES, Footer, Handle, TRAILER_BYTES};
 use crate::table::index::separator;
 use crate::table::partition::{BuiltPartition, PartitionBuilder};
 use crate::table::properties::{FamilyProperties, Properties};
@@ -64,6 +65,7 @@ pub(crate) struct TableWriter {
     sink: Sink,
     options: WriterOptions,
     block: BlockBuilder,
+    backoff: Backoff,
     /// The number under which its blocks are cached, also once the table is opened.
     opened_as: u64,
     shared: Arc<Shared>,
@@ -99,6 +101,7 @@ impl TableWriter {
             sink: Sink::create(disk, path, number, birth, pace)?,
             options,
             block: BlockBuilder::new(options.restart_interval),
+            backoff: Backoff::default(),
             partition: PartitionBuilder::default(),
             partitions: Vec::new(),
             open_entry: None,
@@ -235,7 +238,10 @@ impl TableWriter {
         }
         self.close_entry(None);
         let content = self.block.finish();
-        let handle = self.sink.append_block(content, self.options.compression);
+        let compression = self.backoff.compression(self.options.compression);
+        let handle = self.sink.append_block(content, compression);
+        let saved = content.len() + TRAILER_BYTES - handle.bytes as usize;
+        self.backoff.count(content.len(), saved);
         if std::mem::take(&mut self.is_warm) {
             let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
             self.shared.cache_written(key, content);

@@ -66,6 +66,17 @@ fn end_history(world: &mut World) {
 }
 
 #[test]
+fn values_are_compressed_behind_many_that_cannot_be() {
+    let mut world = World::new(EngineOptions::default());
+    let value = |n| if n < 2_000 { noise(n, 1_000) } else { Bytes::from(vec![b'x'; 1_000]) };
+    world.write(&(0..6_000).map(|n| (Family::Data, key(n), Some(value(n)))).collect::<Vec<_>>());
+    world.flush();
+    world.check();
+    let bytes = file_bytes(&world);
+    assert!((2_000_000..2_500_000).contains(&bytes), "{bytes} bytes");
+}
+
+#[test]
 fn quiet_tree_with_default_options_gives_back_what_was_deleted() {
     // Many short values, some long ones, and a few in blob files.
     for (count, bytes) in [(3_000, 100), (300, 16 << 10), (50, 100 << 10)] {
