@@ -418,15 +418,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_commands_of_a_batch_for_many_ranges_share_their_frames() {
+    async fn the_commands_of_a_batch_for_many_ranges_share_a_frame() {
         let (conn, mut outbox) = conn().await;
         let command = |range_id| ForwardRequest { range_id, ..operation(1_000) };
-        let _asked: Vec<_> = (0..256).map(|id| conn.forward(command(id), LIMIT).unwrap()).collect();
-        // A task of tokio takes 128 messages from a channel in one turn.
-        for ranges in [0..128, 128..256] {
-            let sent = outbox.next().await.unwrap().messages;
-            assert!(sent.iter().map(|message| message.range_id).eq(ranges), "{} left", sent.len());
-        }
+        let _asked: Vec<_> =
+            (0..512).map(|id| conn.forward(command(id), LIMIT).unwrap()).collect();
+        let sent = outbox.next().await.unwrap().messages;
+        assert!(sent.iter().map(|message| message.range_id).eq(0..512), "{} left", sent.len());
     }
 
     #[tokio::test(start_paused = true)]

@@ -206,8 +206,15 @@ impl Outbox {
     }
 
     fn poll_items(&mut self, context: &mut Context<'_>, frame: &mut Filling) -> Poll<()> {
+        // A task's budget ends after 128 items, which would cut a batch for more ranges in pieces.
+        // It counts again in the end, so that items that fill no frame cannot hold up the reactor.
+        let mut eager = 0..OUTBOX_ITEMS_MAX;
         while !frame.is_full() {
-            let Poll::Ready(item) = self.items.poll_recv(context) else { return Poll::Pending };
+            let next = std::future::poll_fn(|context| self.items.poll_recv(context));
+            let item = std::task::ready!(match eager.next() {
+                Some(_) => std::pin::pin!(tokio::task::coop::unconstrained(next)).poll(context),
+                None => std::pin::pin!(next).poll(context),
+            });
             match item {
                 Some(Item::Message(message)) => self.put(frame, message),
                 Some(Item::Forward(forward)) => {
