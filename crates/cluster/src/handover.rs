@@ -180,7 +180,7 @@ fn confirmation(
         return Err(untaken(&Error::NotLeader { leader: after.leader }));
     }
     match read {
-        // A read waits for the log to be applied only once the quorum has answered.
+        // `Behind` is only returned once the quorum has answered.
         Ok(()) | Err(ReadError::Behind { .. }) => Ok(()),
         Err(error) => Err(ApiError::NoQuorum(format!(
             "the leader of range {} is not confirmed: {error}",
