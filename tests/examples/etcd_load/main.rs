@@ -23,6 +23,7 @@ mod channel;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::process::ExitCode;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -324,7 +325,6 @@ impl Load {
 struct Client {
     kv: KvClient<Channel>,
     random: Random,
-    value: Bytes,
     does: Does,
 }
 
@@ -344,8 +344,7 @@ type KeptAlive = tonic::Streaming<pb::LeaseKeepAliveResponse>;
 impl Client {
     async fn new(options: &Options, channel: Channel, number: u64) -> Result<Self> {
         let mut kv = KvClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
-        let mut random = Random(number);
-        let value = random.value(VALUE_BYTES);
+        let mut random = Random::fresh();
         let does = match options.workload.as_str() {
             "put" => Does::Put,
             "native put" => Does::NativePut { kv: native::kv_client::KvClient::new(channel) },
@@ -354,8 +353,8 @@ impl Client {
             "mix 90/10" => Does::Mix,
             "txn CAS" => {
                 let key = Bytes::from(format!("swap/{number:06}"));
-                let answer = kv.put(put(key.clone(), value.clone())).await?.into_inner();
-                Does::Swap { key, revision: revision(answer.header) }
+                let answer = kv.put(put(key.clone(), random.value(VALUE_BYTES))).await?;
+                Does::Swap { key, revision: revision(answer.into_inner().header) }
             }
             "lease keep-alive" => {
                 let mut leases = LeaseClient::new(channel);
@@ -375,24 +374,25 @@ impl Client {
                 Does::List { keys: options.list_keys, limit }
             }
         };
-        Ok(Self { kv, random, value, does })
+        Ok(Self { kv, random, does })
     }
 
     async fn operation(&mut self) -> Result<()> {
         let number = self.random.below(KEYS);
+        let is_read = self.random.below(10) < READS_OF_TEN;
+        // Values that repeat would be compressed by Holdfast, but not by etcd.
+        let mut value = || self.random.value(VALUE_BYTES);
         match &mut self.does {
-            Does::Put => drop(self.kv.put(put(key(number), self.value.clone())).await?),
+            Does::Put => drop(self.kv.put(put(key(number), value())).await?),
             Does::NativePut { kv } => {
-                let answer = kv.put(native_put(key(number), self.value.clone())).await?;
+                let answer = kv.put(native_put(key(number), value())).await?;
                 ensure!(answer.into_inner().applied, "a put without a condition was refused");
             }
             Does::Range { serializable } => read(&mut self.kv, number, *serializable).await?,
-            Does::Mix if self.random.below(10) < READS_OF_TEN => {
-                read(&mut self.kv, number, false).await?;
-            }
-            Does::Mix => drop(self.kv.put(put(key(number), self.value.clone())).await?),
+            Does::Mix if is_read => read(&mut self.kv, number, false).await?,
+            Does::Mix => drop(self.kv.put(put(key(number), value())).await?),
             Does::Swap { key, revision: at } => {
-                let asked = swap(key.clone(), *at, self.value.clone());
+                let asked = swap(key.clone(), *at, value());
                 let answer = self.kv.txn(asked).await?.into_inner();
                 ensure!(answer.succeeded, "{key:?} was changed by somebody else");
                 *at = revision(answer.header);
@@ -518,7 +518,7 @@ async fn fill_lists(channel: &Channel, keys: u64) -> Result<()> {
 
 /// Overwrites listed keys at a steady rate, and compacts as many versions as that adds.
 async fn overwrite(channel: Channel, keys: u64, until: Instant) -> Result<()> {
-    let (mut kv, mut random) = (KvClient::new(channel), Random(0));
+    let (mut kv, mut random) = (KvClient::new(channel), Random::fresh());
     let parts = keys / KEYS_AT_ONCE;
     for number in 0.. {
         if Instant::now() >= until {
@@ -628,9 +628,9 @@ impl Watches {
     /// call of a put to each event.
     async fn run(mut self, recorder: &Recorder) -> Result<()> {
         let mut kv = KvClient::new(self.writer.clone());
-        let value = Random(0).value(VALUE_BYTES);
+        let mut random = Random::fresh();
         while let Some(began) = recorder.next().await {
-            kv.put(put(Bytes::from_static(WATCHED), value.clone())).await?;
+            kv.put(put(Bytes::from_static(WATCHED), random.value(VALUE_BYTES))).await?;
             for _ in 0..self.count {
                 let event = tokio::time::timeout(OPERATION_TIME, self.seen.recv()).await;
                 event.context("an event did not arrive")?.context("all watches have ended")?;
@@ -645,6 +645,12 @@ impl Watches {
 struct Random(u64);
 
 impl Random {
+    /// Returns one with a seed of its own. With that of an earlier run, it would write the same
+    /// values to the same keys again.
+    fn fresh() -> Self {
+        Self(RandomState::new().hash_one(()))
+    }
+
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -658,7 +664,11 @@ impl Random {
     }
 
     fn value(&mut self, bytes: usize) -> Bytes {
-        (0..bytes).map(|_| self.next() as u8).collect()
+        let mut value = vec![0; bytes];
+        for part in value.chunks_mut(8) {
+            part.copy_from_slice(&self.next().to_le_bytes()[..part.len()]);
+        }
+        value.into()
     }
 }
 
