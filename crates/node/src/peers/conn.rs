@@ -421,10 +421,22 @@ mod tests {
     async fn the_commands_of_a_batch_for_many_ranges_share_a_frame() {
         let (conn, mut outbox) = conn().await;
         let command = |range_id| ForwardRequest { range_id, ..operation(1_000) };
-        let _asked: Vec<_> =
-            (0..512).map(|id| conn.forward(command(id), LIMIT).unwrap()).collect();
+        let _asked: Vec<_> = (0..512).map(|id| conn.forward(command(id), LIMIT).unwrap()).collect();
         let sent = outbox.next().await.unwrap().messages;
         assert!(sent.iter().map(|message| message.range_id).eq(0..512), "{} left", sent.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backlog_of_short_commands_leaves_in_many_frames() {
+        let (conn, mut outbox) = conn().await;
+        let _asked: Vec<_> =
+            (0..2_000).map(|_| conn.forward(operation(1), LIMIT).unwrap()).collect();
+        let mut left = 2_000;
+        while left > 0 {
+            let sent = outbox.next().await.unwrap().messages.len();
+            assert!(sent <= 640, "{sent} in one frame");
+            left -= sent;
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -34,6 +34,9 @@ use super::window::Window;
 pub(super) const FRAME_BYTES: usize = 1024 * 1024;
 /// Maximum number of single messages that may wait for a stream.
 pub(super) const OUTBOX_ITEMS_MAX: usize = 8_192;
+/// Items that a frame takes before the task's budget counts. The receiver dispatches several frames
+/// in one turn, and these must stay below its limit of requests.
+const EAGER_ITEMS_MAX: usize = 512;
 /// Bytes counted for a message besides its payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
@@ -207,8 +210,7 @@ impl Outbox {
 
     fn poll_items(&mut self, context: &mut Context<'_>, frame: &mut Filling) -> Poll<()> {
         // A task's budget ends after 128 items, which would cut a batch for more ranges in pieces.
-        // It counts again in the end, so that items that fill no frame cannot hold up the reactor.
-        let mut eager = 0..OUTBOX_ITEMS_MAX;
+        let mut eager = 0..EAGER_ITEMS_MAX;
         while !frame.is_full() {
             let next = std::future::poll_fn(|context| self.items.poll_recv(context));
             let item = std::task::ready!(match eager.next() {
