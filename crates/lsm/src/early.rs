@@ -5,57 +5,162 @@
 //! often the data below is rewritten for the same writes. So the length follows the data. Long
 //! values count as well: they are not rewritten, but each flush writes a file of them that stays.
 //!
+//! More tables in level 0 would make up for shorter ones, but each is another place to search. That
+//! matters little while the row cache answers all reads of the data, or there are none. Once that
+//! has lasted for long, memtables are *cut*: they are shorter still, and their tables weigh less
+//! than others in level 0, so that it is compacted no more often. A read or a lack of space gives
+//! them their full weight. A pause does not: each burst of writes would end in a compaction.
+//!
 //! Invariants:
 //! * A memtable is sealed early only while neither flushes nor compactions are behind. So it slows
 //!   writers down only if its flush takes longer than they need to fill the next one.
+//! * Level 0 is due before it has so many tables that they slow writers down.
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::options::EngineOptions;
 use crate::tree::{State, Tree};
+use crate::version::Version;
+
+/// The weight in level 0 of a table whose memtable was not cut.
+pub(crate) const FULL_WEIGHT: u64 = 1_000;
 
 /// Shortest memtable that is sealed while it is written to, bytes.
 const BUSY_BYTES_MIN: u64 = 16 << 20;
-/// Such a memtable has at least one in this many of the bytes of all data.
+/// Such a memtable has at least one in this many of the bytes of all data, unless it is cut.
 const BUSY_SHARE: u64 = 4;
+/// Up to this many memtables that are cut take the place of a usual one.
+const CUT_PARTS: u64 = 3;
 /// Shortest memtable that is sealed because it is quiet, bytes. Shorter ones would make many tiny
 /// tables and free little.
 const QUIET_BYTES_MIN: u64 = 2 << 20;
 /// A quiet memtable that is sealed has at least one in this many of the bytes of all data.
 const QUIET_SHARE: u64 = 8;
 
-impl Tree {
-    /// Seals the active memtable of `state`, which has `bytes` and is not full, if that pays. The
-    /// caller holds `writer`.
-    pub(crate) fn seal_early(&self, state: &State, bytes: u64, is_quiet: bool) {
-        let data_bytes = state.version.data_bytes();
-        if bytes < early_bytes(data_bytes, is_quiet) || is_behind(state, &self.options) {
-            return;
+/// Bytes of the memtables that were sealed since a memtable or level 0 was last found read.
+#[derive(Debug, Default)]
+pub(crate) struct Unread(AtomicU64);
+
+impl Unread {
+    /// Counts a memtable of `bytes` that is sealed.
+    pub(crate) fn count_sealed(&self, bytes: u64) {
+        self.0.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Starts again from zero if the active memtable or level 0 of `state` was read.
+    pub(crate) fn notice_reads(&self, state: &State) {
+        if state.active.is_read() || is_level0_read(&state.version) {
+            self.0.store(0, Ordering::Relaxed);
         }
-        self.rotate();
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Returns the length from which on a memtable is sealed beside `data_bytes` of flushed data.
-fn early_bytes(data_bytes: u64, is_quiet: bool) -> u64 {
-    match is_quiet {
-        true => (data_bytes / QUIET_SHARE).max(QUIET_BYTES_MIN),
-        false => (data_bytes / BUSY_SHARE).max(BUSY_BYTES_MIN),
+impl Tree {
+    /// Seals the active memtable of `state`, which has `bytes` and is not full, if that pays after
+    /// a write. The caller holds `writer`.
+    pub(crate) fn seal_early(&self, state: &State, bytes: u64) {
+        let version = &state.version;
+        let lengths = Lengths::beside(version.bytes(), version.blobs().live_bytes(), &self.options);
+        self.unread.notice_reads(state);
+        // A read makes level 0 due however light it is. So cutting waits until a whole level 0 has
+        // gone unread: frequent reads never meet a light one, and rare ones cost few compactions.
+        let level0_bytes = lengths.usual.saturating_mul(self.options.level0_tables as u64);
+        let is_unread = self.unread.bytes() >= level0_bytes;
+        let length = if is_unread { lengths.cut } else { lengths.usual };
+        if bytes < length || is_behind(state, &self.options) {
+            return;
+        }
+        state.active.set_weight(FULL_WEIGHT.min(bytes * FULL_WEIGHT / lengths.usual));
+        self.rotate();
     }
+
+    /// Seals the active memtable of `state`, which is hardly written to, if that pays. The caller
+    /// holds `writer`.
+    pub(crate) fn seal_quiet(&self, state: &State) {
+        let is_long = state.active.bytes() >= quiet_bytes(state.version.data_bytes());
+        if is_long && !is_behind(state, &self.options) {
+            self.rotate();
+        }
+    }
+}
+
+/// Gives all tables of level 0 their full weight.
+pub(crate) fn restore_weights(version: &Version) {
+    version.level(0).iter().for_each(|table| table.set_weight(FULL_WEIGHT));
+}
+
+/// Whether level 0 has to be compacted. The answer can change to `true` for the same version.
+pub(crate) fn is_level0_due(version: &Version, options: &EngineOptions) -> bool {
+    version.level(0).len() >= options.level0_tables && level0_milli(version, options) >= FULL_WEIGHT
+}
+
+/// Returns the weight of level 0, in thousandths of that at which it is due.
+pub(crate) fn level0_milli(version: &Version, options: &EngineOptions) -> u64 {
+    let tables = version.level(0);
+    // Writers go on during the compaction, and need room for their tables.
+    let is_crowded = tables.len() >= options.level0_tables.midpoint(options.level0_tables_slow);
+    let weight = match is_crowded || is_level0_read(version) {
+        true => FULL_WEIGHT * tables.len() as u64,
+        false => tables.iter().map(|table| table.weight()).sum(),
+    };
+    weight / options.level0_tables as u64
+}
+
+fn is_level0_read(version: &Version) -> bool {
+    version.level(0).iter().any(|table| table.is_read())
 }
 
 /// Whether a memtable waits for its flush, or level 0 for a compaction.
 fn is_behind(state: &State, options: &EngineOptions) -> bool {
-    !state.sealed.is_empty() || state.version.level(0).len() >= options.level0_tables
+    !state.sealed.is_empty() || is_level0_due(&state.version, options)
+}
+
+/// Returns the length from which on a quiet memtable is sealed beside `data_bytes` of flushed data.
+fn quiet_bytes(data_bytes: u64) -> u64 {
+    (data_bytes / QUIET_SHARE).max(QUIET_BYTES_MIN)
+}
+
+/// The lengths from which on a memtable that is written to is sealed, bytes.
+#[derive(Clone, Copy, Debug)]
+struct Lengths {
+    usual: u64,
+    /// At most `usual`.
+    cut: u64,
+}
+
+impl Lengths {
+    fn beside(table_bytes: u64, blob_bytes: u64, options: &EngineOptions) -> Self {
+        let share = (table_bytes + blob_bytes) / BUSY_SHARE;
+        let usual = share.max(BUSY_BYTES_MIN).min(options.memtable_bytes);
+        // No compaction would merge the short blob files again.
+        let parts = if blob_bytes > table_bytes { 1 } else { CUT_PARTS };
+        Self { usual, cut: usual.div_ceil(parts).max(BUSY_BYTES_MIN).min(usual) }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn lengths(table_mib: u64, blob_mib: u64) -> Lengths {
+        Lengths::beside(table_mib << 20, blob_mib << 20, &EngineOptions::default())
+    }
+
     #[test]
     fn memtables_grow_with_the_data() {
-        let lengths = [0, 64, 200, 1_024].map(|mib| early_bytes(mib << 20, false) >> 20);
-        assert_eq!(lengths, [16, 16, 50, 256]);
-        let quiet = [0, 16, 200, 1_024].map(|mib| early_bytes(mib << 20, true) >> 20);
+        let busy = [0, 64, 200, 1_024].map(|mib| lengths(mib, 0));
+        assert_eq!(busy.map(|lengths| lengths.usual >> 20), [16, 16, 50, 64]);
+        assert_eq!(busy.map(|lengths| lengths.cut >> 20), [16, 16, 16, 21]);
+        let quiet = [0, 16, 200, 1_024].map(|mib| quiet_bytes(mib << 20) >> 20);
         assert_eq!(quiet, [2, 2, 25, 128]);
+    }
+
+    #[test]
+    fn memtables_of_long_values_are_not_cut() {
+        assert_eq!(lengths(10, 1_024).cut, 64 << 20);
     }
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_env::{Disk, Entropy};
 use holdfast_model::{LogIndex, Revision};
 
+use crate::early::restore_weights;
 use crate::error::{Error, Result};
 use crate::held::HeldState;
 use crate::jobs::{Job, next_compaction, next_flush, next_job};
@@ -327,7 +328,7 @@ impl Engine {
         let Some(_writer) = self.tree.writer.try_lock() else { return };
         let state = self.tree.state.load();
         if state.active.is_quiet() {
-            self.tree.seal_early(&state, state.active.bytes(), true);
+            self.tree.seal_quiet(&state);
         }
     }
 
@@ -336,6 +337,9 @@ impl Engine {
     /// a disk.
     pub fn want_space(&self, is_wanted: bool) {
         let state = self.tree.state.load();
+        if is_wanted {
+            restore_weights(&state.version);
+        }
         let mut claims = state.version.generation.claims.lock();
         if claims.wants_space != is_wanted {
             claims.wants_space = is_wanted;

@@ -35,10 +35,10 @@ pub(crate) struct Claims {
     pub(crate) splits: Vec<Arc<Split>>,
     /// Set while compactions must fit into the room there is, because a long one has found none.
     pub(crate) merge_limit: Option<Limit>,
-    /// Version, watermark and epoch of the span at which there was nothing to compact. Jobs are
-    /// requested often, from hundreds of trees, so the answer is kept: it stays true until one of
-    /// the three changes or a job releases its claims.
-    pub(crate) idle_at: Option<(u64, u64, u64)>,
+    /// Version, watermark, epoch of the span and whether level 0 was due, when there was nothing to
+    /// compact. Jobs are requested often, from hundreds of trees, so the answer is kept: it stays
+    /// true until one of the four changes or a job releases its claims.
+    pub(crate) idle_at: Option<(u64, u64, u64, bool)>,
     /// Version and newest watermark at which no compaction waited for a flush.
     pub(crate) free_at: Option<(u64, u64)>,
     /// The last entry in the active memtable, and how many checks in a row found it there.

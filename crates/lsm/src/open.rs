@@ -20,6 +20,7 @@ use holdfast_env::sync::Mutex;
 use holdfast_env::{Disk, Entropy};
 
 use crate::blob::BlobFile;
+use crate::early::Unread;
 use crate::error::{Error, Result};
 use crate::generation::{
     CURRENT_NAME, Generation, MANIFEST_NAME, blob_number, generation_name, is_generation_name,
@@ -77,6 +78,7 @@ pub(crate) fn open_tree(
         watermarks: Watermarks::of_tables(floor),
         span: ArcSwapOption::empty(),
         counters: Counters::default(),
+        unread: Unread::default(),
         holds: Holds::default(),
     })
 }

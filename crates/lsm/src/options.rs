@@ -39,8 +39,8 @@ pub enum CompactionStyle {
 /// Options of one engine; they may differ from one opening to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
-    /// The active memtable is sealed at this size, bytes; that of a tree with little data earlier,
-    /// from 16 MiB on.
+    /// The active memtable is sealed at this size, bytes; that of a tree with little data, or
+    /// whose newest records are not read, earlier, from 16 MiB on.
     pub memtable_bytes: u64,
     /// A data block is closed at this size before compression, bytes.
     pub block_bytes: usize,
@@ -69,7 +69,8 @@ pub struct EngineOptions {
     /// A compaction that reads more than this is cut into parts of about this size, bytes, which
     /// may run at the same time.
     pub compaction_part_bytes: u64,
-    /// Number of tables in level 0 that triggers a compaction.
+    /// Number of tables in level 0 that triggers a compaction; up to three times as many short ones
+    /// of a tree whose newest records are not read.
     pub level0_tables: usize,
     /// Tables in level 0 at which writers should be slowed down; see `Stats::level_tables`.
     pub level0_tables_slow: usize,

@@ -7,6 +7,7 @@ use arc_swap::ArcSwapOption;
 use holdfast_env::Entropy;
 use holdfast_env::sync::Mutex;
 
+use crate::early::Unread;
 use crate::error::{Error, Result};
 use crate::generation::{Generation, MANIFEST_NAME};
 use crate::held::Holds;
@@ -45,6 +46,7 @@ pub(crate) struct Tree {
     /// The span of data keys that belong to the tree, if one was set.
     pub(crate) span: ArcSwapOption<SpanFilter>,
     pub(crate) counters: Counters,
+    pub(crate) unread: Unread,
     pub(crate) holds: Holds,
 }
 
@@ -165,7 +167,7 @@ impl Tree {
         if bytes >= self.options.memtable_bytes || state.active.is_full_of_ranges() {
             self.rotate();
         } else {
-            self.seal_early(&state, bytes, false);
+            self.seal_early(&state, bytes);
         }
         Ok(())
     }
@@ -191,6 +193,7 @@ impl Tree {
         if state.active.is_empty() && !moved {
             return;
         }
+        self.unread.count_sealed(state.active.bytes());
         let active = Arc::new(Memtable::new(self.home.shared.clone(), seal, Some(&state.active)));
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
@@ -211,9 +214,12 @@ impl Tree {
         // until `install`.
         let state = self.state.load_full();
         let version = &state.version;
+        // Tables that were read may be gone before the next write looks at them.
+        self.unread.notice_reads(&state);
         if let Some(flushed) = &proposal.flushed {
             let is_next = state.sealed.last().is_some_and(|oldest| Arc::ptr_eq(oldest, flushed));
             assert!(is_next, "memtables are flushed in the order in which they were sealed");
+            proposal.added.iter().for_each(|(_, table)| table.set_weight(flushed.weight()));
         }
         let mut edit = Edit {
             is_base: false,

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 
 pub(crate) use pick::debt_bytes;
 
+use crate::early::is_level0_due;
 use crate::error::{Error, Result};
 use crate::generation::{Claims, Generation};
 use crate::graveyard::Grave;
@@ -233,7 +234,8 @@ fn claim(tree: &Arc<Tree>, with_flush: bool) -> Option<Work> {
     let watermark = tree.watermarks.at(state.version.point);
     let span = tree.span_for(state.version.point);
     let epoch = span.as_ref().map_or(0, |span| span.epoch);
-    let looked_at = Some((state.version.number(), watermark, epoch));
+    let is_level0_due = is_level0_due(&state.version, &tree.options);
+    let looked_at = Some((state.version.number(), watermark, epoch, is_level0_due));
     if claims.idle_at == looked_at {
         return None;
     }

@@ -25,6 +25,7 @@ pub(crate) use node::Entry;
 use ranges::Ranges;
 pub(crate) use skiplist::{Cursor, Logged, SkipList};
 
+use crate::early::FULL_WEIGHT;
 use crate::shared::Shared;
 use crate::table::key_hash;
 use crate::tombstone::{RangeTombstone, Stamp};
@@ -116,6 +117,8 @@ pub(crate) struct Memtable {
     seal: Mutex<Seal>,
     /// The last log entry at the last call of [`Memtable::is_quiet`].
     looked_at: AtomicU64,
+    /// See [`Memtable::weight`].
+    weight: AtomicU64,
     charged: Mutex<u64>,
     shared: Arc<Shared>,
 }
@@ -138,6 +141,7 @@ impl Memtable {
             hits: Hits::default(),
             seal: Mutex::new(seal),
             looked_at: AtomicU64::new(0),
+            weight: AtomicU64::new(FULL_WEIGHT),
             charged: Mutex::new(0),
             shared,
         }
@@ -296,6 +300,15 @@ impl Memtable {
     /// the row cache answers.
     pub(crate) fn is_read(&self) -> bool {
         self.hits.0.load(Ordering::Relaxed) >= HITS_READ
+    }
+
+    /// Returns the weight that its table will have in level 0: see `early.rs`.
+    pub(crate) fn weight(&self) -> u64 {
+        self.weight.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_weight(&self, weight: u64) {
+        self.weight.store(weight, Ordering::Relaxed);
     }
 
     /// Whether hardly anything was written since the last call, or the start of the log.

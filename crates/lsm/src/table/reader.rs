@@ -11,6 +11,7 @@ use bytes::Bytes;
 use holdfast_env::File;
 
 use crate::blob::{BlobFile, BlobRef};
+use crate::early::FULL_WEIGHT;
 use crate::error::{Error, Result};
 use crate::graveyard::Grave;
 use crate::shared::{BlockKey, Shared};
@@ -85,6 +86,8 @@ pub(crate) struct Table {
     smallest: FamilyKey,
     largest: FamilyKey,
     counts: Counts,
+    /// See [`Table::weight`].
+    weight: AtomicU64,
 }
 
 /// The place of a key in a table.
@@ -184,6 +187,7 @@ impl Table {
             smallest,
             largest,
             counts: Counts::default(),
+            weight: AtomicU64::new(FULL_WEIGHT),
         })
     }
 
@@ -298,6 +302,16 @@ impl Table {
     pub(crate) fn filter_counts(&self) -> (u64, u64) {
         let load = |c: &AtomicU64| c.load(Ordering::Relaxed);
         (load(&self.counts.checks), load(&self.counts.useful))
+    }
+
+    /// Returns its weight in level 0: see `early.rs`. It is not stored, so a table that is opened
+    /// has its full weight.
+    pub(crate) fn weight(&self) -> u64 {
+        self.weight.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_weight(&self, weight: u64) {
+        self.weight.store(weight, Ordering::Relaxed);
     }
 
     /// Whether a reader has needed a block of the data since the table was written or opened.

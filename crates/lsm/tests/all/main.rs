@@ -20,3 +20,4 @@ mod rows;
 mod scrub;
 mod space;
 mod span;
+mod unread;

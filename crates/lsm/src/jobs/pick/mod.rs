@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::blob_map::UsedBlob;
+use crate::early::{is_level0_due, level0_milli};
 use crate::generation::Claims;
 use crate::jobs::pick::overlap::{Hull, overlapping, overlapping_bytes};
 use crate::limits::LEVELS;
@@ -146,10 +147,10 @@ impl Targets {
 pub(crate) fn debt_bytes(version: &Version, options: &EngineOptions) -> u64 {
     let targets = Targets::of(version, options);
     if options.compaction_style == CompactionStyle::Tiered {
-        let is_due = version.level(0).len() >= options.level0_tables;
+        let is_due = is_level0_due(version, options);
         return if is_due { version.level_bytes(0) } else { 0 };
     }
-    let level0 = if version.level(0).len() >= options.level0_tables {
+    let level0 = if is_level0_due(version, options) {
         version.level_bytes(0) + version.level_bytes(targets.base_level)
     } else {
         0
@@ -173,7 +174,7 @@ pub(crate) fn pick(
     let dead_blobs = collected_blobs(version, options, claims.wants_space);
     let picker = Picker { version, options, watermark, span, claims, targets, dead_blobs };
     if options.compaction_style == CompactionStyle::Tiered {
-        let is_due = version.level(0).len() >= options.level0_tables;
+        let is_due = is_level0_due(version, options);
         return if is_due { picker.level0() } else { None }.or_else(|| picker.garbage());
     }
     // Scores are in thousandths; a level is due from a score of one on.
@@ -247,7 +248,7 @@ impl Picker<'_> {
     fn score_milli(&self, level: usize) -> u64 {
         let tables = self.version.level(level);
         if level == 0 {
-            return 1_000 * tables.len() as u64 / self.options.level0_tables as u64;
+            return level0_milli(self.version, self.options);
         }
         if level < self.targets.base_level {
             return 0;
