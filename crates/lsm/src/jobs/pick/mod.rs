@@ -45,7 +45,8 @@ const TOMBSTONE_SHARE_LEVEL0: u64 = 2;
 /// These tombstones have to free at least one in this many of the bytes to be rewritten.
 const FREED_SHARE_LEVEL0: u64 = 64;
 /// Tables of level 0 are moved only if they have, on average, at least one in this many of the
-/// bytes of a full table. Those of memtables that were sealed early (`early.rs`) should have that.
+/// bytes of a full table. Those of memtables that were sealed early (`early.rs`) have that,
+/// unless their records are tiny or compress very well.
 const MOVED_SHARE: u64 = 8;
 
 /// If space is wanted, at least one in this many of the bytes to be rewritten has to be freed.
