@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use crate::RaftTypeConfig;
 #[cfg(doc)]
 use crate::core::RaftCore;
@@ -15,4 +16,10 @@ where C: RaftTypeConfig
     ///
     /// Prevents repeated attempts when the state machine declines to build a snapshot.
     pub(crate) snapshot_tried_at: Option<LogIdOf<C>>,
+
+    /// The progress that was last published. Comparing it here spares the lock of its channel.
+    pub(crate) published_log: Option<crate::raft_state::IOId<C>>,
+    pub(crate) published_commit: Option<LogIdOf<C>>,
+    pub(crate) published_apply: Option<LogIdOf<C>>,
+    pub(crate) published_snapshot: Option<LogIdOf<C>>,
 }

@@ -221,6 +221,21 @@ where
     true
 }
 
+/// Sets `known` to `current`; returns whether that has changed it.
+#[inline]
+fn update<T: PartialEq>(known: &mut T, current: T) -> bool {
+    let modified = *known != current;
+    if modified {
+        *known = current;
+    }
+    modified
+}
+
+/// Does the same for a shared value, which is not read unless it was replaced.
+fn update_shared<T: PartialEq>(known: &mut Arc<T>, current: &Arc<T>) -> bool {
+    !Arc::ptr_eq(known, current) && std::mem::replace(known, current.clone()) != *current
+}
+
 /// The core type implementing the Raft protocol.
 pub struct RaftCore<C, NF, LS, SM>
 where
@@ -767,17 +782,21 @@ where
     #[tracing::instrument(level = "debug", skip_all)]
     pub fn flush_metrics(&mut self) {
         let io_state = self.engine.state.io_state();
-        self.metrics.progress.send_log_progress(io_state.log_progress.flushed().cloned());
-        self.metrics.progress.send_commit_progress(io_state.apply_progress.accepted().cloned());
-        self.metrics.progress.send_apply_progress(io_state.apply_progress.flushed().cloned());
-        self.metrics.progress.send_snapshot_progress(io_state.snapshot.flushed().cloned());
+        let known = &mut self.core_state;
+        if update(&mut known.published_commit, io_state.apply_progress.accepted().cloned()) {
+            self.metrics.progress.send_commit_progress(known.published_commit.clone());
+        }
+        if update(&mut known.published_snapshot, io_state.snapshot.flushed().cloned()) {
+            self.metrics.progress.send_snapshot_progress(known.published_snapshot.clone());
+        }
+        self.publish_flushed();
 
         self.report_metrics();
     }
 
     /// Report the current state of the Raft node.
     ///
-    /// The maps of members stay in the published metrics, and are updated there: see [`update_members`].
+    /// The published metrics are updated in place, field by field.
     #[tracing::instrument(level = "debug", skip_all)]
     pub(crate) fn report_metrics(&mut self) {
         let leader = self.engine.leader.as_ref();
@@ -807,102 +826,52 @@ where
             .map(|io_id| io_id.to_app_vote())
             .unwrap_or_else(|| VoteOf::<C>::new_with_default_term(self.id.clone()));
 
-        #[allow(deprecated)]
-        let data_metrics = RaftDataMetrics {
-            last_log: st.last_log_id().cloned(),
-            local_committed: st.local_committed().cloned(),
-            committed: st.local_committed().cloned(),
-            cluster_committed: st.cluster_committed().cloned(),
-            last_applied: st.io_applied().cloned(),
-            snapshot: st.io_snapshot_last_log_id().cloned(),
-            purged: st.io_purged().cloned(),
+        let current_leader = self.current_leader();
+        let last_quorum_acked = last_quorum_acked.map(SerdeInstant::new);
 
-            #[cfg(feature = "metrics-logids")]
-            log_id_list: st.log_ids.clone(),
-
-            millis_since_quorum_ack,
-            last_quorum_acked: last_quorum_acked.map(SerdeInstant::new),
-            replication: None,
-            heartbeat: None,
-        };
-
-        let server_metrics = RaftServerMetrics::<C> {
-            id: self.id.clone(),
-            vote,
-            state: st.server_state,
-            current_leader: self.current_leader(),
-            membership_config: st.membership_state.effective().clone(),
-            committed_membership_config: st.membership_state.committed().clone(),
-        };
-
-        // `RaftMetrics` is the union of the two above, plus the running state and the term.
-        // It is assembled from them rather than re-read from the state, so that every field has
-        // exactly one place where it is derived.
-        #[allow(deprecated)]
-        let m = RaftMetrics {
-            running_state: Ok(()),
-            id: server_metrics.id.clone(),
-
-            // --- data ---
-            current_term: st.vote_ref().term(),
-            vote: server_metrics.vote.clone(),
-            last_log_index: data_metrics.last_log.index(),
-            local_committed: data_metrics.local_committed.clone(),
-            committed: data_metrics.committed.clone(),
-            cluster_committed: data_metrics.cluster_committed.clone(),
-            last_applied: data_metrics.last_applied.clone(),
-            snapshot: data_metrics.snapshot.clone(),
-            purged: data_metrics.purged.clone(),
-
-            #[cfg(feature = "metrics-logids")]
-            log_id_list: data_metrics.log_id_list.clone(),
-
-            // --- cluster ---
-            state: server_metrics.state,
-            current_leader: server_metrics.current_leader.clone(),
-            millis_since_quorum_ack: data_metrics.millis_since_quorum_ack,
-            last_quorum_acked: data_metrics.last_quorum_acked,
-            membership_config: server_metrics.membership_config.clone(),
-            committed_membership_config: server_metrics.committed_membership_config.clone(),
-            heartbeat: None,
-
-            // --- replication ---
-            replication: None,
-        };
+        // `RaftMetrics` is the union of the other two, plus the running state and the term. These
+        // macros give every field that it shares exactly one place where it is derived.
+        macro_rules! update_data {
+            ($m:ident) => {{
+                #[allow(deprecated)]
+                let modified = update(&mut $m.local_committed, st.local_committed().cloned())
+                    | update(&mut $m.committed, st.local_committed().cloned())
+                    | update(&mut $m.cluster_committed, st.cluster_committed().cloned())
+                    | update(&mut $m.last_applied, st.io_applied().cloned())
+                    | update(&mut $m.snapshot, st.io_snapshot_last_log_id().cloned())
+                    | update(&mut $m.purged, st.io_purged().cloned())
+                    | update(&mut $m.millis_since_quorum_ack, millis_since_quorum_ack)
+                    | update(&mut $m.last_quorum_acked, last_quorum_acked)
+                    | update_members(&mut $m.replication, replication.clone())
+                    | update_members(&mut $m.heartbeat, heartbeat.clone());
+                #[cfg(feature = "metrics-logids")]
+                let modified = modified | update(&mut $m.log_id_list, st.log_ids.clone());
+                modified
+            }};
+        }
+        macro_rules! update_server {
+            ($m:ident) => {
+                update(&mut $m.id, self.id.clone())
+                    | update(&mut $m.vote, vote.clone())
+                    | update(&mut $m.state, st.server_state)
+                    | update(&mut $m.current_leader, current_leader.clone())
+                    | update_shared(&mut $m.membership_config, st.membership_state.effective())
+                    | update_shared(&mut $m.committed_membership_config, st.membership_state.committed())
+            };
+        }
 
         // Start to send metrics
         // `RaftMetrics` is sent last, because `Wait` only examines `RaftMetrics`
         // but not `RaftDataMetrics` and `RaftServerMetrics`.
         // Thus if `RaftMetrics` change is perceived, the other two should have been updated.
 
-        self.metrics.data.send_if_modified(|metrics| {
-            let members = (metrics.replication.take(), metrics.heartbeat.take());
-            let mut modified = data_metrics.ne(metrics);
-            if modified {
-                *metrics = data_metrics;
-            }
-            (metrics.replication, metrics.heartbeat) = members;
-
-            modified |= update_members(&mut metrics.replication, replication.clone());
-            modified |= update_members(&mut metrics.heartbeat, heartbeat.clone());
-            modified
-        });
-
-        self.metrics.server.send_if_modified(|metrics| {
-            if server_metrics.ne(metrics) {
-                *metrics = server_metrics;
-                return true;
-            }
-            false
-        });
-
-        self.metrics.all.send_if_modified(|metrics| {
-            let members = (metrics.replication.take(), metrics.heartbeat.take());
-            *metrics = m;
-            (metrics.replication, metrics.heartbeat) = members;
-
-            update_members(&mut metrics.replication, replication);
-            update_members(&mut metrics.heartbeat, heartbeat);
+        self.metrics.data.send_if_modified(|m| update(&mut m.last_log, st.last_log_id().cloned()) | update_data!(m));
+        self.metrics.server.send_if_modified(|m| update_server!(m));
+        self.metrics.all.send_if_modified(|m| {
+            m.running_state = Ok(());
+            m.current_term = st.vote_ref().term();
+            m.last_log_index = st.last_log_id().map(|log_id| log_id.index());
+            let _ = update_data!(m) | update_server!(m);
             true
         });
 
@@ -1035,6 +1004,10 @@ where
     }
 
     fn process_pending_reads(&mut self) {
+        if self.pending_reads.earliest_deadline().is_none() {
+            return;
+        }
+
         let now = C::now();
         let applied = self.engine.state.io_applied().cloned();
 
@@ -1430,15 +1403,15 @@ where
 
         let message = loop {
             // Check shutdown first so that a message flood in `tx_api` won't block shutting down.
-            let message = C::select4(
-                &mut *rx_shutdown,
-                self.rx_notification.recv(),
-                self.rx_install_snapshot.recv(),
-                self.rx_api.ensure_buffered(),
-            );
-
-            // Completed IO comes last, because each turn looks at it in any case.
-            let selected = C::select2(message, self.rx_io_completed.changed()).await;
+            // Pinned where they are made, or each selection would move them once more.
+            let selected = {
+                let notification = std::pin::pin!(self.rx_notification.recv());
+                let snapshot = std::pin::pin!(self.rx_install_snapshot.recv());
+                let api = std::pin::pin!(self.rx_api.ensure_buffered());
+                let message = std::pin::pin!(C::select4(&mut *rx_shutdown, notification, snapshot, api));
+                // Completed IO comes last, because each turn looks at it in any case.
+                C::select2(message, std::pin::pin!(self.rx_io_completed.changed())).await
+            };
 
             match selected {
                 Select2::First(Select4::Second(Some(notify))) if self.is_noted_only(&notify) => {
@@ -1844,7 +1817,7 @@ where
 
         self.runtime_stats.record_raft_msg(RaftMsgName::InstallSnapshot);
 
-        self.engine.handle_install_full_snapshot(req.vote, req.snapshot, req.tx);
+        self.engine.handle_install_full_snapshot(req.vote, *req.snapshot, req.tx);
     }
 
     #[tracing::instrument(level = "debug", skip(self, msg), fields(state = debug(self.engine.state.server_state), id=display(&self.id)
@@ -1928,7 +1901,7 @@ where
                     preconditions.as_ref().display()
                 );
 
-                self.change_membership(changes, retain, preconditions, payloads, tx);
+                self.change_membership(*changes, retain, preconditions, *payloads, tx);
             }
             RaftMsg::AppendMembership {
                 payload,
@@ -1942,7 +1915,7 @@ where
                     preconditions.as_ref().display()
                 );
 
-                self.append_membership(payload, preconditions, tx);
+                self.append_membership(*payload, preconditions, tx);
             }
             RaftMsg::WithRaftState { req } => {
                 req(&self.engine.state);
@@ -2251,10 +2224,15 @@ where
     }
 
     /// Publish how far the log is written and applied.
-    fn publish_flushed(&self) {
+    fn publish_flushed(&mut self) {
         let io_state = self.engine.state.io_state();
-        self.metrics.progress.send_log_progress(io_state.log_progress.flushed().cloned());
-        self.metrics.progress.send_apply_progress(io_state.apply_progress.flushed().cloned());
+        let known = &mut self.core_state;
+        if update(&mut known.published_log, io_state.log_progress.flushed().cloned()) {
+            self.metrics.progress.send_log_progress(known.published_log.clone());
+        }
+        if update(&mut known.published_apply, io_state.apply_progress.flushed().cloned()) {
+            self.metrics.progress.send_apply_progress(known.published_apply.clone());
+        }
     }
 
     /// Handle [`Notification::LocalIO`]: a local log or vote write reached the disk.
@@ -2298,7 +2276,7 @@ where
                     func_name!()
                 );
 
-                self.engine.on_building_snapshot_done(meta);
+                self.engine.on_building_snapshot_done(meta.map(|meta| *meta));
             }
             sm::Response::InstallSnapshot((log_io_id, meta)) => {
                 tracing::info!(
@@ -2857,10 +2835,10 @@ where
             Command::PurgeLog { upto } => self.run_purge_log(upto).await?,
             Command::TruncateLog { after } => self.run_truncate_log(after).await?,
             Command::SendVote { vote_req } => {
-                self.spawn_parallel_vote_requests(&vote_req, VoteRequestKind::Vote).await;
+                Box::pin(self.spawn_parallel_vote_requests(&vote_req, VoteRequestKind::Vote)).await;
             }
             Command::SendPreVote { vote_req } => {
-                self.spawn_parallel_vote_requests(&vote_req, VoteRequestKind::PreVote).await;
+                Box::pin(self.spawn_parallel_vote_requests(&vote_req, VoteRequestKind::PreVote)).await;
             }
             Command::ReplicateCommitted { committed } => {
                 self.io_broadcast.committed.send_if_greater(committed);
@@ -2880,8 +2858,8 @@ where
                 leader_vote,
                 target,
                 inflight_id,
-            } => self.run_replicate_snapshot(leader_vote, target, inflight_id).await,
-            Command::BroadcastTransferLeader { req } => self.broadcast_transfer_leader(req).await,
+            } => Box::pin(self.run_replicate_snapshot(leader_vote, target, inflight_id)).await,
+            Command::BroadcastTransferLeader { req } => Box::pin(self.broadcast_transfer_leader(req)).await,
             Command::CloseReplicationStreams => self.run_close_replication_streams(),
             Command::FailPendingReads => self.fail_pending_reads(),
             Command::RebuildReplicationStreams {
@@ -2889,7 +2867,7 @@ where
                 targets,
                 close_old_streams,
             } => {
-                self.run_rebuild_replication_streams(leader_vote, targets, close_old_streams).await;
+                Box::pin(self.run_rebuild_replication_streams(leader_vote, targets, close_old_streams)).await;
             }
             Command::StateMachine { command } => self.run_state_machine(command).await?,
             Command::Respond { resp, .. } => resp.send(),

@@ -495,10 +495,10 @@ where C: RaftTypeConfig
 pub(crate) enum Respond<C>
 where C: RaftTypeConfig
 {
-    Vote(ValueSender<C, VoteResponse<C>>),
+    Vote(Box<ValueSender<C, VoteResponse<C>>>),
     AppendEntries(ValueSender<C, StreamAppendResult<C>>),
     InstallFullSnapshot(ValueSender<C, SnapshotResponse<C>>),
-    Initialize(ValueSender<C, Result<(), InitializeError<C>>>),
+    Initialize(Box<ValueSender<C, Result<(), InitializeError<C>>>>),
 }
 
 /// Implements `From` for the sender that a variant of [`Respond`] contains.
@@ -508,7 +508,7 @@ macro_rules! respond_from {
         where C: RaftTypeConfig
         {
             fn from(sender: ValueSender<C, $response>) -> Self {
-                Respond::$variant(sender)
+                Respond::$variant(sender.into())
             }
         }
     };

@@ -40,8 +40,11 @@ where
     /// The entry limit prevents creating excessively large batches that could cause
     /// high latency in storage operations.
     pub(crate) fn merge_front_append_entries(&mut self) {
-        let max_entries = self.config.max_append_entries();
         let commands = &mut self.output.commands;
+        if !matches!(commands.get(1), Some(Command::AppendEntries { .. })) {
+            return;
+        }
+        let max_entries = self.config.max_append_entries();
 
         let Some(c) = commands.pop_front() else {
             return;

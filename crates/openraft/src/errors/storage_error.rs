@@ -126,7 +126,7 @@ where C: RaftTypeConfig
 pub struct StorageError<C>
 where C: RaftTypeConfig
 {
-    subject: ErrorSubject<C>,
+    subject: Box<ErrorSubject<C>>,
     verb: ErrorVerb,
     source: C::ErrorSource,
 }
@@ -144,6 +144,7 @@ where C: RaftTypeConfig
 {
     /// Create a new StorageError.
     pub fn new(subject: ErrorSubject<C>, verb: ErrorVerb, source: C::ErrorSource) -> Self {
+        let subject = Box::new(subject);
         Self { subject, verb, source }
     }
 

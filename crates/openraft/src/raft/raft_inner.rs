@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -81,7 +82,7 @@ where C: RaftTypeConfig
         if let Err(e) = send_res {
             let msg = e.0;
 
-            let fatal = self.get_core_stop_error().await;
+            let fatal = Box::pin(self.get_core_stop_error()).await;
             tracing::error!("failed to send RaftMsg to RaftCore: {msg}, error: {fatal}",);
             return Err(fatal);
         }

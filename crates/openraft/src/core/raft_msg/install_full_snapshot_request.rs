@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::fmt;
 
 use crate::RaftTypeConfig;
@@ -20,7 +21,7 @@ where
     SM: RaftStateMachine<C>,
 {
     pub(crate) vote: VoteOf<C>,
-    pub(crate) snapshot: SmSnapshotOf<C, SM>,
+    pub(crate) snapshot: Box<SmSnapshotOf<C, SM>>,
     pub(crate) tx: OneshotSenderOf<C, SnapshotResponse<C>>,
 }
 

@@ -97,13 +97,13 @@ where C: RaftTypeConfig
     },
 
     ChangeMembership {
-        changes: ChangeMembers<C::NodeId, C::Node>,
+        changes: Box<ChangeMembers<C::NodeId, C::Node>>,
 
         /// Payloads whose membership OpenRaft replaces with the computed membership.
         ///
         /// `RaftCore` computes the membership, so it also picks the payload that matches the
         /// shape of that membership.
-        payloads: MembershipPayloads<C>,
+        payloads: Box<MembershipPayloads<C>>,
 
         /// If `retain` is `true`, then the voters that are not in the new
         /// config will be converted into learners, otherwise they will be removed.
@@ -129,7 +129,7 @@ where C: RaftTypeConfig
         /// apart.
         ///
         /// [`RaftPayload::with_membership()`]: crate::entry::RaftPayload::with_membership
-        payload: C::Payload,
+        payload: Box<C::Payload>,
 
         preconditions: BatchOf<C, Precondition<C>>,
 

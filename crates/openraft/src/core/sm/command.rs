@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::fmt;
 use std::fmt::Debug;
 use std::fmt::Formatter;
@@ -33,7 +34,7 @@ where
         /// Installing a snapshot is considered as an IO of AppendEntries `[0,
         /// snapshot.last_log_id]`
         log_io_id: LogIOId<C>,
-        snapshot: SmSnapshotOf<C, SM>,
+        snapshot: Box<SmSnapshotOf<C, SM>>,
     },
 
     /// Apply the log entries to the state machine.
@@ -80,6 +81,7 @@ where
     }
 
     pub(crate) fn install_full_snapshot(snapshot: SmSnapshotOf<C, SM>, log_io_id: LogIOId<C>) -> Self {
+        let snapshot = Box::new(snapshot);
         Command::InstallFullSnapshot { log_io_id, snapshot }
     }
 

@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::fmt;
 use std::fmt::Formatter;
 
@@ -19,12 +20,12 @@ where C: RaftTypeConfig
     ///
     /// - `Some(meta)`: Snapshot was successfully built with the given metadata.
     /// - `None`: State machine deferred snapshot creation via `try_create_snapshot_builder()`.
-    BuildSnapshotDone(Option<SnapshotMetaOf<C>>),
+    BuildSnapshotDone(Option<Box<SnapshotMetaOf<C>>>),
 
     /// When finishing installing a snapshot.
     ///
     /// It does not return any value to RaftCore.
-    InstallSnapshot((LogIOId<C>, Option<SnapshotMetaOf<C>>)),
+    InstallSnapshot((LogIOId<C>, Option<Box<SnapshotMetaOf<C>>>)),
 
     /// Send back applied result to RaftCore.
     Apply(ApplyResult<C>),

@@ -122,12 +122,12 @@ where
                 tracing::info!("{}: build snapshot", func_name!());
 
                 // It is a read operation and is spawned, and it responds in another task
-                self.build_snapshot(self.resp_tx.clone()).await;
+                Box::pin(self.build_snapshot(self.resp_tx.clone())).await;
             }
             Command::GetSnapshot { tx } => {
                 tracing::info!("{}: get snapshot", func_name!());
 
-                self.get_snapshot(tx).await?;
+                Box::pin(self.get_snapshot(tx)).await?;
                 // GetSnapshot does not respond to RaftCore
             }
             Command::InstallFullSnapshot {
@@ -137,14 +137,13 @@ where
                 tracing::info!("{}: install complete snapshot", func_name!());
 
                 let meta = snapshot.meta.clone();
-                self.state_machine
-                    .install_snapshot(&meta, snapshot.snapshot)
+                Box::pin(self.state_machine.install_snapshot(&meta, snapshot.snapshot))
                     .await
                     .sto_write_snapshot(Some(meta.signature()))?;
 
                 tracing::info!("Done install complete snapshot, meta: {}", meta);
 
-                let res = CommandResult::new(Ok(Response::InstallSnapshot((io_id, Some(meta)))));
+                let res = CommandResult::new(Ok(Response::InstallSnapshot((io_id, Some(Box::new(meta))))));
                 self.resp_tx.send(Notification::sm(res)).await.ok();
             }
             Command::Apply {
@@ -209,7 +208,7 @@ where
             (ent, responder)
         });
 
-        self.state_machine.apply(Box::pin(strm)).await.sto_apply(last.clone())?;
+        self.state_machine.apply(std::pin::pin!(strm)).await.sto_apply(last.clone())?;
 
         #[cfg(debug_assertions)]
         {
@@ -254,7 +253,7 @@ where
 
         let _handle = C::spawn(async move {
             let res = builder.build_snapshot().await.sto_write_snapshot(None);
-            let res = res.map(|snap| Response::BuildSnapshotDone(Some(snap.meta)));
+            let res = res.map(|snap| Response::BuildSnapshotDone(Some(Box::new(snap.meta))));
             let cmd_res = CommandResult::new(res);
             resp_tx.send(Notification::sm(cmd_res)).await.ok();
         });

@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::sync::Arc;
 
 use openraft_macros::since;
@@ -74,7 +75,6 @@ where C: RaftTypeConfig
     }
 
     #[since(version = "0.10.0")]
-    #[tracing::instrument(level = "debug", skip_all)]
     pub(crate) async fn client_write_ff(
         &self,
         payload: PayloadOf<C>,

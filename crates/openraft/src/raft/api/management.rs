@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::fmt::Debug;
 
 use display_more::DisplayResultExt;
@@ -108,8 +109,8 @@ where C: RaftTypeConfig
             .inner
             .call_core(
                 RaftMsg::ChangeMembership {
-                    changes: changes.clone(),
-                    payloads,
+                    changes: Box::new(changes.clone()),
+                    payloads: Box::new(payloads),
                     retain,
                     preconditions: Batch::of(preconditions.as_ref().iter().cloned()),
                     tx,
@@ -175,8 +176,8 @@ where C: RaftTypeConfig
             .inner
             .call_core(
                 RaftMsg::ChangeMembership {
-                    changes,
-                    payloads: MembershipPayloads::Uniform(uniform_payload),
+                    changes: Box::new(changes),
+                    payloads: Box::new(MembershipPayloads::Uniform(uniform_payload)),
                     retain,
                     preconditions,
                     tx,
@@ -218,7 +219,7 @@ where C: RaftTypeConfig
         let (tx, rx) = ProgressResponder::<C, _>::complete_only();
 
         let msg = RaftMsg::AppendMembership {
-            payload,
+            payload: Box::new(payload),
             preconditions,
             tx,
         };
@@ -237,8 +238,8 @@ where C: RaftTypeConfig
         let (tx, rx) = ProgressResponder::<C, _>::complete_only();
 
         let msg = RaftMsg::ChangeMembership {
-            changes: ChangeMembers::AddNodes(btreemap! {id.clone()=>node}),
-            payloads: MembershipPayloads::Uniform(C::Payload::blank()),
+            changes: Box::new(ChangeMembers::AddNodes(btreemap! {id.clone()=>node})),
+            payloads: Box::new(MembershipPayloads::Uniform(C::Payload::blank())),
             retain: true,
             preconditions: Batch::of([]),
             tx,

@@ -1,3 +1,4 @@
+// Changed by Holdfast: see README.md.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -177,6 +178,7 @@ where
         tracing::info!("Raft::install_full_snapshot()");
 
         let (tx, rx) = C::oneshot();
+        let snapshot = Box::new(snapshot);
         let req = InstallFullSnapshotRequest { vote, snapshot, tx };
 
         let send_res = self.install_snapshot_tx.send(req).await;

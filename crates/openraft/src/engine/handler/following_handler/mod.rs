@@ -82,7 +82,7 @@ where
             // Otherwise, the log id with max index makes the committed entry invisible in election.
             self.truncate_logs(entries[since].index());
 
-            let entries = entries.split_off(since);
+            entries.drain(..since);
             self.do_append_entries(entries);
         } else {
             // No actual IO is needed, but just need to update I/O state,

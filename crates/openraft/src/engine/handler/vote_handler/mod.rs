@@ -246,8 +246,9 @@ where
         *self.candidate = None;
         *self.pre_candidate = None;
 
-        self.output.prepend_command(Command::FailPendingReads);
+        // Only a leader has pending reads, and a follower comes here with every append.
         if had_leading_state {
+            self.output.prepend_command(Command::FailPendingReads);
             self.output.push_command(Command::CloseReplicationStreams);
         }
 
