@@ -380,7 +380,7 @@ mod tests {
         let clock = Arc::new(SimClock::new(SimTime::new()));
         let (conn, mut outbox) = Conn::new(Hello::default(), options, clock);
         outbox.next().await.unwrap();
-        conn.take(Frame { hello: Some(Hello::default()), ..Frame::default() });
+        conn.take(Frame { hello: Some(Box::default()), ..Frame::default() });
         (conn, outbox)
     }
 

@@ -110,7 +110,7 @@ impl SessionOut {
     }
 
     /// Returns the request, or the first piece of it.
-    fn request(&mut self, request: AppendRequest) -> Message {
+    fn request(&mut self, request: Box<AppendRequest>) -> Message {
         let message = self.message(Body::Append(request));
         let bytes = weight(&message);
         self.credits.take(bytes);
@@ -153,7 +153,7 @@ impl Stream for SessionOut {
             },
         };
         Poll::Ready(Some(match request {
-            Some(request) => self.request(*request),
+            Some(request) => self.request(request),
             None => {
                 self.has_ended = true;
                 self.message(Body::SessionEnd(SessionEnd::default()))
@@ -175,7 +175,8 @@ pub(super) struct OutboxOptions {
 pub(super) struct Outbox {
     items: mpsc::Receiver<Item>,
     lazy: Lazy,
-    sessions: SelectAll<SessionOut>,
+    /// Behind pointers, since the set moves a session out and in again for each message.
+    sessions: SelectAll<Box<SessionOut>>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
     hello: Option<Hello>,
@@ -232,7 +233,7 @@ impl Outbox {
                 Some(Item::Session(session)) => {
                     let open = session.message(Body::SessionOpen(SessionOpen {}));
                     self.put(frame, open);
-                    self.sessions.push(session);
+                    self.sessions.push(Box::new(session));
                 }
                 None => return Poll::Ready(()),
             }
@@ -284,7 +285,7 @@ impl Stream for Outbox {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Frame>> {
         let this = &mut *self;
         if let Some(hello) = this.hello.take() {
-            return Poll::Ready(Some(Frame { hello: Some(hello), ..Frame::default() }));
+            return Poll::Ready(Some(Frame { hello: Some(hello.into()), ..Frame::default() }));
         }
         let mut frame = Filling::new(this.window.frame_bytes());
         while let Some(message) = this.ready.pop_front() {
@@ -433,7 +434,7 @@ mod tests {
     fn sessions_and_messages_hold_no_room_for_operations_of_clients() {
         assert!(size_of::<SessionOut>() < 200);
         // Each entry takes four messages, and each is moved several times at both ends.
-        assert!(size_of::<Message>() <= 200, "{} bytes", size_of::<Message>());
+        assert!(size_of::<Message>() <= 128, "{} bytes", size_of::<Message>());
     }
 
     #[tokio::test(start_paused = true)]
@@ -490,7 +491,7 @@ mod tests {
         assert!(small_after.is_some_and(|pieces| pieces <= 4), "{small_after:?}");
         let whole: Vec<u8> = pieces.iter().flat_map(|piece| piece.bytes.to_vec()).collect();
         let whole = Message::decode(&*whole).unwrap();
-        assert_eq!(whole.body, Some(Body::Append(*append(4 * FRAME_BYTES))));
+        assert_eq!(whole.body, Some(Body::Append(append(4 * FRAME_BYTES))));
     }
 
     #[tokio::test(start_paused = true)]

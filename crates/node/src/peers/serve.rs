@@ -215,9 +215,9 @@ where
         }
     }
 
-    fn append(&mut self, envelope: Message, request: AppendRequest) {
+    fn append(&mut self, envelope: Message, request: Box<AppendRequest>) {
         let Some(session) = self.sessions.get(&envelope.id) else { return };
-        let taken = session.sender.try_send(Box::new(request));
+        let taken = session.sender.try_send(request);
         if let Err(mpsc::error::TrySendError::Full(_)) = taken {
             // The channel has room for all of the session's credit: the sender broke the protocol.
             self.sessions.remove(&envelope.id);
@@ -330,7 +330,7 @@ where
     ) -> Poll<Option<Result<Frame, Status>>> {
         let this = &mut *self;
         if let Some(hello) = this.hello.take() {
-            let frame = Frame { hello: Some(hello), ..Frame::default() };
+            let frame = Frame { hello: Some(hello.into()), ..Frame::default() };
             return Poll::Ready(Some(Ok(this.with_disk(frame))));
         }
         if this.poll_frames(context).is_ready() {
@@ -428,7 +428,7 @@ mod tests {
         let at = |index| Some(LogId { index, ..LogId::default() });
         let append = |id| AppendRequest { prev: at(id), ..AppendRequest::default() };
         let opened = (0..RANGES).map(|id| message(id, Body::SessionOpen(SessionOpen {})));
-        let appended = (0..RANGES).map(|id| message(id, Body::Append(append(id))));
+        let appended = (0..RANGES).map(|id| message(id, Body::Append(append(id).into())));
         let frame = Frame { messages: opened.chain(appended).collect(), ..Frame::default() };
         let frames = stream::iter([Ok(frame)]).chain(stream::pending());
         let (hello, hour) = (Hello::default(), Duration::from_secs(3_600));
@@ -449,7 +449,8 @@ mod tests {
     fn a_request_in_pieces_takes_hardly_more_memory_than_it_is_long() {
         let entry = LogEntry { payload: vec![7; 3_000_000].into(), ..LogEntry::default() };
         let request = AppendRequest { entries: vec![entry], ..AppendRequest::default() };
-        let message = Message { id: 7, body: Some(Body::Append(request)), ..Message::default() };
+        let message =
+            Message { id: 7, body: Some(Body::Append(request.into())), ..Message::default() };
         let encoded = message.encode_to_vec();
         let mut requests = Requests { sender: mpsc::channel(1).0, pieces: Vec::new() };
         encoded.chunks(700_000).for_each(|piece| requests.add(piece));

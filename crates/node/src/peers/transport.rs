@@ -750,10 +750,16 @@ impl Peers for Transport {
         urgent: bool,
     ) -> BoxFuture<'static, Result<wire::AppendResponse, PeerError>> {
         let urgency = if urgent { Urgency::Now } else { Urgency::Batched };
-        self.inner.call(to, Body::Heartbeat(request), urgency, HEARTBEAT_TIMEOUT, |b| match b {
-            Body::HeartbeatResponse(response) => Some(response),
-            _ => None,
-        })
+        self.inner.call(
+            to,
+            Body::Heartbeat(request.into()),
+            urgency,
+            HEARTBEAT_TIMEOUT,
+            |b| match b {
+                Body::HeartbeatResponse(response) => Some(response),
+                _ => None,
+            },
+        )
     }
 
     fn shared_heartbeat(
@@ -805,7 +811,7 @@ impl Peers for Transport {
     ) -> BoxFuture<'static, Result<wire::ReadIndexResponse, PeerError>> {
         let body = Body::ReadIndex(wire::ReadIndexRequest {});
         self.inner.call(to, body, Urgency::Now, timeout, |b| match b {
-            Body::ReadIndexResponse(response) => Some(response),
+            Body::ReadIndexResponse(response) => Some(*response),
             _ => None,
         })
     }

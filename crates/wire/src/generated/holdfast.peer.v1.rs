@@ -264,8 +264,8 @@ pub struct Frame {
     #[prost(message, repeated, tag = "1")]
     pub messages: ::prost::alloc::vec::Vec<Message>,
     /// First frame of a stream only.
-    #[prost(message, optional, tag = "2")]
-    pub hello: ::core::option::Option<Hello>,
+    #[prost(message, optional, boxed, tag = "2")]
+    pub hello: ::core::option::Option<::prost::alloc::boxed::Box<Hello>>,
     /// The room on the disk of the sender; only the answering side sends it.
     #[prost(enumeration = "Room", tag = "3")]
     pub room: i32,
@@ -378,7 +378,7 @@ pub mod message {
         #[prost(message, tag = "10")]
         SessionOpen(super::SessionOpen),
         #[prost(message, tag = "11")]
-        Append(super::AppendRequest),
+        Append(::prost::alloc::boxed::Box<super::AppendRequest>),
         #[prost(message, tag = "12")]
         SessionEnd(super::SessionEnd),
         #[prost(message, tag = "13")]
@@ -387,7 +387,7 @@ pub mod message {
         SessionEnded(super::SessionEnd),
         /// Heartbeats and read-index probes: one append without entries, one answer.
         #[prost(message, tag = "20")]
-        Heartbeat(super::AppendRequest),
+        Heartbeat(::prost::alloc::boxed::Box<super::AppendRequest>),
         #[prost(message, tag = "21")]
         HeartbeatResponse(super::AppendResponse),
         #[prost(message, tag = "22")]
@@ -401,7 +401,7 @@ pub mod message {
         #[prost(message, tag = "26")]
         ReadIndex(super::ReadIndexRequest),
         #[prost(message, tag = "27")]
-        ReadIndexResponse(super::ReadIndexResponse),
+        ReadIndexResponse(::prost::alloc::boxed::Box<super::ReadIndexResponse>),
         /// Short operations of clients, as `Forward` takes them; the sender is known from `Hello`.
         #[prost(message, tag = "28")]
         Forward(::prost::alloc::boxed::Box<super::ForwardRequest>),

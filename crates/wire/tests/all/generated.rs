@@ -52,8 +52,14 @@ const WITH_SECRETS: [&str; 11] = [
 
 /// Contents of messages between nodes that take much more room than all others. Every message would
 /// have that room, and be copied with it several times on its way.
-const LONG: [&str; 2] =
-    [".holdfast.peer.v1.Message.body.forward", ".holdfast.peer.v1.Message.body.forward_response"];
+const LONG: [&str; 6] = [
+    ".holdfast.peer.v1.Frame.hello",
+    ".holdfast.peer.v1.Message.body.append",
+    ".holdfast.peer.v1.Message.body.heartbeat",
+    ".holdfast.peer.v1.Message.body.read_index_response",
+    ".holdfast.peer.v1.Message.body.forward",
+    ".holdfast.peer.v1.Message.body.forward_response",
+];
 
 /// The packages whose services any client may call.
 const PUBLIC: [&str; 4] = ["holdfast.v1", "etcdserverpb", "v3lockpb", "v3electionpb"];
