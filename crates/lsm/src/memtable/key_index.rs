@@ -47,6 +47,8 @@ pub(super) struct KeyIndex {
     current: AtomicUsize,
     /// The smallest table that takes the expected keys.
     expected: usize,
+    /// Memory of all tables. Every insert asks for it, and the tables take many cache lines.
+    bytes: std::sync::atomic::AtomicUsize,
 }
 
 /// The slots of a table.
@@ -79,12 +81,18 @@ impl KeyIndex {
         let fits = |table: &usize| slots(*table) / 8 * FULL_EIGHTHS >= keys;
         let expected = (0..TABLES).find(fits).unwrap_or(TABLES - 1);
         let current = AtomicUsize::new(expected.saturating_sub(STEPS_SAVED));
-        Self { tables: [const { OnceLock::new() }; TABLES], pool, current, expected }
+        Self {
+            tables: [const { OnceLock::new() }; TABLES],
+            pool,
+            current,
+            expected,
+            bytes: 0.into(),
+        }
     }
 
     /// Memory held, bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.tables.iter().filter_map(OnceLock::get).map(|t| t.0.bytes()).sum()
+        self.bytes.load(Sync::Relaxed)
     }
 
     /// Returns the newest node of `key`.
@@ -173,7 +181,11 @@ impl KeyIndex {
 
     /// Returns the table with this number, allocated at its first use.
     fn table(&self, number: usize) -> Option<&[Link]> {
-        let allocate = || Slots(self.pool.take_table(slots(number) * size_of::<Link>()));
+        let allocate = || {
+            let bytes = slots(number) * size_of::<Link>();
+            self.bytes.fetch_add(bytes, Sync::Relaxed);
+            Slots(self.pool.take_table(bytes))
+        };
         Some(self.tables.get(number)?.get_or_init(allocate))
     }
 }

@@ -27,12 +27,13 @@ use crate::memtable::node::{Entry, Link, NodeId, NodeRef, Nodes, Prefix, Target}
 const HEIGHT_MAX: usize = 12;
 /// Fingers of a list, as a power of two.
 const FINGERS_LOG2: u32 = 7;
-/// A list has one finger until it holds this many nodes: a search of a small list is cheap.
+/// A list has one finger until it holds this many nodes: all of them take 13 KB.
 const FINGERS_FROM_NODES: usize = 2_048;
 /// The most keys whose places are looked for at once.
 pub(super) const SEARCHES_MAX: usize = 32;
-/// Nodes from which on a list is unlikely to be in the processor's cache.
-const COLD_FROM_NODES: usize = 2_048;
+/// Nodes from which on a list is unlikely to be in the processor's cache, which the lists of all
+/// ranges share.
+const COLD_FROM_NODES: usize = 256;
 /// Cache lines that hold what a search reads of a node, and a whole record of usual length.
 const SEARCH_LINES: usize = 2;
 const RECORD_LINES: usize = 5;
@@ -307,13 +308,17 @@ impl Writer<'_> {
             // SAFETY: the node belongs to this list.
             unsafe { link.store(node) };
         }
-        self.inner.splice_mut()[..height].fill(id);
         if height > list.height.load(Sync::Relaxed) {
             list.height.store(height, Sync::Relaxed);
         }
         self.inner.log.push(id, seq);
         // SAFETY: the node belongs to this list.
         let is_new = unsafe { list.index.put(&self.inner.growth, node) };
+        // The next version of a key goes before this one, so the finger stays in front of a key
+        // that is overwritten. Every batch overwrites the applied position, and most a session.
+        if is_new {
+            self.inner.splice_mut()[..height].fill(id);
+        }
         list.keys.store(list.keys() + usize::from(is_new), Sync::Relaxed);
         let bytes = self.inner.bytes() + list.index.bytes();
         list.bytes.store(bytes, Sync::Relaxed);
