@@ -50,7 +50,8 @@ pub struct Applied {
 /// The result of one `apply` call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApplyResult {
-    /// One outcome per item, grouped by entry and command, in log order.
+    /// One outcome per item, grouped by entry and command, in log order. Here and in `revisions`,
+    /// entries that another replica answers have empty lists.
     pub outcomes: Vec<Vec<Vec<Outcome>>>,
     /// The range's newest revision after each command, per entry. Other commands of the same batch
     /// may have raised it further since.

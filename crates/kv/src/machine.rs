@@ -227,8 +227,8 @@ impl StateMachine {
     }
 
     /// Does the same as [`StateMachine::prepare`] for entries whose callers another replica
-    /// answers. They change the state in the same way. Their outcomes mean nothing: no entry is
-    /// read for the answer to a put or a delete.
+    /// answers. They change the state in the same way. Their lists of outcomes and revisions are
+    /// empty, and no entry is read for the answer to a put or a delete.
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].

@@ -120,12 +120,12 @@ pub struct ColdPart {
     engine: Arc<Engine>,
     base: ReadPoint,
     needs: Vec<Need>,
-    rooms: Rooms,
+    /// Shared by all parts.
+    rooms: Arc<Rooms>,
     counts: bool,
 }
 
-/// Memory budgets for values. Clones share them.
-#[derive(Clone)]
+/// Memory budgets for values.
 struct Rooms {
     /// For values that the entries need.
     asked: Room,
@@ -157,19 +157,23 @@ impl Prepared {
         sessions: &Sessions,
         counts: bool,
     ) -> Result<Self> {
-        let mut look = Look::new(engine, base, false, Rooms::default());
+        let rooms = Rooms::default();
+        let mut look = Look::new(engine, base, false, &rooms);
         (look.swept, look.is_answered) = (swept.clone(), is_answered);
-        for entry in &decoded {
-            if let Body::Envelope(envelope) = &entry.body {
-                let items = envelope.commands.iter().map(|command| command.items.len());
-                look.known.data.reserve(items.sum());
-                let clock_ms = envelope.stamp_ms.max(base.clock_ms);
-                for command in &envelope.commands {
-                    look.again.has_value |= repeats_from_history(command, sessions);
-                    for operation in command.items.iter().filter_map(|item| item.operation.as_ref())
-                    {
-                        look.operation(operation, floors, clock_ms)?;
-                    }
+        let envelopes = decoded.iter().filter_map(|entry| match &entry.body {
+            Body::Envelope(envelope) => Some(envelope),
+            Body::Membership(_) | Body::Blank => None,
+        });
+        let commands = envelopes.clone().flat_map(|envelope| &envelope.commands);
+        let items: usize = commands.map(|command| command.items.len()).sum();
+        // All of them may name the same key.
+        look.known.data.reserve(items.min(WALK_MAX));
+        for envelope in envelopes {
+            let clock_ms = envelope.stamp_ms.max(base.clock_ms);
+            for command in &envelope.commands {
+                look.again.has_value |= repeats_from_history(command, sessions);
+                for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
+                    look.operation(operation, floors, clock_ms)?;
                 }
             }
         }
@@ -182,8 +186,11 @@ impl Prepared {
     /// Takes the reads that need the disk, in at most `parts_max` parts of about the same number of
     /// reads. Empty if everything is in memory.
     pub fn take_cold(&mut self, parts_max: usize) -> Vec<ColdPart> {
+        if self.cold.is_empty() {
+            return Vec::new();
+        }
         let needs: Vec<Need> = std::mem::take(&mut self.cold).into_iter().collect();
-        let rooms = Rooms::default();
+        let rooms = Arc::<Rooms>::default();
         let part = |needs: &[Need]| ColdPart {
             engine: self.engine.clone(),
             base: self.base,
@@ -231,7 +238,7 @@ impl ColdPart {
     /// # Errors
     /// The engine errors of [`StateMachine::apply`](crate::StateMachine::apply).
     pub fn read(self) -> Result<Warmed> {
-        let mut look = Look::new(&self.engine, self.base, true, self.rooms);
+        let mut look = Look::new(&self.engine, self.base, true, &self.rooms);
         look.counts = self.counts;
         let as_key = |need: &Need| match need {
             Need::Key(key) | Need::Value(key) => Some(key.clone()),
@@ -268,7 +275,7 @@ struct Look<'a> {
     known: Known,
     cold: BTreeSet<Need>,
     again: Again,
-    rooms: Rooms,
+    rooms: &'a Rooms,
     /// An interval known to be empty, which scans skip.
     swept: Swept,
     counts: bool,
@@ -277,7 +284,7 @@ struct Look<'a> {
 }
 
 impl<'a> Look<'a> {
-    fn new(engine: &'a Engine, base: ReadPoint, waits: bool, rooms: Rooms) -> Self {
+    fn new(engine: &'a Engine, base: ReadPoint, waits: bool, rooms: &'a Rooms) -> Self {
         let (known, cold, again) = (Known::default(), BTreeSet::new(), Again::default());
         let (swept, counts, is_answered) = (Swept::default(), false, true);
         Self { engine, base, waits, known, cold, again, rooms, swept, counts, is_answered }
@@ -481,7 +488,7 @@ impl<'a> Look<'a> {
 
     /// Looks up many keys together, which reads adjacent blocks at once.
     fn keys(&mut self, keys: Vec<Bytes>) -> Result<()> {
-        let held = self.rooms.held.clone();
+        let held = &self.rooms.held;
         let keep = |entry| held.keep(entry);
         for (key, version) in newest_of(self.engine, keys, self.base, None, keep)? {
             self.know(key, version)?;

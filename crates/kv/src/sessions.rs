@@ -14,7 +14,7 @@
 //! Source: Raft thesis §6.3.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,8 +64,8 @@ pub(crate) struct Sessions {
     /// The apply behaviour of the range.
     pub apply_version: u32,
     dirty: BTreeSet<ClientId>,
-    /// Chunks of the entries being applied.
-    fresh: BTreeMap<(ClientId, u64), ChunkRecord>,
+    /// Answers of the entries being applied, each with its chunk, in the order they were given.
+    fresh: Vec<((ClientId, u64), Remembered)>,
 }
 
 #[derive(Default)]
@@ -192,7 +192,7 @@ impl Sessions {
         session.record.active_at_ms = work.clock_ms;
         if watermark > session.record.watermark {
             session.record.watermark = watermark;
-            self.answers -= session.forget_below(client, watermark, work);
+            self.answers -= session.forget(client, ..watermark, work);
         }
         self.dirty.insert(client);
         Ok(())
@@ -236,7 +236,7 @@ impl Sessions {
         session.answers.insert(seq, Kept { payload, index, answer });
         *session.chunks.entry(index).or_default() += 1;
         self.answers += 1;
-        self.fresh.entry((client, index)).or_default().answers.push(remembered);
+        self.fresh.push(((client, index), remembered));
     }
 
     /// Ends a session at its client's request; closing an ended session changes nothing.
@@ -276,12 +276,13 @@ impl Sessions {
         let Some(session) = self.table.get_mut(&client) else { return };
         self.answers -= match self.apply_version {
             // This keeps an answer with the number 2^64 - 1. Replicas must not differ in that.
-            0 | 1 => session.forget_below(client, u64::MAX, work),
-            _ => {
-                let answers = std::mem::take(&mut session.answers);
-                session.forget(client, &answers, work)
-            }
+            0 | 1 => session.forget(client, ..u64::MAX, work),
+            _ => session.forget(client, .., work),
         };
+        if session.answers.is_empty() {
+            // Empty maps keep a kilobyte, and the session stays for minutes.
+            (session.answers, session.chunks) = Default::default();
+        }
         session.record.ended = true;
         session.index(client, work.clock_ms.saturating_add(ENDED_KEPT_MS), work);
         self.dirty.insert(client);
@@ -289,9 +290,15 @@ impl Sessions {
 
     /// Writes all changes to `work`.
     pub fn store(&mut self, work: &mut Working<'_>) {
-        for ((client, index), chunk) in std::mem::take(&mut self.fresh) {
+        let mut fresh = std::mem::take(&mut self.fresh);
+        // The sort is stable, so the answers of a chunk stay in their order.
+        fresh.sort_by_key(|(chunk, _)| *chunk);
+        for answers in fresh.chunk_by(|a, b| a.0 == b.0) {
+            let Some(&((client, index), _)) = answers.first() else { continue };
             let lives = self.table.get(&client).is_some_and(|s| s.chunks.contains_key(&index));
             if lives && !defect!(SESSION_ANSWERS_NOT_STORED) {
+                let chunk =
+                    ChunkRecord { answers: answers.iter().map(|(_, one)| one.clone()).collect() };
                 work.set(Family::Session, chunk_key(client, index), Some(seal(&chunk)));
             }
         }
@@ -320,31 +327,28 @@ impl Session {
         work.index(&Due::new(at_ms, Subject::Session(client)), LeaseId(0));
     }
 
-    /// Forgets answers below `seq`, and the chunks left without answers. Returns the
-    /// number of answers.
-    fn forget_below(&mut self, client: ClientId, seq: u64, work: &mut Working<'_>) -> u64 {
-        let kept = self.answers.split_off(&seq);
-        let forgotten = std::mem::replace(&mut self.answers, kept);
-        self.forget(client, &forgotten, work)
-    }
-
-    /// Removes the chunks that only had `forgotten` answers. Returns the number of answers.
+    /// Forgets the answers of `seqs`, which has no lower bound, and the chunks left without
+    /// answers. Returns the number of answers.
     fn forget(
         &mut self,
         client: ClientId,
-        forgotten: &BTreeMap<u64, Kept>,
+        seqs: impl RangeBounds<u64>,
         work: &mut Working<'_>,
     ) -> u64 {
-        for kept in forgotten.values() {
-            if let Some(left) = self.chunks.get_mut(&kept.index) {
-                *left -= 1;
-                if *left == 0 {
-                    self.chunks.remove(&kept.index);
-                    work.set(Family::Session, chunk_key(client, kept.index), None);
+        let before = self.answers.len();
+        while let Some(first) = self.answers.first_entry().filter(|e| seqs.contains(e.key())) {
+            let Kept { index, .. } = first.remove();
+            let Some(left) = self.chunks.get_mut(&index) else { continue };
+            *left -= 1;
+            if *left == 0 {
+                self.chunks.remove(&index);
+                // Chunks of the entries being applied are not stored yet, and need no tombstone.
+                if work.is_stored(index) {
+                    work.set(Family::Session, chunk_key(client, index), None);
                 }
             }
         }
-        forgotten.len() as u64
+        (before - self.answers.len()) as u64
     }
 }
 

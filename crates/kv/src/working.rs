@@ -14,7 +14,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Bytes, BytesMut};
@@ -100,13 +99,12 @@ pub(crate) fn detached(entry: Entry) -> Entry {
     }
 }
 
-/// A budget for values in memory, bytes. Clones share it.
-#[derive(Clone)]
-pub(crate) struct Room(Arc<AtomicUsize>);
+/// A budget for values in memory, bytes.
+pub(crate) struct Room(AtomicUsize);
 
 impl Room {
     pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(AtomicUsize::new(bytes)))
+        Self(AtomicUsize::new(bytes))
     }
 
     /// Takes `bytes` from the budget; returns false and takes nothing if less is left.
@@ -125,8 +123,7 @@ impl Room {
     }
 }
 
-/// A budget for values that only watchers may need. Clones share it.
-#[derive(Clone)]
+/// A budget for values that only watchers may need.
 pub(crate) struct ValueBudget(Room);
 
 impl Default for ValueBudget {
@@ -440,6 +437,11 @@ impl<'a> Working<'a> {
         Ok(change)
     }
 
+    /// Whether the changes of the entry at `index` may be in the engine: it precedes this call.
+    pub fn is_stored(&self, index: u64) -> bool {
+        index <= self.base.index.0
+    }
+
     /// Whether `key` was changed under `revision`.
     pub fn is_written(&self, key: &Bytes, revision: Revision) -> bool {
         let write = self.latest.get(key).and_then(|at| self.writes.get(*at));
@@ -722,7 +724,7 @@ mod tests {
     fn those_who_share_room_hold_no_more_than_one() {
         let held = ValueBudget::default();
         let value = Bytes::from(vec![7; VALUE_HELD_BYTES_MAX]);
-        let parts = (0..1_000).map(|_| held.clone().keep(entry(value.clone())));
+        let parts = (0..1_000).map(|_| held.keep(entry(value.clone())));
         let bytes: usize = parts.map(|version| version.entry.value.len()).sum();
         assert_eq!(bytes, HELD_BYTES_MAX);
     }

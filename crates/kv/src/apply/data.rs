@@ -144,6 +144,7 @@ impl Applier<'_> {
     }
 
     /// Looks up a key at range time.
+    #[inline]
     pub(super) fn find(&mut self, key: &Bytes) -> Result<Found> {
         let clock_ms = self.work.clock_ms;
         Ok(match self.work.newest(key)? {

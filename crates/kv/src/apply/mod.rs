@@ -20,6 +20,7 @@ mod range;
 mod session;
 mod transaction;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -78,7 +79,7 @@ pub(crate) struct Applier<'a> {
     config_changed: bool,
     compacted: Revision,
     compacted_changed: bool,
-    marks: Vec<Mark>,
+    marks: Cow<'a, [Mark]>,
     marks_changed: bool,
     /// By kind and member.
     alarms: Vec<Alarm>,
@@ -130,7 +131,7 @@ impl<'a> Applier<'a> {
     pub fn new(
         work: Working<'a>,
         sessions: &'a mut Sessions,
-        published: &Published,
+        published: &'a Published,
         lag_ms: Option<i64>,
         tally: Tally,
     ) -> Self {
@@ -142,7 +143,7 @@ impl<'a> Applier<'a> {
             config_changed: false,
             compacted: published.compacted,
             compacted_changed: false,
-            marks: published.marks.clone(),
+            marks: Cow::Borrowed(&published.marks),
             marks_changed: false,
             alarms: published.alarms.clone(),
             alarms_changed: false,
@@ -200,11 +201,11 @@ impl<'a> Applier<'a> {
             grants: self.grants,
             config: config.filter(|_| self.config_changed),
             compacted: self.compacted_changed.then_some(compacted),
-            published: changed.then_some(Published {
+            published: changed.then(|| Published {
                 since: last.index,
                 config,
                 compacted,
-                marks,
+                marks: marks.into_owned(),
                 alarms,
                 auth,
             }),
@@ -217,7 +218,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies one entry. Returns one outcome per command and item, and the revision
-    /// after each command.
+    /// after each command; neither unless callers get them.
     pub fn envelope(
         &mut self,
         envelope: Envelope,
@@ -229,7 +230,17 @@ impl<'a> Applier<'a> {
             self.work.clock_ms = envelope.stamp_ms;
             self.mark();
         }
-        envelope.commands.into_iter().map(|command| self.command(command)).collect()
+        let answers = if self.is_answered { envelope.commands.len() } else { 0 };
+        let (mut outcomes, mut revisions) =
+            (Vec::with_capacity(answers), Vec::with_capacity(answers));
+        for command in envelope.commands {
+            let (outcome, revision) = self.command(command)?;
+            if self.is_answered {
+                outcomes.push(outcome);
+                revisions.push(revision);
+            }
+        }
+        Ok((outcomes, revisions))
     }
 
     fn command(&mut self, command: Command) -> Result<(Vec<Outcome>, Revision)> {
@@ -238,10 +249,7 @@ impl<'a> Applier<'a> {
         self.remembered = None;
         let outcomes = match session {
             Some(tag) => self.in_session(&tag, items, user.as_ref())?,
-            None => {
-                let outcomes = items.into_iter().map(|item| self.item(item, user.as_ref()));
-                outcomes.collect::<Result<_>>()?
-            }
+            None => outcomes_of(items, |item| self.item(item, user.as_ref()))?,
         };
         // A retry gets the revision of the first attempt.
         let remembered = self.remembered.filter(|_| outcomes.len() == 1);
@@ -328,6 +336,18 @@ impl<'a> Applier<'a> {
         self.work.revision = Revision(self.work.revision.0 + 1);
         self.work.revision
     }
+}
+
+/// Applies each item. Most commands have one, and `collect` would allocate room for four outcomes.
+fn outcomes_of(
+    items: Vec<Item>,
+    mut apply: impl FnMut(Item) -> Result<Outcome>,
+) -> Result<Vec<Outcome>> {
+    let mut outcomes = Vec::with_capacity(items.len());
+    for item in items {
+        outcomes.push(apply(item)?);
+    }
+    Ok(outcomes)
 }
 
 /// Converts an early end into the outcome or the error it stands for.

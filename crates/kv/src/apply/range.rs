@@ -90,7 +90,7 @@ impl Applier<'_> {
         // The last mark stays, so that the next one keeps its distance from it.
         let given_up = self.marks.iter().take_while(|mark| mark.revision < revision.0).count();
         let given_up = given_up.min(self.marks.len().saturating_sub(1));
-        self.marks.drain(..given_up);
+        self.marks.to_mut().drain(..given_up);
         self.marks_changed |= given_up > 0;
         Ok(Outcome::Compacted { oldest: revision })
     }
@@ -99,7 +99,7 @@ impl Applier<'_> {
     pub(super) fn mark(&mut self) {
         let Some(RangeConfig { history: History::Duration(kept), .. }) = self.config else {
             self.marks_changed |= !self.marks.is_empty();
-            self.marks.clear();
+            self.marks.to_mut().clear();
             return;
         };
         let mark = Mark { clock_ms: self.work.clock_ms, revision: self.work.revision.0 };
@@ -110,16 +110,16 @@ impl Applier<'_> {
             }
         }
         if self.marks.len() >= MARKS_MAX {
-            self.marks.remove(0);
+            self.marks.to_mut().remove(0);
         }
-        self.marks.push(mark);
+        self.marks.to_mut().push(mark);
         self.marks_changed = true;
     }
 
     /// Stores the marks if they have changed.
     pub(super) fn store_marks(&mut self) {
         if self.marks_changed {
-            let record = MarksRecord { marks: self.marks.clone() };
+            let record = MarksRecord { marks: self.marks.to_vec() };
             self.work.set(Family::Meta, MARKS, Some(seal(&record)));
         }
     }

@@ -1,10 +1,13 @@
 //! The state does not depend on how the log was divided into calls, nor on flushes, compactions
 //! and power cuts.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use holdfast_env::sim::SimDisk;
 use holdfast_kv::command::{Command, LeaseGrant, LeaseRevoke, Put, SessionOpen};
 use holdfast_kv::{ApplyResult, Envelope, Kind, LogEntry, Outcome, RevisionEvents};
+use holdfast_lsm::Family;
 use holdfast_model::{ClientId, History, Span};
 use proptest::prelude::*;
 use prost::Message;
@@ -78,8 +81,36 @@ fn a_command_is_told_its_own_revision_whatever_follows_it_in_the_batch() {
     assert_eq!(told, [vec![0, 0, 1, 2], vec![3, 4, 2]], "a retry is told what the first was told");
 }
 
+#[test]
+fn answers_that_are_forgotten_within_their_batch_leave_no_tombstones() {
+    let mut world = World::new();
+    world.one(SessionOpen { client: Bytes::copy_from_slice(&ClientId(1).to_bytes()) });
+    let put = Command::single(Put { key: "k".into(), ..Put::default() });
+    let numbered = |seq| put.clone().in_session(ClientId(1), seq, seq);
+    world.command(numbered(1));
+    let envelopes = (2..50).map(|seq| world.envelope(vec![numbered(seq)])).collect();
+    world.apply(envelopes);
+    let engine = world.machine.engine();
+    let all = (Bound::Unbounded, Bound::Unbounded);
+    let mut scan = engine.scan(Family::Session, all, engine.read_point(), false).expect("a scan");
+    assert_eq!(scan.by_ref().count(), 2, "the session and its last answer");
+    assert!(scan.passed() < 10, "{} records", scan.passed());
+}
+
 proptest! {
     #![proptest_config(cases(64))]
+
+    #[test]
+    fn a_replica_without_callers_has_the_same_state(steps in stream(60), step in 1..20usize) {
+        let entries = log(&steps, 3);
+        let (mut leader, mut follower) = (World::bare(), World::bare());
+        leader.replay(&entries, 1);
+        for batch in entries.chunks(step) {
+            let prepared = follower.machine.prepare_unanswered(batch)?;
+            follower.machine.apply_prepared(prepared, 0)?;
+        }
+        prop_assert_eq!(leader.reader().state_hash()?, follower.reader().state_hash()?);
+    }
 
     #[test]
     fn calls_may_be_cut_anywhere(steps in stream(60), step in 1..20usize) {
