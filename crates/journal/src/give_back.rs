@@ -7,22 +7,27 @@
 //! * No step holds the lock for long, however much there is to give back.
 //!
 //! The writer looks at everything every [`LOOK_INTERVAL`], in small steps. Memory that was there at
-//! the last look and has not been needed since is given back.
+//! the last look and has not been needed since is given back. Payloads that their readers are
+//! done with go earlier: under a full load, those of two looks take tens of megabytes.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
-use crate::group::GroupId;
+use crate::group::{GroupId, cache_charge};
 use crate::state::State;
 use crate::writer::Writer;
 
-/// Time between two looks. Followers that lag by less are served from memory, as far as the cache
-/// has room; the others from files that the system has most likely cached.
+/// Time between two looks. Followers that are connected and lag by less are served from memory, as
+/// far as the cache has room; the others from files that the system has most likely cached.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of groups, payloads and lines of the eviction order that one step takes: some
 /// microseconds of each, since callers wait for the lock.
 const PER_STEP: usize = 128;
+/// Payloads that their readers are done with stay while at most one in this many bytes of the cache
+/// is in use. A new leader, or a follower that connects again, may need them after all.
+const DONE_SHARE: u64 = 32;
 
 /// The writer's progress in looking for memory to give back.
 #[derive(Debug, Default)]
@@ -60,6 +65,20 @@ impl Writer {
 }
 
 impl State {
+    /// Implements [`Journal::uncache_below`](crate::Journal::uncache_below). Returns the payloads,
+    /// which the caller must drop without the lock.
+    pub(crate) fn uncache_below(&mut self, group: GroupId, index: u64) -> SmallVec<[Bytes; 2]> {
+        let mut done = SmallVec::new();
+        while done.len() < PER_STEP
+            && self.cached_bytes > self.options.cache_bytes / DONE_SHARE
+            && let Some(payload) = self.groups.get_mut(&group).and_then(|log| log.pop_below(index))
+        {
+            self.cached_bytes -= cache_charge(&payload);
+            done.push(payload);
+        }
+        done
+    }
+
     /// Moves the lines of payloads that stay from the start of the eviction order to its end, and
     /// drops stale ones. Otherwise a quiet group would keep all lines behind its own from going.
     fn pass_lines_that_stay(&mut self) {

@@ -268,7 +268,7 @@ impl Group {
     pub(crate) fn take_unused(&mut self, effort: &mut usize, unused: &mut Vec<Bytes>) -> u64 {
         let mut charge = 0;
         while *effort > 0 {
-            if let Some(payload) = self.pop_unused() {
+            if let Some(payload) = self.pop_below(self.seen) {
                 charge += cache_charge(&payload);
                 *effort -= 1;
                 unused.push(payload);
@@ -292,8 +292,9 @@ impl Group {
         is_seen && self.first_cached().is_some_and(|first| first <= index)
     }
 
-    fn pop_unused(&mut self) -> Option<Bytes> {
-        let index = self.first_cached().filter(|index| *index < self.seen)?;
+    /// Takes out the oldest payload if it is below `end`, written, and not one of the newest.
+    pub(crate) fn pop_below(&mut self, end: u64) -> Option<Bytes> {
+        let index = self.first_cached().filter(|index| *index < end)?;
         let is_written = self.slot(index)?.place.is_written();
         if is_written && !self.is_in_tail(index) { self.cache.pop_front() } else { None }
     }
@@ -496,7 +497,7 @@ fn shrink<T>(queue: &mut VecDeque<T>) {
 }
 
 /// Cache charge of a payload: its bytes and an allowance for its place in the index.
-fn cache_charge(payload: &Bytes) -> u64 {
+pub(crate) fn cache_charge(payload: &Bytes) -> u64 {
     record_bytes(payload.len()) as u64
 }
 

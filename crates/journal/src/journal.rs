@@ -124,7 +124,7 @@ impl Journal {
     /// [`Error::Full`](crate::Error::Full): nothing was queued; purge or wait, then retry. Other
     /// caller errors change nothing. After any error `done` is dropped without being called.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
-        self.append_waking(group, entries, done, Wake::Now)
+        self.append_waking(group, &entries, done, Wake::Now)
     }
 
     /// Appends like [`Journal::append`], for a caller with more appends to come in a moment: the
@@ -135,7 +135,7 @@ impl Journal {
     ///
     /// # Errors
     /// Those of [`Journal::append`].
-    pub fn append_held(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
+    pub fn append_held(&self, group: GroupId, entries: &[Entry], done: Done) -> Result<()> {
         self.append_waking(group, entries, done, Wake::AtRelease)
     }
 
@@ -151,7 +151,7 @@ impl Journal {
     fn append_waking(
         &self,
         group: GroupId,
-        entries: Vec<Entry>,
+        entries: &[Entry],
         done: Done,
         wake: Wake,
     ) -> Result<()> {
@@ -270,6 +270,14 @@ impl Journal {
             self.retire_group(group);
         }
         read
+    }
+
+    /// Reports that the entries below `index` are unlikely to be read again. Up to 128 of them
+    /// leave the cache, unless it is nearly empty, or they are unwritten or among the newest.
+    pub fn uncache_below(&self, group: GroupId, index: u64) {
+        let done = self.lock().uncache_below(group, index);
+        // Other callers do not wait for this.
+        drop(done);
     }
 
     /// Whether the entry at `index` and all later ones are in memory, so that [`Journal::read`]

@@ -6,7 +6,6 @@
 //! * Records are written in the order they were queued; sequence numbers have no gaps.
 //! * Of the callbacks for appended entries only the newest of each group is kept.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -68,15 +67,16 @@ pub(crate) struct Work {
     /// Size of the longest record, bytes.
     pub(crate) largest: u64,
     dones: Vec<Done>,
-    appended: BTreeMap<GroupId, Done>,
+    /// Ordered by group, with one callback for each. Unlike a map, it keeps its room.
+    appended: Vec<(GroupId, Done)>,
 }
 
 impl Work {
     /// Takes the callbacks out, in the order they are to be called.
-    pub(crate) fn take_dones(&mut self) -> Vec<Done> {
-        let mut dones = std::mem::take(&mut self.dones);
-        dones.extend(std::mem::take(&mut self.appended).into_values());
-        dones
+    pub(crate) fn take_dones(&mut self) -> impl Iterator<Item = Done> {
+        std::mem::take(&mut self.dones)
+            .into_iter()
+            .chain(self.appended.drain(..).map(|(_, done)| done))
     }
 
     /// Clears it for reuse.
@@ -197,7 +197,14 @@ impl Queue {
     /// Adds the callback of appended entries. Returns the one it supersedes, which the caller must
     /// drop without locks held.
     pub(crate) fn appended(&mut self, group: GroupId, done: Done) -> Option<Done> {
-        self.work.appended.insert(group, done)
+        let appended = &mut self.work.appended;
+        match appended.binary_search_by_key(&group, |(group, _)| *group) {
+            Ok(at) => appended.get_mut(at).map(|(_, known)| std::mem::replace(known, done)),
+            Err(at) => {
+                appended.insert(at, (group, done));
+                None
+            }
+        }
     }
 
     /// Adds a callback that no later one supersedes.

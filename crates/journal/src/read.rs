@@ -86,6 +86,9 @@ impl Plan {
 
     /// Reads and verifies the stored entries, and appends the cached ones.
     pub(crate) fn run(self) -> Result<Vec<Entry>> {
+        if self.stored.is_empty() {
+            return Ok(self.cached);
+        }
         let mut entries = Vec::with_capacity(self.stored.len() + self.cached.len());
         let mut rest = self.stored.as_slice();
         while let Some(first) = rest.first() {

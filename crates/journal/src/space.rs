@@ -309,7 +309,6 @@ impl Writer {
             return Ok(false);
         }
         self.spares.written_bytes = 0;
-        let path = FileName::Spare(self.spares.next_number).path(&self.directory);
         let Some(at) = self.spares.files.iter().position(|s| s.filled_bytes < bytes) else {
             return Ok(false);
         };
@@ -327,6 +326,7 @@ impl Writer {
         }
         spare.file.sync_data().at("sync", &spare.path)?;
         if spare.filled_bytes == bytes {
+            let path = FileName::Spare(self.spares.next_number).path(&self.directory);
             // A crash may undo the rename; the file is then prepared again.
             self.disk.rename(&spare.path, &path).at("rename", &spare.path)?;
             spare.path = path;

@@ -189,12 +189,12 @@ impl State {
     pub(crate) fn append(
         &mut self,
         group: GroupId,
-        entries: Vec<Entry>,
+        entries: &[Entry],
         done: Done,
         wake: Wake,
     ) -> Result<Option<Done>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
-        let (bytes, largest) = self.check_entries(group, next, &entries)?;
+        let (bytes, largest) = self.check_entries(group, next, entries)?;
         if self.is_queue_full(bytes) || !self.has_room(bytes, largest) {
             self.counters.refused += 1;
             return Err(Error::Full { bytes });
@@ -211,7 +211,7 @@ impl State {
             let sequence = self.queue.push(draft, &mut state.last_sequence);
             let bytes = record_bytes(entry.payload.len()) as u64;
             state.push(entry.position, bytes, (sequence, Place::default()));
-            self.cached_bytes += state.cache(entry.payload);
+            self.cached_bytes += state.cache(entry.payload.clone());
         }
         if let Some(last) = state.last_index() {
             self.cache_order.push_back((group, last));

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::{Clock, Disk};
+use smallvec::SmallVec;
 
 use crate::batch::{
     BATCH_ALIGN, BATCH_HEADER_BYTES, BLOCK_BYTES, BatchHeader, BatchKind, Tail, batch_bytes,
@@ -37,6 +38,9 @@ use crate::witness::{WITNESS_PERIOD, Witness};
 
 static PADDING: [u8; (BATCH_ALIGN + BLOCK_BYTES) as usize] =
     [0; (BATCH_ALIGN + BLOCK_BYTES) as usize];
+
+/// The pieces of one write. Without long payloads, these are header, records and padding.
+type Slices<'a> = SmallVec<[IoSlice<'a>; 3]>;
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -309,7 +313,7 @@ impl Writer {
             records: u32::try_from(records.len()).expect("a batch fits a segment"),
             ..self.header(BatchKind::Records, at - body_start)
         };
-        self.write_batch(&header, slices_of(&work.buffer, records))
+        self.write_batch(&header, &slices_of(&work.buffer, records))
     }
 
     fn note_tail(&mut self, record: &Queued) {
@@ -342,7 +346,7 @@ impl Writer {
             let gap = start - self.offset - BATCH_HEADER_BYTES as u64;
             let zeros = vec![0; usize::try_from(gap).expect("less than a block")];
             let filler = self.header(BatchKind::Filler, gap);
-            self.write_batch(&filler, vec![IoSlice::new(&zeros)])?;
+            self.write_batch(&filler, &[IoSlice::new(&zeros)])?;
         }
         self.write_mark_here(&body)
     }
@@ -360,7 +364,7 @@ impl Writer {
             body_checksum: body_checksum(body, seed),
             ..self.header(BatchKind::Mark, body.len() as u64)
         };
-        self.write_batch(&header, vec![IoSlice::new(body)])?;
+        self.write_batch(&header, &[IoSlice::new(body)])?;
         self.journal.lock().counters.marks_written += 1;
         Ok(())
     }
@@ -382,13 +386,13 @@ impl Writer {
 
     /// Writes a batch with padding. If it is the first to write to a block, the whole block is
     /// written: the kernel can write a part of one only after it has read the rest from the disk.
-    fn write_batch(&mut self, header: &BatchHeader, body: Vec<IoSlice<'_>>) -> Result<()> {
+    fn write_batch(&mut self, header: &BatchHeader, body: &[IoSlice<'_>]) -> Result<()> {
         let end = self.offset + header.batch_bytes();
         assert!(end <= self.current.bytes, "a batch fits its segment");
         let (head, link) = header.encode(self.current.seed_at(self.offset));
-        let mut slices = Vec::with_capacity(body.len() + 2);
+        let mut slices = Slices::with_capacity(body.len() + 2);
         slices.push(IoSlice::new(&head));
-        slices.extend(body);
+        slices.extend(body.iter().copied());
         let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
         let padded = if end > self.covered { end.next_multiple_of(BLOCK_BYTES) } else { end };
         self.covered = self.covered.max(padded);
@@ -437,8 +441,8 @@ fn seal(buffer: &mut [u8], record: &Queued, seed: u64) {
 
 /// Returns the pieces of `records`, in order. Copied bytes are one piece up to the next payload
 /// that was not copied.
-fn slices_of<'a>(buffer: &'a [u8], records: &'a [Queued]) -> Vec<IoSlice<'a>> {
-    let mut slices = Vec::new();
+fn slices_of<'a>(buffer: &'a [u8], records: &'a [Queued]) -> Slices<'a> {
+    let mut slices = Slices::new();
     let mut from = records.first().map_or(0, |record| record.start);
     let mut end = from;
     for record in records {

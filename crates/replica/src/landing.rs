@@ -16,6 +16,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::{Done, Entry, GroupId, Journal};
 use holdfast_runtime::{Handle, spawn_on, yield_now};
 use openraft::storage::IOFlushed;
+use smallvec::SmallVec;
 
 use crate::raft::types::TypeConfig;
 
@@ -29,7 +30,7 @@ struct Lane {
     is_release_due: AtomicBool,
     /// Appends that are durable since the last sync. A lock, since the journal has a thread of its
     /// own.
-    durable: Mutex<Vec<IOFlushed<TypeConfig>>>,
+    durable: Mutex<SmallVec<[IOFlushed<TypeConfig>; 1]>>,
 }
 
 impl Landing {
@@ -57,10 +58,10 @@ impl Landing {
         &self,
         journal: &Arc<Journal>,
         group: GroupId,
-        entries: Vec<Entry>,
+        entries: &[Entry],
         done: Done,
     ) -> holdfast_journal::Result<()> {
-        let Some(lane) = &self.0 else { return journal.append(group, entries, done) };
+        let Some(lane) = &self.0 else { return journal.append(group, entries.to_vec(), done) };
         journal.append_held(group, entries, done)?;
         if !lane.is_release_due.swap(true, Ordering::Relaxed) {
             let (own, journal) = (lane.clone(), Arc::downgrade(journal));
@@ -161,7 +162,7 @@ mod tests {
             let append = move |group| {
                 let position = LogPosition { index, ..LogPosition::default() };
                 let entries = vec![Entry { position, payload: Bytes::from("entry") }];
-                landing.append(&journal, group, entries, Box::new(drop)).unwrap();
+                landing.append(&journal, group, &entries, Box::new(drop)).unwrap();
                 seen.load(Ordering::Relaxed)
             };
             assert_eq!(append(groups[0]), 0);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
 use holdfast_model::{NodeId, ReplicaId, Term};
+use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use crate::options::Timings;
@@ -395,7 +396,7 @@ impl Leadership {
         let agree = match members.as_slice() {
             [only] => *only == self.node,
             members => most_agree(
-                &members.iter().map(offset).collect::<Vec<_>>(),
+                &members.iter().map(offset).collect::<SmallVec<[_; 5]>>(),
                 self.timings.clock_offset_max,
             ),
         };

@@ -33,6 +33,7 @@ use holdfast_model::{NodeId, ReplicaId, Term};
 use holdfast_wire::peer::v1 as peer;
 use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
+use smallvec::SmallVec;
 
 use crate::leadership::Role;
 use crate::options::Timings;
@@ -65,7 +66,7 @@ impl Calm {
     /// Returns the time since which a quorum has accepted, the leader being one of it.
     fn quorum_at(&self) -> Option<Duration> {
         let voters = self.members.values().filter(|member| member.votes);
-        let mut accepted: Vec<_> = voters.map(|member| member.accepted_at).collect();
+        let mut accepted: SmallVec<[_; 4]> = voters.map(|member| member.accepted_at).collect();
         accepted.sort_unstable();
         match accepted.len().div_ceil(2) {
             0 => Some(Duration::MAX),

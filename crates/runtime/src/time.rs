@@ -5,10 +5,12 @@
 //! compare.
 
 use std::future::Future;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use holdfast_env::Clock;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, Sleep};
 
 /// Longest pause after a step of [`step_aside`].
 const ASIDE_MAX: Duration = Duration::from_millis(50);
@@ -39,6 +41,40 @@ pub struct Elapsed;
 /// [`Elapsed`]: whatever the future was doing has stopped at its last await.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Result<T, Elapsed> {
     tokio::time::timeout(duration, future).await.map_err(|_| Elapsed)
+}
+
+/// A timer that is mostly cancelled before it is due, and set again soon.
+///
+/// It stays registered with the runtime, where postponing it takes neither a lock nor memory. In
+/// return, a cancelled alarm may wake its task once for nothing.
+#[derive(Debug, Default)]
+pub struct Alarm {
+    timer: Option<Pin<Box<Sleep>>>,
+    is_set: bool,
+}
+
+impl Alarm {
+    /// Waits until the alarm is due, which unsets it. One that is not set is first set to `wait`
+    /// from now.
+    pub fn poll(&mut self, context: &mut Context<'_>, wait: impl FnOnce() -> Duration) -> Poll<()> {
+        let was_set = std::mem::replace(&mut self.is_set, true);
+        let timer = match &mut self.timer {
+            Some(timer) if was_set => timer,
+            Some(timer) => {
+                timer.as_mut().reset(Deadline::after(wait()).0);
+                timer
+            }
+            none => none.insert(Box::pin(tokio::time::sleep(wait()))),
+        };
+        ready!(timer.as_mut().poll(context));
+        self.cancel();
+        Poll::Ready(())
+    }
+
+    /// Unsets the alarm.
+    pub fn cancel(&mut self) {
+        self.is_set = false;
+    }
 }
 
 /// A periodic timer; see [`interval`].

@@ -141,6 +141,62 @@ fn payloads_that_are_not_recent_leave_memory_except_for_the_newest() {
 }
 
 #[test]
+fn payloads_that_are_done_with_leave_memory_unless_they_are_unwritten_or_few() {
+    // 32 payloads fill the share of the larger cache; the newest 15 stay in any case.
+    for (cache_bytes, kept) in [(1 << 20, 28..34), (128 << 10, 15..16)] {
+        let mut rig = Rig::new(holdfast_journal::JournalOptions { cache_bytes, ..small() });
+        let g = rig.create(1);
+        let cached = |rig: &Rig, below| {
+            rig.journal.uncache_below(g, below);
+            (1..=80).filter(|index| rig.journal.is_in_memory(g, *index)).count()
+        };
+        rig.journal.append(g, entries(1, 1..21, 1_000), ignore()).unwrap();
+        assert!(
+            cached(&rig, u64::MAX) > 0 && rig.journal.is_in_memory(g, 1),
+            "it is the only copy"
+        );
+        rig.settle();
+        for index in 21..=80 {
+            rig.journal.append(g, entries(1, index..index + 1, 1_000), ignore()).unwrap();
+            rig.settle();
+        }
+        assert_eq!(cached(&rig, 0), 80);
+        assert_eq!(cached(&rig, 11), 70);
+        let left = cached(&rig, u64::MAX);
+        assert!(kept.contains(&left), "{left} payloads are left");
+        assert_eq!(rig.journal.read(g, 1..81, u64::MAX).unwrap(), entries(1, 1..81, 1_000));
+    }
+}
+
+/// A payload that is counted if it is freed while no lock is held.
+struct Counted(Arc<AtomicUsize>);
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &[7; 1_000]
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.fetch_add(usize::from(!holdfast_env::lock::is_held()), Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn payloads_that_are_done_with_are_freed_without_the_lock() {
+    let mut rig = Rig::new(holdfast_journal::JournalOptions { cache_bytes: 128 << 10, ..small() });
+    let g = rig.create(1);
+    let freed = Arc::<AtomicUsize>::default();
+    let mut all = entries(1, 1..21, 1_000);
+    all[0].payload = Bytes::from_owner(Counted(freed.clone()));
+    rig.journal.append(g, all, ignore()).unwrap();
+    rig.settle();
+    rig.journal.uncache_below(g, 2);
+    assert_eq!(freed.load(Ordering::SeqCst), 1);
+}
+
+#[test]
 fn a_log_that_was_purged_beyond_its_end_goes_on_from_there() {
     let mut rig = Rig::new(small());
     let g = rig.create(1);

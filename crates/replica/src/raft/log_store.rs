@@ -19,6 +19,7 @@ use holdfast_runtime::{Pool, sleep};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use prost::Message;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::health::Health;
@@ -148,11 +149,10 @@ impl LogStore {
     /// keep the journal alive.
     fn completion(
         &self,
-        flushed: &Arc<Mutex<Option<IOFlushed<TypeConfig>>>>,
+        flushed: Option<Arc<Mutex<Option<IOFlushed<TypeConfig>>>>>,
         last: Option<u64>,
     ) -> Done {
         let health = Arc::downgrade(&self.health);
-        let flushed = flushed.clone();
         let tail = Arc::downgrade(&self.tail);
         let last = last.unwrap_or(0);
         let landing = self.landing.clone();
@@ -162,7 +162,7 @@ impl LogStore {
             {
                 health.untrustworthy_disk(&format!("journal: {error}"));
             }
-            let Some(flushed) = flushed.lock().take() else { return };
+            let Some(flushed) = flushed.and_then(|flushed| flushed.lock().take()) else { return };
             match (result, tail.upgrade()) {
                 (Ok(()), Some(tail)) => {
                     tail.synced(last, flushed).into_iter().for_each(|due| landing.add(due));
@@ -182,7 +182,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = interval(&range);
-        Chunks { log: self.clone(), next: start, end, chunk: Vec::new().into_iter() }
+        // Only apply reads this way, so all entries before these are applied.
+        let needed = self.tail.first_lacking().map_or(start, |lacking| lacking.min(start));
+        self.journal.uncache_below(self.group, needed);
+        Chunks { log: self, next: start, end, chunk: Vec::new().into_iter() }
     }
 
     async fn try_get_log_entries<R>(&mut self, range: R) -> Result<Vec<Entry>, io::Error>
@@ -269,14 +272,14 @@ fn key_log_ids(
 }
 
 /// Entries of an interval, read chunk by chunk.
-struct Chunks {
-    log: LogStore,
+struct Chunks<'a> {
+    log: &'a LogStore,
     next: u64,
     end: u64,
     chunk: std::vec::IntoIter<Entry>,
 }
 
-impl Stream for Chunks {
+impl Stream for Chunks<'_> {
     type Item = io::Result<Entry>;
 
     fn poll_next(
@@ -346,17 +349,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             position: codec::to_journal(&entry.log_id),
             payload: codec::encode_payload(&entry.payload),
         };
-        let entries: Vec<_> = entries.into_iter().map(entry).collect();
+        let entries: SmallVec<[_; 1]> = entries.into_iter().map(entry).collect();
         let last = entries.last().map(|entry| entry.position.index);
         let flushed = Arc::new(Mutex::new(Some(flushed)));
-        let not_last = Arc::default();
         let mut rest = entries.as_slice();
         let mut count = entries.len();
         let mut waits = None;
         loop {
             let (part, later) = rest.split_at(count);
-            let done = self.completion(if later.is_empty() { &flushed } else { &not_last }, last);
-            match self.landing.append(&self.journal, self.group, part.to_vec(), done) {
+            let done = self.completion(later.is_empty().then(|| flushed.clone()), last);
+            match self.landing.append(&self.journal, self.group, part, done) {
                 // All together may be more than the journal ever accepts at once.
                 Err(holdfast_journal::Error::Full { .. }) if count > 1 => count /= 2,
                 Err(error @ holdfast_journal::Error::Full { .. }) => {

@@ -22,6 +22,7 @@ use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::{Notify, watch};
 
 use crate::capture::Captures;
@@ -279,12 +280,13 @@ impl Machine {
     /// Only the leader answers callers. Without `is_answered`, long values that are only part of
     /// the answers are not held in memory; otherwise every replica would hold what the leader
     /// returns.
-    async fn prepare(&self, entries: &[LogEntry], is_answered: bool) -> io::Result<Prepared> {
+    async fn prepare(&self, entries: &[LogEntry], is_answered: bool) -> io::Result<Box<Prepared>> {
         let prepared = self.state.with(|state| match is_answered {
             true => state.prepare(entries),
             false => state.prepare_unanswered(entries),
         })?;
-        let mut prepared = prepared.map_err(|e| self.failed(e))?;
+        // Behind a pointer, since each future that it passes would have room for a copy.
+        let mut prepared = Box::new(prepared.map_err(|e| self.failed(e))?);
         let cold = prepared.take_cold(COLD_READS_MAX);
         let reads = cold.into_iter().map(|part| {
             // If it failed, the replica would end.
@@ -310,7 +312,7 @@ impl Machine {
     async fn apply_entries(
         &self,
         entries: &[LogEntry],
-        mut prepared: Prepared,
+        mut prepared: Box<Prepared>,
         is_answered: bool,
     ) -> io::Result<(ApplyResult, bool)> {
         let long = &self.apply_pools.long;
@@ -318,7 +320,7 @@ impl Machine {
             let gate = self.journal.logical_end();
             let state = self.state.clone();
             let is_long = prepared.is_long();
-            let apply = move || state.with(|state| state.apply_prepared(prepared, gate));
+            let apply = move || state.with(|state| state.apply_prepared(*prepared, gate));
             let applied = match is_long {
                 // Other ranges need this reactor, so it waits for no file descriptor. It hardly
                 // ever opens a file: what the batch needs was read ahead.
@@ -361,7 +363,7 @@ impl Machine {
     async fn apply_prepared(
         &mut self,
         batch: &mut ApplyBatch,
-        prepared: Prepared,
+        prepared: Box<Prepared>,
     ) -> io::Result<()> {
         let is_answered = batch.is_answered();
         let (result, is_long) = self.apply_entries(&batch.entries, prepared, is_answered).await?;
@@ -432,8 +434,8 @@ pub(crate) fn membership_of(applied: &holdfast_kv::Applied) -> io::Result<Stored
 /// Entries collected for one engine batch.
 #[derive(Default)]
 struct ApplyBatch {
-    entries: Vec<LogEntry>,
-    responders: Vec<Option<openraft::storage::ApplyResponder<TypeConfig>>>,
+    entries: SmallVec<[LogEntry; 1]>,
+    responders: SmallVec<[Option<openraft::storage::ApplyResponder<TypeConfig>>; 1]>,
     bytes: usize,
 }
 
@@ -465,8 +467,8 @@ impl ApplyBatch {
     fn take_singles(&mut self) -> impl Iterator<Item = Self> + use<> {
         let Self { entries, responders, .. } = std::mem::take(self);
         let single = |(entry, responder)| Self {
-            entries: vec![entry],
-            responders: vec![responder],
+            entries: smallvec![entry],
+            responders: smallvec![responder],
             bytes: 0,
         };
         entries.into_iter().zip(responders).map(single)

@@ -14,14 +14,13 @@
 //! follower has caught up: those for entries that are committed, or that no other voter has yet.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use holdfast_runtime::sleep;
+use holdfast_runtime::Alarm;
 use holdfast_wire::peer::v1 as peer;
 use openraft::RPCTypes;
 use openraft::errors::Unreachable;
@@ -51,8 +50,6 @@ const MESSAGES_PER_ANSWER: usize = 2;
 /// If it has more, it is a newcomer or comes back, and may become a voter or the leader.
 const NOTED_LATE_MAX: u64 = ENTRIES_IN_FLIGHT_MAX as u64;
 
-type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
-
 /// Decides whether the log after an index may be kept for a follower that has matched that index;
 /// the flag is `true` if the follower does not answer.
 pub(crate) type Claim = Arc<dyn Fn(u64, bool) -> bool + Send + Sync>;
@@ -76,7 +73,7 @@ pub(crate) struct SessionStream<S> {
     follow: Follow,
     time: LeaderClock,
     /// Runs while openraft is not asked for requests.
-    held: Option<Timer>,
+    held: Alarm,
     /// Commit that has waited long enough: openraft is asked for it without entries.
     due: u64,
     /// openraft purges no log that a session has yet to send, so the session is given up if the
@@ -88,7 +85,7 @@ pub(crate) struct SessionStream<S> {
     reported: Option<u64>,
     idle_max: Duration,
     /// Runs while answers are due.
-    look: Option<Timer>,
+    look: Alarm,
     /// Checks since the last answer.
     looks: u32,
     ended: bool,
@@ -115,13 +112,13 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
             sent: 0,
             follow: Follow::new(tail),
             time,
-            held: None,
+            held: Alarm::default(),
             due: 0,
             claim,
             matched,
             reported: None,
             idle_max,
-            look: None,
+            look: Alarm::default(),
             looks: 0,
             ended: false,
         }
@@ -136,10 +133,8 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         if committed.is_some_and(|committed| !self.follow.can_wait() || committed <= self.due) {
             return true;
         }
-        let held = self.held.get_or_insert_with(|| Box::pin(sleep(held_for((self.time)()))));
-        let is_due = held.as_mut().poll(context).is_ready();
+        let is_due = self.held.poll(context, || held_for((self.time)())).is_ready();
         if is_due {
-            self.held = None;
             self.due = committed.unwrap_or(self.due);
         }
         is_due
@@ -170,7 +165,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
                     self.in_flight.push_back(last);
                     self.sent = last;
                     // The request carries every commit so far.
-                    self.held = None;
+                    self.held.cancel();
                 }
             }
         }
@@ -208,6 +203,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         };
         if let Ok(Ok(_)) = answer {
             self.matched = self.matched.max(last.unwrap_or(0));
+            self.follow.set_matched(self.matched);
         }
         match answer {
             Ok(Ok(matched)) if self.is_ambiguous(matched.map_or(0, |id| id.index)) => None,
@@ -244,18 +240,16 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
     /// next may no longer be kept for it.
     fn is_given_up(&mut self, context: &mut Context<'_>) -> bool {
         while !self.in_flight.is_empty() {
-            let look = self.look.get_or_insert_with(|| Box::pin(sleep(LOOK_EVERY)));
-            if look.as_mut().poll(context).is_pending() {
+            if self.look.poll(context, || LOOK_EVERY).is_pending() {
                 return false;
             }
-            self.look = None;
             self.looks += 1;
             let has_claim = (self.claim)(self.matched, self.looks >= LOOKS_QUIET);
             if !has_claim || LOOK_EVERY * self.looks >= self.idle_max {
                 return true;
             }
         }
-        self.look = None;
+        self.look.cancel();
         self.looks = 0;
         false
     }

@@ -35,6 +35,8 @@ struct Listener {
     waker: AtomicWaker,
     /// Whether its follower has said that commits can wait for entries.
     can_wait: AtomicBool,
+    /// Index that its follower has matched; 0 before the first answer.
+    matched: AtomicU64,
 }
 
 impl Tail {
@@ -73,6 +75,12 @@ impl Tail {
         self.own_syncs.ended(index, self.end(), committed, sync)
     }
 
+    /// Returns the first index that the follower of a session may lack; `None` without sessions.
+    pub(crate) fn first_lacking(&self) -> Option<u64> {
+        let sessions = self.sessions.lock();
+        sessions.iter().map(|session| session.matched.load(Ordering::Relaxed) + 1).min()
+    }
+
     /// Whether no entry is under way.
     pub(crate) fn is_settled(&self) -> bool {
         self.committed.load(Ordering::Acquire) >= self.end()
@@ -96,6 +104,11 @@ impl Follow {
         let listener = Arc::<Listener>::default();
         tail.sessions.lock().push(listener.clone());
         Self { tail, listener }
+    }
+
+    /// Notes that the follower needs no entry up to `index` any more.
+    pub(crate) fn set_matched(&self, index: u64) {
+        self.listener.matched.store(index, Ordering::Relaxed);
     }
 
     /// Sets whether the follower can wait for commits.

@@ -15,6 +15,7 @@ use holdfast_env::lock::Mutex;
 use openraft::async_runtime::watch::{RecvError, SendError};
 use openraft::async_runtime::{Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
+use smallvec::SmallVec;
 
 /// The kind of watched value that openraft uses.
 pub struct Values;
@@ -46,8 +47,8 @@ struct State {
     followers: usize,
     /// Number of the newest follower.
     last_id: u64,
-    /// Followers that wait for a change, with their tasks.
-    waiting: Vec<(u64, Waker)>,
+    /// Followers that wait for a change, with their tasks. Each change takes the list away.
+    waiting: SmallVec<[(u64, Waker); 1]>,
 }
 
 impl<T> Shared<T> {
@@ -86,7 +87,7 @@ impl<T> Drop for Publisher<T> {
         let mut state = self.0.state.lock();
         state.publishers -= 1;
         let is_last = state.publishers == 0;
-        let waiting = if is_last { std::mem::take(&mut state.waiting) } else { Vec::new() };
+        let waiting = if is_last { std::mem::take(&mut state.waiting) } else { SmallVec::new() };
         drop(state);
         waiting.into_iter().for_each(|(_, task)| task.wake());
     }
@@ -180,6 +181,8 @@ impl<T> Future for Change<'_, T> {
         let mut state = follower.shared.state.lock();
         if state.version != follower.seen {
             follower.seen = state.version;
+            // The change has taken it off the list.
+            *is_awaited = false;
             return Poll::Ready(Ok(()));
         }
         if state.publishers == 0 {

@@ -44,6 +44,40 @@ async fn what_is_committed_reaches_every_replica() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn applied_entries_stay_in_memory_only_for_a_follower_that_lacks_them() {
+    let cluster = Cluster::start(3).await;
+    let (leader, slow) = (cluster.leader().await, cluster.follower().await);
+    let value = "v".repeat(1_000);
+    // 50 of them fit into the cache.
+    let write = async || {
+        for _ in 0..50 {
+            cluster.put("k", &value).await;
+        }
+    };
+    write().await;
+    cluster.settle().await;
+    for node in cluster.nodes.values() {
+        let bytes = node.journal.stats().cached_bytes;
+        assert!(bytes < 40_000, "{bytes} bytes on {}", node.id());
+    }
+    slow.hang_journal().await;
+    write().await;
+    let bytes = leader.journal.stats().cached_bytes;
+    assert!(bytes > 50_000, "{bytes} bytes");
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_stay_in_memory_until_they_are_applied() {
+    let cluster = Cluster::start(1).await;
+    let node = cluster.leader().await;
+    cluster.put("first", "v").await;
+    let reads = node.disk.counters().reads;
+    // More than the journal keeps of a range in any case.
+    cluster.put("long", &"v".repeat(20_000)).await;
+    assert_eq!(node.disk.counters().reads, reads);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_without_readers_applies_small_entries_together() {
     let cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;

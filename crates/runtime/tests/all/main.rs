@@ -1,6 +1,7 @@
 //! Tests of the asynchronous interfaces through their public parts.
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod alarm;
 mod authority;
 mod memory;
 mod tls;
