@@ -142,8 +142,8 @@ fn payloads_that_are_not_recent_leave_memory_except_for_the_newest() {
 
 #[test]
 fn payloads_that_are_done_with_leave_memory_unless_they_are_unwritten_or_few() {
-    // 32 payloads fill the share of the larger cache; the newest 15 stay in any case.
-    for (cache_bytes, kept) in [(1 << 20, 28..34), (128 << 10, 15..16)] {
+    // 30 payloads fill the share of the larger cache; the newest 15 stay in any case.
+    for (cache_bytes, kept) in [(1 << 20, 30), (128 << 10, 15)] {
         let mut rig = Rig::new(holdfast_journal::JournalOptions { cache_bytes, ..small() });
         let g = rig.create(1);
         let cached = |rig: &Rig, below| {
@@ -162,8 +162,7 @@ fn payloads_that_are_done_with_leave_memory_unless_they_are_unwritten_or_few() {
         }
         assert_eq!(cached(&rig, 0), 80);
         assert_eq!(cached(&rig, 11), 70);
-        let left = cached(&rig, u64::MAX);
-        assert!(kept.contains(&left), "{left} payloads are left");
+        assert_eq!(cached(&rig, u64::MAX), kept);
         assert_eq!(rig.journal.read(g, 1..81, u64::MAX).unwrap(), entries(1, 1..81, 1_000));
     }
 }
