@@ -2,6 +2,7 @@
 #
 #   column NAME                       the lines after it belong to this column
 #   puts|entries|syncs|wakes NUMBER   a counter of a node; negative before the turn
+#   client|seconds NUMBER             likewise: seconds of processor time, and of the clock
 #   complete 1                        all counters of the turn were read
 #   sample THREAD ADDRESS SYMBOL (FILE)
 #
@@ -50,11 +51,14 @@ END {
     }
     head = head " " columns[c] " |"
     rule = rule "--:|"
+    rates = rates sprintf(" %.0f |", sum[columns[c], "puts"] / sum[columns[c], "seconds"])
   }
   print "| µs per put on all three nodes, by ranges |" head "\n|---|" rule
   for (i = 1; i <= part_count; i++) row(names[i], names[i], 1, "%.0f")
   row("**all**", "all", 1, "**%.0f**")
   row("all but consensus and tasks", "rest", 1, "%.0f")
+  row("the clients, on top of that", "client", 1e-6, "%.0f")
+  print "| puts per second |" rates
   row("Raft entries per put", "entries", nodes, "%.2f")
   row("syncs per put", "syncs", 1, "%.2f")
   row("wake-ups of threads per put", "wakes", 1, "%.2f")
