@@ -8,7 +8,7 @@ use crate::command::{
     APPLY_VERSION, Envelope, EtcdOperation, EtcdStep, EtcdTxn, Operation, Txn, TxnOperation,
     TxnStep,
 };
-use crate::{Error, Kind, LogEntry, LogPosition, Result};
+use crate::{Error, Kind, LogEntry, LogPosition, PerEntry, Result};
 
 /// A decoded entry.
 pub(crate) struct Decoded {
@@ -24,8 +24,11 @@ pub(crate) enum Body {
 }
 
 /// Decodes entries. The first must have the index `expected`; without one, any index is accepted.
-pub(crate) fn decode(entries: &[LogEntry], mut expected: Option<LogIndex>) -> Result<Vec<Decoded>> {
-    let mut decoded = Vec::with_capacity(entries.len());
+pub(crate) fn decode(
+    entries: &[LogEntry],
+    mut expected: Option<LogIndex>,
+) -> Result<PerEntry<Decoded>> {
+    let mut decoded = PerEntry::with_capacity(entries.len());
     for entry in entries {
         let index = entry.position.index;
         if let Some(expected) = expected.filter(|expected| *expected != index) {

@@ -23,7 +23,7 @@ const HAS_LEASE: u8 = 0x10;
 const HAS_EXPIRY: u8 = 0x20;
 /// Shortest and longest record without its value, bytes.
 const HEADER_BYTES_MIN: usize = 17;
-const HEADER_BYTES_MAX: usize = 33;
+pub(crate) const HEADER_BYTES_MAX: usize = 33;
 
 /// One key with its version data.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

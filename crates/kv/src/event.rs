@@ -16,7 +16,7 @@ pub struct RevisionEvents {
 impl RevisionEvents {
     /// The size of the events in byte budgets, previous entries included.
     pub fn weight(&self) -> usize {
-        self.events.iter().map(Event::weight).sum()
+        Event::weight_of(&self.events)
     }
 }
 
@@ -48,6 +48,17 @@ impl Event {
             Previous::Loaded(None) | Previous::OnDemand => 0,
         };
         self.entry.weight() + previous
+    }
+
+    /// The size of all `events` in byte budgets.
+    pub fn weight_of(events: &[Self]) -> usize {
+        events.iter().map(Self::weight).sum()
+    }
+
+    /// Returns each revision with its events; `events` must be in the order of their revisions.
+    pub fn by_revision(events: &[Self]) -> impl Iterator<Item = (Revision, &[Self])> {
+        let revisions = events.chunk_by(|a, b| a.entry.revision == b.entry.revision);
+        revisions.filter_map(|events| Some((events.first()?.entry.revision, events)))
     }
 }
 

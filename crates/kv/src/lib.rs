@@ -17,6 +17,7 @@
 //! Source: the exactly-once table follows Raft thesis §6.3; revisions follow etcd's data model.
 
 mod apply;
+mod arena;
 pub mod auth;
 pub mod command;
 mod decode;
@@ -25,6 +26,7 @@ mod entry;
 mod error;
 mod event;
 mod hash;
+mod key_map;
 mod live;
 mod log;
 mod machine;
@@ -47,7 +49,7 @@ pub use error::Error;
 pub use event::{Event, EventKind, Previous, RevisionEvents};
 pub use holdfast_lsm::{Cached, ReadPoint};
 pub use live::{LiveCount, LiveData};
-pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition};
+pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
 pub use machine::StateMachine;
 pub use outcome::{
     Alarm, EtcdOutcome, EtcdResult, LeaseOutcome, LockGrant, LockOutcome, LockStanding, LockState,

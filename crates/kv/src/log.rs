@@ -2,8 +2,14 @@
 
 use bytes::Bytes;
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
+use smallvec::SmallVec;
 
-use crate::{LockGrant, Outcome, RangeConfig, ReadPoint, RevisionEvents};
+use crate::{Event, LockGrant, Outcome, RangeConfig, ReadPoint};
+
+/// One item for each entry of an `apply` call. With many ranges, most calls have one entry.
+pub type PerEntry<T> = SmallVec<[T; 1]>;
+/// One item for each command of an entry. With many ranges, most entries have one command.
+pub type PerCommand<T> = SmallVec<[T; 1]>;
 
 /// The position of an entry in the range's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,13 +58,13 @@ pub struct Applied {
 pub struct ApplyResult {
     /// One outcome per item, grouped by entry and command, in log order. Here and in `revisions`,
     /// entries that another replica answers have empty lists.
-    pub outcomes: Vec<Vec<Vec<Outcome>>>,
+    pub outcomes: PerEntry<PerCommand<Vec<Outcome>>>,
     /// The range's newest revision after each command, per entry. Other commands of the same batch
     /// may have raised it further since.
-    pub revisions: Vec<Vec<Revision>>,
-    /// Changes in ascending order of revision. Revisions that touched no key (such as a lock's
-    /// grant) are left out.
-    pub events: Vec<RevisionEvents>,
+    pub revisions: PerEntry<PerCommand<Revision>>,
+    /// Changes in ascending order of revision; see [`Event::by_revision`]. Revisions that touched
+    /// no key (such as a lock's grant) have none.
+    pub events: Vec<Event>,
     /// Locks that were granted: wake the callers that wait for them.
     pub grants: Vec<LockGrant>,
     /// The range's configuration, if an entry set it.

@@ -26,7 +26,7 @@ use crate::records::{
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::Working;
-use crate::{Applied, ApplyResult, Error, LogEntry, LogPosition, RangeConfig, Result};
+use crate::{Applied, ApplyResult, Error, LogEntry, LogPosition, PerEntry, RangeConfig, Result};
 
 /// Removals from the expiry index after which the first live entry is located again, so that
 /// readers and `Expire` do not scan through tombstones.
@@ -292,15 +292,15 @@ impl StateMachine {
         gate: u64,
     ) -> Result<ApplyResult> {
         let Prepared { decoded, known, base, is_answered, .. } = prepared;
-        let positions: Vec<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
+        let positions: PerEntry<LogPosition> = decoded.iter().map(|entry| entry.position).collect();
         let swept = std::mem::take(&mut self.swept);
         let (lag_ms, tally) = (self.progress.lag_ms, self.progress.tally);
         let work = Working::new(&self.engine, base, known, self.floors, swept, tally.counts());
         let published = self.shared.published.load_full();
         let mut applier = Applier::new(work, &mut self.sessions, &published, lag_ms, tally);
         applier.is_answered = is_answered;
-        let mut outcomes = Vec::with_capacity(positions.len());
-        let mut revisions = Vec::with_capacity(positions.len());
+        let mut outcomes = PerEntry::with_capacity(positions.len());
+        let mut revisions = PerEntry::with_capacity(positions.len());
         let mut memberships = Vec::new();
         for Decoded { position, body } in decoded {
             let (answered, at) = match body {

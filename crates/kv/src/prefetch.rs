@@ -13,13 +13,13 @@ use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
 use holdfast_model::LeaseId;
 
-use crate::Result;
 use crate::command::{
     Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Item, Operation, SessionTag,
     Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{Body, Decoded};
 use crate::entry::unread_record;
+use crate::key_map::KeyMap;
 use crate::records::{
     Attachment, Class, Due, Floors, LockRecord, Subject, attachment_from_key, attachments_of,
     lease_key, unseal,
@@ -27,8 +27,9 @@ use crate::records::{
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::{
-    KeyMap, Room, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
+    Room, VALUE_HELD_BYTES_MAX, ValueBudget, Version, decode, detached, interval, newest_of,
 };
+use crate::{Entry, PerEntry, Result};
 
 /// Maximum number of keys examined for one operation that names an interval, a lease or a time.
 /// Apply itself reads those beyond it.
@@ -101,7 +102,7 @@ impl Again {
 
 /// Entries that are decoded and checked, with the prefetched part of the state they need.
 pub struct Prepared {
-    pub(crate) decoded: Vec<Decoded>,
+    pub(crate) decoded: PerEntry<Decoded>,
     pub(crate) known: Known,
     pub(crate) base: ReadPoint,
     /// Whether callers get the outcomes.
@@ -151,7 +152,7 @@ impl Prepared {
     pub(crate) fn new(
         engine: &Arc<Engine>,
         base: ReadPoint,
-        (decoded, is_answered): (Vec<Decoded>, bool),
+        (decoded, is_answered): (PerEntry<Decoded>, bool),
         floors: Floors,
         swept: &Swept,
         sessions: &Sessions,
@@ -207,7 +208,7 @@ impl Prepared {
     /// Adds the records that were read.
     pub fn warm(&mut self, warmed: Warmed) {
         let Warmed { known: Known { data, records }, again } = warmed;
-        for (key, version) in data {
+        for (key, version) in data.into_unordered() {
             // Another part may have read this key with its value.
             let is_better = |known: &Option<Version>| known.as_ref().is_some_and(|v| v.is_whole);
             if !self.known.data.get(&key).is_some_and(is_better) {
@@ -445,15 +446,29 @@ impl<'a> Look<'a> {
         })
     }
 
+    /// Returns the newest version of a key, with a value that is [`detached`].
+    fn entry(&self, key: &Bytes) -> Result<Cached<Option<Entry>>> {
+        let record = match self.waits {
+            true => {
+                let record = self.engine.get(Family::Data, key, self.base)?;
+                record.map(|record| Record { value: detached(record.value), ..record })
+            }
+            false => match self.engine.get_cached_with(Family::Data, key, self.base, detached)? {
+                Cached::Answer(record) => record,
+                Cached::NeedsIo => return Ok(Cached::NeedsIo),
+            },
+        };
+        Ok(Cached::Answer(record.map(|record| decode(key.clone(), record)).transpose()?))
+    }
+
     /// Looks up a key and the lease it is attached to, which a write of the key changes as well.
     /// Returns false if a read from the disk is needed.
     fn key(&mut self, key: &Bytes) -> Result<bool> {
         if self.known.data.contains_key(key) {
             return Ok(true);
         }
-        let Cached::Answer(record) = self.get(Family::Data, key)? else { return Ok(false) };
-        let entry = record.map(|record| decode(key.clone(), record)).transpose()?;
-        let version = entry.map(|entry| self.rooms.held.keep(entry));
+        let Cached::Answer(entry) = self.entry(key)? else { return Ok(false) };
+        let version = entry.map(|entry| self.rooms.held.keep_detached(entry));
         self.know(key.clone(), version)?;
         Ok(true)
     }
@@ -471,15 +486,14 @@ impl<'a> Look<'a> {
         if self.known.data.get(key).is_some_and(is_known) || self.rooms.asked.is_full() {
             return self.key(key);
         }
-        let Cached::Answer(record) = self.get(Family::Data, key)? else { return Ok(false) };
-        let entry = record.map(|record| decode(key.clone(), record)).transpose()?;
+        let Cached::Answer(entry) = self.entry(key)? else { return Ok(false) };
         let bytes = entry.as_ref().map_or(0, |entry| entry.value.len());
         let has_room = self.rooms.asked.takes(bytes);
         if !has_room {
             self.rooms.asked.fill();
         }
         let keep = |entry| match has_room {
-            true => Version::whole(detached(entry)),
+            true => Version::whole(entry),
             false => Version::bare(entry),
         };
         self.know(key.clone(), entry.map(keep))?;

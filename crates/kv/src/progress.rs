@@ -9,8 +9,9 @@ use bytes::Bytes;
 use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, ReplicaId, Revision, Term};
 
+use crate::arena::Arena;
 use crate::live::Tally;
-use crate::records::{APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, seal, unseal};
+use crate::records::{APPLIED, AppliedRecord, MEMBERSHIP, MembershipRecord, seal, seal_in, unseal};
 use crate::{Applied, LogPosition, Result};
 
 /// The applied position, and enough of its past to determine the durable one.
@@ -115,12 +116,13 @@ impl Progress {
 
 /// Returns the record of the last applied position after a batch.
 pub(crate) fn applied_record(
+    arena: &mut Arena,
     position: LogPosition,
     point: ReadPoint,
     lag_ms: Option<i64>,
     tally: Tally,
 ) -> Bytes {
-    seal(&AppliedRecord {
+    let record = AppliedRecord {
         term: position.term.0,
         leader: position.leader.0,
         index: position.index.0,
@@ -128,7 +130,8 @@ pub(crate) fn applied_record(
         clock_ms: point.clock_ms,
         lag_ms,
         live: tally.known(),
-    })
+    };
+    seal_in(arena, &record)
 }
 
 /// Returns the record of a membership.

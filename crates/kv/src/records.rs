@@ -27,7 +27,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_lsm::Family;
 use holdfast_model::{ClientId, LeaseId};
 use prost::Message;
+use prost::encoding::message;
 
+use crate::arena::Arena;
 use crate::auth::{AuthPart, AuthRole, AuthStore, AuthUser};
 use crate::command::{AuthPermission, EtcdAlarmKind};
 use crate::{Alarm, Error, LiveData, Result};
@@ -57,6 +59,27 @@ pub(crate) fn seal(record: &impl Message) -> Bytes {
     buffer.put_u8(FORMAT);
     record.encode_raw(&mut buffer);
     buffer.freeze()
+}
+
+/// Encodes a record like [`seal`], into `arena`.
+pub(crate) fn seal_in(arena: &mut Arena, record: &impl Message) -> Bytes {
+    arena.cut(1 + record.encoded_len(), |buffer| {
+        buffer.put_u8(FORMAT);
+        record.encode_raw(buffer);
+    })
+}
+
+/// Encodes the [`ChunkRecord`] of `answers` into `arena`, without collecting them.
+pub(crate) fn seal_chunk<'a>(
+    arena: &mut Arena,
+    answers: impl Iterator<Item = &'a Remembered> + Clone,
+) -> Bytes {
+    const ANSWERS_TAG: u32 = 1;
+    let lengths = answers.clone().map(|answer| message::encoded_len(ANSWERS_TAG, answer));
+    arena.cut(1 + lengths.sum::<usize>(), |buffer| {
+        buffer.put_u8(FORMAT);
+        answers.for_each(|answer| message::encode(ANSWERS_TAG, answer, buffer));
+    })
 }
 
 /// Decodes a record of `family`.
@@ -574,16 +597,16 @@ pub(crate) fn attachment_from_key(key: &Bytes) -> Result<Attachment> {
 }
 
 /// The key of a session's record.
-pub(crate) fn session_key(client: ClientId) -> Bytes {
-    Bytes::copy_from_slice(&client.to_bytes())
+pub(crate) fn session_key(arena: &mut Arena, client: ClientId) -> Bytes {
+    arena.cut(16, |buffer| buffer.put_slice(&client.to_bytes()))
 }
 
 /// Returns the key of the answers that entry `index` gave to a session.
-pub(crate) fn chunk_key(client: ClientId, index: u64) -> Bytes {
-    let mut buffer = BytesMut::with_capacity(24);
-    buffer.put_slice(&client.to_bytes());
-    buffer.put_u64(index);
-    buffer.freeze()
+pub(crate) fn chunk_key(arena: &mut Arena, client: ClientId, index: u64) -> Bytes {
+    arena.cut(24, |buffer| {
+        buffer.put_slice(&client.to_bytes());
+        buffer.put_u64(index);
+    })
 }
 
 /// Reads a key of the `session` family: the client, and the log index if it is a chunk.
@@ -623,6 +646,19 @@ mod tests {
         let of_another_class = [&[0][..], &[0; 8], &[1], b"k"].concat();
         for bad in [&b"\x0012345678"[..], b"\x0012345678\x09x", &of_another_class] {
             assert!(Due::from_key(&Bytes::copy_from_slice(bad)).is_err());
+        }
+    }
+
+    #[test]
+    fn records_in_an_arena_have_the_same_bytes_as_others() {
+        let mut arena = Arena::default();
+        let answer = |seq| Answer { revision: seq, ..Answer::default() };
+        for count in [0, 1, 2, 1_000] {
+            let answers =
+                (0..count).map(|seq| Remembered { seq, payload: !seq, answer: answer(seq) });
+            let chunk = ChunkRecord { answers: answers.collect() };
+            assert_eq!(seal_in(&mut arena, &chunk), seal(&chunk));
+            assert_eq!(seal_chunk(&mut arena, chunk.answers.iter()), seal(&chunk));
         }
     }
 

@@ -13,7 +13,7 @@
 //! * The table after loading equals the table that was written.
 //! Source: Raft thesis §6.3.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 use std::time::Duration;
 
@@ -24,9 +24,10 @@ use holdfast_model::limits::{
     REQUEST_DEADLINE_MAX, SESSION_IDLE_MAX, SESSION_UNANSWERED_MAX, SESSIONS_PER_RANGE_MAX,
 };
 use holdfast_model::{ClientId, LeaseId};
+use smallvec::SmallVec;
 
 use crate::records::{
-    Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, chunk_key, seal,
+    Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, chunk_key, seal_chunk, seal_in,
     session_from_key, session_key, unseal,
 };
 use crate::working::Working;
@@ -63,9 +64,10 @@ pub(crate) struct Sessions {
     answers: u64,
     /// The apply behaviour of the range.
     pub apply_version: u32,
-    dirty: BTreeSet<ClientId>,
+    /// Sessions that the entries being applied have changed, once for each change.
+    dirty: SmallVec<[ClientId; 1]>,
     /// Answers of the entries being applied, each with its chunk, in the order they were given.
-    fresh: Vec<((ClientId, u64), Remembered)>,
+    fresh: SmallVec<[((ClientId, u64), Remembered); 1]>,
 }
 
 #[derive(Default)]
@@ -166,7 +168,7 @@ impl Sessions {
             ended: false,
         };
         self.table.insert(client, Session { record, ..Session::default() });
-        self.dirty.insert(client);
+        self.dirty.push(client);
         Ok(())
     }
 
@@ -194,7 +196,7 @@ impl Sessions {
             session.record.watermark = watermark;
             self.answers -= session.forget(client, ..watermark, work);
         }
-        self.dirty.insert(client);
+        self.dirty.push(client);
         Ok(())
     }
 
@@ -261,13 +263,13 @@ impl Sessions {
         let Some(session) = self.table.get_mut(&client) else { return };
         if session.record.ended {
             self.table.remove(&client);
-            self.dirty.insert(client);
+            self.dirty.push(client);
         } else if session.is_idle(work.clock_ms) {
             holdfast_env::sometimes!(SESSION_ENDED_IDLE);
             self.end(client, work);
         } else {
             session.index(client, session.record.active_at_ms.saturating_add(idle_max_ms()), work);
-            self.dirty.insert(client);
+            self.dirty.push(client);
         }
     }
 
@@ -285,26 +287,29 @@ impl Sessions {
         }
         session.record.ended = true;
         session.index(client, work.clock_ms.saturating_add(ENDED_KEPT_MS), work);
-        self.dirty.insert(client);
+        self.dirty.push(client);
     }
 
     /// Writes all changes to `work`.
     pub fn store(&mut self, work: &mut Working<'_>) {
-        let mut fresh = std::mem::take(&mut self.fresh);
         // The sort is stable, so the answers of a chunk stay in their order.
-        fresh.sort_by_key(|(chunk, _)| *chunk);
-        for answers in fresh.chunk_by(|a, b| a.0 == b.0) {
+        self.fresh.sort_by_key(|(chunk, _)| *chunk);
+        for answers in self.fresh.chunk_by(|a, b| a.0 == b.0) {
             let Some(&((client, index), _)) = answers.first() else { continue };
             let lives = self.table.get(&client).is_some_and(|s| s.chunks.contains_key(&index));
             if lives && !defect!(SESSION_ANSWERS_NOT_STORED) {
-                let chunk =
-                    ChunkRecord { answers: answers.iter().map(|(_, one)| one.clone()).collect() };
-                work.set(Family::Session, chunk_key(client, index), Some(seal(&chunk)));
+                let key = chunk_key(&mut work.arena, client, index);
+                let chunk = seal_chunk(&mut work.arena, answers.iter().map(|(_, one)| one));
+                work.set(Family::Session, key, Some(chunk));
             }
         }
+        self.fresh = SmallVec::new();
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
         for client in std::mem::take(&mut self.dirty) {
-            let record = self.table.get(&client).map(|session| seal(&session.record));
-            work.set(Family::Session, session_key(client), record);
+            let key = session_key(&mut work.arena, client);
+            let record = self.table.get(&client).map(|one| seal_in(&mut work.arena, &one.record));
+            work.set(Family::Session, key, record);
         }
     }
 }
@@ -344,7 +349,8 @@ impl Session {
                 self.chunks.remove(&index);
                 // Chunks of the entries being applied are not stored yet, and need no tombstone.
                 if work.is_stored(index) {
-                    work.set(Family::Session, chunk_key(client, index), None);
+                    let key = chunk_key(&mut work.arena, client, index);
+                    work.set(Family::Session, key, None);
                 }
             }
         }

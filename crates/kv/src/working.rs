@@ -11,44 +11,25 @@
 //! * After [`Working::roll_back`] every read returns the same as at the savepoint.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasherDefault, Hasher};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use holdfast_lsm::{Batch, Engine, Family, ReadPoint, Record, StandIn};
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 use prost::Message;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use smallvec::SmallVec;
 
-use crate::entry::unread_record;
+use crate::arena::Arena;
+use crate::entry::{HEADER_BYTES_MAX, unread_record};
+use crate::key_map::KeyMap;
 use crate::live::{Change, record_lengths};
 use crate::prefetch::Known;
 use crate::records::{Class, Due, Floors, family_name, unseal};
 use crate::swept::Swept;
-use crate::{Entry, Error, Event, EventKind, Previous, Result, RevisionEvents};
-
-/// Hashes keys for maps that are looked up and never iterated.
-#[derive(Default)]
-pub(crate) struct KeyHasher(u64);
-
-impl Hasher for KeyHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        self.0 = xxh3_64_with_seed(bytes, self.0);
-    }
-
-    fn write_usize(&mut self, length: usize) {
-        self.0 ^= length as u64;
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
-}
-
-pub(crate) type KeyMap<V> = HashMap<Bytes, V, BuildHasherDefault<KeyHasher>>;
+use crate::{Entry, Error, Event, EventKind, Previous, Result};
 
 /// Longest previous value kept in memory for watchers while its key is changed, bytes. A longer one
 /// is read on demand; otherwise a request of a few hundred bytes that changes many keys would load
@@ -87,16 +68,13 @@ impl Version {
     }
 }
 
-/// Longest value that is copied out of the block it was read from, bytes. A slice would keep the
-/// whole block in memory.
-const COPIED_BYTES_MAX: usize = 2 << 10;
+/// Longest value or record that is copied out of the block it was read from, bytes. A slice would
+/// keep the whole block in memory.
+const COPIED_BYTES_MAX: usize = (2 << 10) + HEADER_BYTES_MAX;
 
-/// Returns `entry` without a reference to the block that contains a short value.
-pub(crate) fn detached(entry: Entry) -> Entry {
-    match entry.value.len() <= COPIED_BYTES_MAX {
-        true => Entry { value: Bytes::copy_from_slice(&entry.value), ..entry },
-        false => entry,
-    }
+/// Returns a value or record without a reference to the block that contains it, if it is short.
+pub(crate) fn detached(value: Bytes) -> Bytes {
+    if value.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&value) } else { value }
 }
 
 /// A budget for values in memory, bytes.
@@ -135,9 +113,16 @@ impl Default for ValueBudget {
 impl ValueBudget {
     /// Returns the version, with its value if that is short and the budget allows it.
     pub fn keep(&self, entry: Entry) -> Version {
+        let mut version = self.keep_detached(entry);
+        version.entry.value = detached(version.entry.value);
+        version
+    }
+
+    /// Does the same for an entry whose value is [`detached`] already.
+    pub fn keep_detached(&self, entry: Entry) -> Version {
         let is_short = entry.value.len() <= VALUE_HELD_BYTES_MAX;
         match is_short && self.0.takes(entry.value.len()) {
-            true => Version::whole(detached(entry)),
+            true => Version::whole(entry),
             false => Version::bare(entry),
         }
     }
@@ -169,18 +154,17 @@ impl Lengths {
     }
 }
 
-/// One change of a key.
-struct Write {
-    event: Event,
+/// The place of a write among the others.
+#[derive(Clone, Copy)]
+struct Order {
     ordinal: u32,
     /// The preceding write of the same key in this call.
     before: Option<usize>,
 }
 
-impl Write {
-    fn live(&self) -> Option<&Entry> {
-        (self.event.kind == EventKind::Put).then_some(&self.event.entry)
-    }
+/// Returns the version that a write leaves.
+fn live(write: &Event) -> Option<&Entry> {
+    (write.kind == EventKind::Put).then_some(&write.entry)
 }
 
 /// The keys from `start` up to `end` in an internal family.
@@ -229,6 +213,8 @@ pub(crate) struct Working<'a> {
     pub earliest_urgent_ms: u64,
     /// Number of entries removed from the expiry index; each leaves a tombstone for a while.
     pub unindexed: u64,
+    /// Memory for keys and records that are set.
+    pub arena: Arena,
     /// The newest version of keys at `base`.
     fetched: KeyMap<Option<Version>>,
     /// Budget in `fetched` for values that were not prefetched.
@@ -237,7 +223,10 @@ pub(crate) struct Working<'a> {
     held_in_events: ValueBudget,
     /// Records of internal families at `base`.
     records: BTreeMap<(Family, Bytes), Option<Bytes>>,
-    writes: Vec<Write>,
+    /// The changes of keys. They end up as the events of the call, without being moved.
+    writes: Vec<Event>,
+    /// One for each of `writes`.
+    orders: SmallVec<[Order; 1]>,
     latest: KeyMap<usize>,
     internal: BTreeMap<(Family, Bytes), Option<Bytes>>,
     /// Intervals of internal families whose stored records are deleted.
@@ -263,6 +252,8 @@ impl<'a> Working<'a> {
     ) -> Self {
         // Most keys are prefetched because they are written.
         let keys = known.data.len();
+        let mut latest = KeyMap::default();
+        latest.reserve(keys);
         Self {
             engine,
             base,
@@ -273,12 +264,14 @@ impl<'a> Working<'a> {
             earliest_due_ms: u64::MAX,
             earliest_urgent_ms: u64::MAX,
             unindexed: 0,
+            arena: Arena::default(),
             fetched: known.data,
             held: ValueBudget::default(),
             held_in_events: ValueBudget::default(),
             records: known.records,
             writes: Vec::with_capacity(keys),
-            latest: KeyMap::with_capacity_and_hasher(keys, BuildHasherDefault::default()),
+            orders: SmallVec::with_capacity(keys),
+            latest,
             internal: BTreeMap::new(),
             cleared: Vec::new(),
             undo: None,
@@ -295,11 +288,9 @@ impl<'a> Working<'a> {
         let unknown = keys.iter().filter(is_unknown).cloned().collect();
         // Never added to `fetched`, whose versions later writes rely on.
         let stored: KeyMap<Option<Version>> =
-            newest_of(self.engine, unknown, self.base, Some(unread_record), Version::bare)?
-                .into_iter()
-                .collect();
+            newest_of(self.engine, unknown, self.base, Some(unread_record), Version::bare)?.into();
         let newest = |key: &Bytes| match self.latest.get(key) {
-            Some(at) => self.writes.get(*at).and_then(Write::live).cloned(),
+            Some(at) => self.writes.get(*at).and_then(live).cloned(),
             None => {
                 let known = self.fetched.get(key).or_else(|| stored.get(key));
                 known.and_then(Option::as_ref).map(|version| version.entry.clone())
@@ -312,7 +303,7 @@ impl<'a> Working<'a> {
     pub fn newest(&mut self, key: &Bytes) -> Result<Option<Version>> {
         if let Some(at) = self.latest.get(key) {
             let write = self.writes.get(*at);
-            return Ok(write.and_then(Write::live).cloned().map(Version::whole));
+            return Ok(write.and_then(live).cloned().map(Version::whole));
         }
         if let Some(known) = self.fetched.get(key) {
             return Ok(known.clone());
@@ -346,11 +337,13 @@ impl<'a> Working<'a> {
     /// Returns the version of `key` at `revision`, which must not be compacted.
     pub fn at(&self, key: &Bytes, revision: Revision) -> Result<Option<Entry>> {
         let mut next = self.latest.get(key).copied();
-        while let Some(write) = next.and_then(|at| self.writes.get(at)) {
-            if write.event.entry.revision <= revision {
-                return Ok(write.live().cloned());
+        while let Some((write, order)) =
+            next.and_then(|at| self.writes.get(at).zip(self.orders.get(at)))
+        {
+            if write.entry.revision <= revision {
+                return Ok(live(write).cloned());
             }
-            next = write.before;
+            next = order.before;
         }
         let point = self.base.at_revision(self.base.revision.min(revision));
         let record = self.engine.get(Family::Data, key, point)?;
@@ -372,9 +365,9 @@ impl<'a> Working<'a> {
         let inside = |key: &Bytes| key >= start && (end.is_empty() || key < end);
         let mut overlay: BTreeMap<Bytes, Option<Entry>> = BTreeMap::new();
         for write in &self.writes {
-            let entry = &write.event.entry;
+            let entry = &write.entry;
             if entry.revision <= revision && inside(&entry.key) {
-                overlay.insert(entry.key.clone(), write.live().cloned());
+                overlay.insert(entry.key.clone(), live(write).cloned());
             }
         }
         let point = self.base.at_revision(self.base.revision.min(revision));
@@ -402,7 +395,8 @@ impl<'a> Working<'a> {
         }
         let previous = self.held_in_events.previous(previous);
         let before = self.latest.insert(entry.key.clone(), self.writes.len());
-        self.writes.push(Write { event: Event { kind, entry, previous }, ordinal, before });
+        self.writes.push(Event { kind, entry, previous });
+        self.orders.push(Order { ordinal, before });
     }
 
     /// Returns the change of the live data by this call; nothing if it is not counted. Reads the
@@ -411,8 +405,9 @@ impl<'a> Working<'a> {
         let mut change = Change::default();
         let Some(scanned) = self.scanned.as_ref().map(RefCell::borrow) else { return Ok(change) };
         let mut unknown = Vec::new();
-        for Write { event, .. } in self.writes.iter().filter(|write| write.before.is_none()) {
-            let key = &event.entry.key;
+        let writes = self.writes.iter().zip(&self.orders);
+        for (write, _) in writes.filter(|(_, order)| order.before.is_none()) {
+            let key = &write.entry.key;
             match (self.fetched.get(key), scanned.get(key)) {
                 (Some(Some(old)), _) => {
                     change.remove(key, old.entry.record_bytes(old.value_bytes));
@@ -422,7 +417,7 @@ impl<'a> Working<'a> {
                 (None, None) => unknown.push(key.clone()),
             }
             let newest = self.latest.get(key).and_then(|at| self.writes.get(*at));
-            if let Some(entry) = newest.and_then(Write::live) {
+            if let Some(entry) = newest.and_then(live) {
                 change.add(key, entry.record_bytes(entry.value.len()));
             }
         }
@@ -445,7 +440,7 @@ impl<'a> Working<'a> {
     /// Whether `key` was changed under `revision`.
     pub fn is_written(&self, key: &Bytes, revision: Revision) -> bool {
         let write = self.latest.get(key).and_then(|at| self.writes.get(*at));
-        write.is_some_and(|write| write.event.entry.revision == revision)
+        write.is_some_and(|write| write.entry.revision == revision)
     }
 
     /// Returns the record of `key` in an internal family.
@@ -570,10 +565,10 @@ impl<'a> Working<'a> {
         self.swept = Swept::default();
         self.cleared.truncate(savepoint.cleared);
         while self.writes.len() > savepoint.writes {
-            let Some(write) = self.writes.pop() else { break };
-            match write.before {
-                Some(before) => self.latest.insert(write.event.entry.key, before),
-                None => self.latest.remove(&write.event.entry.key),
+            let Some((write, order)) = self.writes.pop().zip(self.orders.pop()) else { break };
+            match order.before {
+                Some(before) => self.latest.insert(write.entry.key, before),
+                None => self.latest.remove(&write.entry.key),
             };
         }
         for undo in self.undo.take().into_iter().flatten().rev() {
@@ -586,19 +581,16 @@ impl<'a> Working<'a> {
 
     /// Returns the engine batch of all changes, with internal records numbered by `index`,
     /// and their events.
-    pub fn into_batch(self, index: u64) -> (Batch, Vec<RevisionEvents>) {
+    pub fn into_batch(mut self, index: u64) -> (Batch, Vec<Event>) {
         assert!(self.undo.is_none(), "changes that may be rolled back are never stored");
         let mut batch = Batch::with_capacity(self.writes.len() + self.internal.len());
-        let bytes = self.writes.iter().filter_map(Write::live).map(Entry::record_bytes_max).sum();
-        let mut buffer = BytesMut::with_capacity(bytes);
-        for write in &self.writes {
-            let entry = &write.event.entry;
-            let ordinal = write.ordinal;
+        self.arena.reserve(self.writes.iter().filter_map(live).map(Entry::record_bytes_max));
+        for (write, &Order { ordinal, .. }) in self.writes.iter().zip(&self.orders) {
+            let entry = &write.entry;
             let seq = entry.revision.0;
-            match write.live() {
+            match live(write) {
                 Some(live) => {
-                    live.encode(&mut buffer);
-                    let record = buffer.split().freeze();
+                    let record = self.arena.cut(live.record_bytes_max(), |to| live.encode(to));
                     batch.put(Family::Data, entry.key.clone(), seq, ordinal, record);
                 }
                 None => batch.delete(Family::Data, entry.key.clone(), seq, ordinal),
@@ -616,21 +608,8 @@ impl<'a> Working<'a> {
                 None => batch.delete(family, key, index, 0),
             }
         }
-        (batch, group(self.writes))
+        (batch, self.writes)
     }
-}
-
-/// Groups events by revision; writes are in the order of their revisions.
-fn group(writes: Vec<Write>) -> Vec<RevisionEvents> {
-    let mut revisions: Vec<RevisionEvents> = Vec::with_capacity(writes.len());
-    for Write { event, .. } in writes {
-        let revision = event.entry.revision;
-        match revisions.last_mut() {
-            Some(last) if last.revision == revision => last.events.push(event),
-            _ => revisions.push(RevisionEvents { revision, events: vec![event] }),
-        }
-    }
-    revisions
 }
 
 /// Whether to continue a visit.

@@ -1,6 +1,7 @@
 //! The engine's public interface: open, write, read.
 
 use std::cell::Cell;
+use std::convert::identity;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
@@ -95,7 +96,7 @@ impl Engine {
     /// [`Error::Compacted`] if versions at `at` may be gone. Environment and corruption errors.
     pub fn get(&self, family: Family, key: &[u8], at: ReadPoint) -> Result<Option<Record>> {
         let state = self.tree.state.load();
-        match self.find(&state, family, key, at, Fill::FromDisk)? {
+        match self.find(&state, family, key, at, Fill::FromDisk, identity)? {
             Lookup::Found(record) => Ok(record),
             Lookup::Absent | Lookup::NeedsIo(_) => Ok(None),
         }
@@ -111,7 +112,22 @@ impl Engine {
         key: &[u8],
         at: ReadPoint,
     ) -> Result<Cached<Option<Record>>> {
-        Ok(match self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly)? {
+        self.get_cached_with(family, key, at, identity)
+    }
+
+    /// Like [`Engine::get_cached`], but passes a value through `detach` unless it is from the row
+    /// cache. A row holds only its own key and value; other values may keep a block in memory.
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn get_cached_with(
+        &self,
+        family: Family,
+        key: &[u8],
+        at: ReadPoint,
+        detach: impl FnOnce(Bytes) -> Bytes,
+    ) -> Result<Cached<Option<Record>>> {
+        Ok(match self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly, detach)? {
             Lookup::Found(record) => Cached::Answer(record),
             Lookup::Absent => Cached::Answer(None),
             Lookup::NeedsIo(_) => Cached::NeedsIo,
@@ -157,7 +173,11 @@ impl Engine {
             (Fill::FromDisk, Some(stand_in)) => Fill::SparingLong(stand_in),
             (fill, _) => fill,
         };
-        get_many(keys, |key, fill| self.find(&state, family, key, at, sparing(fill)), keep)
+        get_many(
+            keys,
+            |key, fill| self.find(&state, family, key, at, sparing(fill), identity),
+            keep,
+        )
     }
 
     /// Like [`Engine::multi_get`], for a result of bounded size: `fits` gets the length of each
@@ -179,7 +199,7 @@ impl Engine {
             if is_full.get() {
                 return Ok(Lookup::Absent);
             }
-            let found = self.find(&state, family, key, at, fill)?;
+            let found = self.find(&state, family, key, at, fill, identity)?;
             if let Lookup::Found(Some(record)) = &found {
                 is_full.set(!fits(key.len() + record.value.len()));
             }
@@ -458,6 +478,7 @@ impl Engine {
         key: &[u8],
         at: ReadPoint,
         fill: Fill,
+        detach: impl FnOnce(Bytes) -> Bytes,
     ) -> Result<Lookup> {
         check_floor(state, family, at)?;
         let seq_max = at.seq_max(family);
@@ -467,7 +488,11 @@ impl Engine {
         {
             return Ok(Lookup::Found(Some(row)));
         }
-        search(state, family, key, hash, seq_max, fill)
+        let mut found = search(state, family, key, hash, seq_max, fill)?;
+        if let Lookup::Found(Some(record)) = &mut found {
+            record.value = detach(std::mem::take(&mut record.value));
+        }
+        Ok(found)
     }
 }
 

@@ -4,6 +4,9 @@
 pub const KEY_BYTES_MAX: usize = 16 * 1024;
 /// Longest value, bytes; room for a client's value and the state machine's header.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Longest value that a write copies, bytes. Longer ones stay in the `Bytes` they came in; copying
+/// them would cost more than sharing.
+pub const VALUE_COPIED_BYTES_MAX: usize = 4 * 1024;
 /// Longest content of any block of a table file, bytes: one record of the largest kind fits, and
 /// so does the index of the largest table.
 pub const BLOCK_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -11,9 +11,11 @@
 //! * A change that concerns many keys begins another set, in the state that readers load. The rows
 //!   of the old set stay until they are evicted.
 
+use std::iter::repeat_n;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use holdfast_env::sync::Mutex;
 use holdfast_model::Revision;
 
@@ -100,7 +102,6 @@ impl Rows {
         if self.shards.is_empty() {
             return;
         }
-        let mut row = Vec::new();
         for operation in batch.operations().iter().filter(|o| o.family == Family::Data) {
             let Operation { key, seq, ordinal, value, .. } = operation;
             let Some((shard, tag)) = self.place(set, key_hash(Family::Data, key)) else { return };
@@ -109,15 +110,14 @@ impl Rows {
                 shard.lock().remove(tag);
                 continue;
             };
-            row.clear();
-            row.reserve(HEADER_BYTES + key.len() + value.len());
-            row.extend_from_slice(&set.0.to_le_bytes());
-            row.extend_from_slice(&seq.to_le_bytes());
-            row.extend_from_slice(&ordinal.to_le_bytes());
-            row.extend_from_slice(&(key.len() as u32).to_le_bytes());
-            row.extend_from_slice(key);
-            row.extend_from_slice(value);
-            let row = row.as_slice().into();
+            let mut row: Arc<[u8]> = repeat_n(0, HEADER_BYTES + key.len() + value.len()).collect();
+            let mut rest = Arc::make_mut(&mut row);
+            rest.put_u64_le(set.0);
+            rest.put_u64_le(*seq);
+            rest.put_u32_le(*ordinal);
+            rest.put_u32_le(key.len() as u32);
+            rest.put_slice(key);
+            rest.put_slice(value);
             shard.lock().insert(tag, row);
         }
     }

@@ -25,7 +25,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
-use holdfast_kv::{LockGrant, ReadPoint, Reader, RevisionEvents};
+use holdfast_kv::{Event, LockGrant, ReadPoint, Reader, RevisionEvents};
 use holdfast_model::Revision;
 use holdfast_runtime::{BoxFuture, Pool};
 use tokio::sync::{mpsc, oneshot};
@@ -171,8 +171,8 @@ impl State {
         }
     }
 
-    fn interested(&self, revision: &RevisionEvents) -> Vec<u64> {
-        let by_key = revision.events.iter().filter_map(|e| self.by_key.get(&e.entry.key)).flatten();
+    fn interested(&self, events: &[Event]) -> Vec<u64> {
+        let by_key = events.iter().filter_map(|e| self.by_key.get(&e.entry.key)).flatten();
         let mut ids: Vec<_> = self.ranges.iter().chain(by_key).copied().collect();
         ids.sort_unstable();
         ids.dedup();
@@ -206,13 +206,13 @@ impl Hub {
         self.wakes_many.load(Ordering::Relaxed)
     }
 
-    /// Publishes the events and lock grants of an apply. Never waits.
-    pub fn publish(&self, events: &[RevisionEvents], grants: Vec<LockGrant>, point: ReadPoint) {
+    /// Publishes the events of an apply, in order of revision, and its lock grants. Never waits.
+    pub fn publish(&self, events: &[Event], grants: Vec<LockGrant>, point: ReadPoint) {
         let mut state = self.state.lock();
         let mut reached = 0;
         if !state.live.is_empty() {
-            for revision in events {
-                reached += self.deliver(&mut state, revision);
+            for (number, events) in Event::by_revision(events) {
+                reached += self.deliver(&mut state, number, events);
             }
         }
         self.wakes_many.store(reached >= MANY_WATCHES, Ordering::Relaxed);
@@ -229,16 +229,15 @@ impl Hub {
     }
 
     /// Adds a revision to the buffers of the watches that want it; returns their number.
-    fn deliver(&self, state: &mut State, revision: &RevisionEvents) -> usize {
-        let interested = state.interested(revision);
+    fn deliver(&self, state: &mut State, number: Revision, events: &[Event]) -> usize {
+        let interested = state.interested(events);
         if interested.is_empty() {
             return 0;
         }
         let mut live = interested.iter().filter_map(|id| state.live.get(id));
         let previous = live.any(|live| live.filter.previous);
-        let number = revision.revision;
         let room = self.history.live_room();
-        let revision = SharedRevision::detached(revision, previous, &self.buffered, room);
+        let revision = SharedRevision::detached(number, events, previous, &self.buffered, room);
         let by_key = ByKey::new(&revision);
         let before_it = Revision(number.0 - 1);
         let mut reached = 0;

@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use holdfast_kv::{At, Entry, Error, Event, EventKind, Previous, Reader, RevisionEvents};
+use holdfast_model::Revision;
 
 use crate::filter::WatchFilter;
 
@@ -33,14 +34,14 @@ pub(crate) struct Outline {
 
 impl Outline {
     /// Copies a whole revision, so that it keeps no memory alive but its own.
-    pub(crate) fn copy(revision: &RevisionEvents) -> Self {
-        Self { revision: detached(revision), is_bare: false }
+    pub(crate) fn copy(revision: Revision, events: &[Event]) -> Self {
+        Self { revision: detached(revision, events), is_bare: false }
     }
 
     /// Leaves out the long values if the revision is large.
     pub(crate) fn bare(mut revision: RevisionEvents) -> Self {
         let mut is_bare = false;
-        if is_large(&revision) {
+        if is_large(&revision.events) {
             for event in &mut revision.events {
                 is_bare |= leave_out(event);
             }
@@ -61,7 +62,7 @@ impl Outline {
 
     /// Returns a copy that keeps no memory alive but its own.
     pub(crate) fn detached(&self) -> Self {
-        Self { revision: detached(&self.revision), ..*self }
+        Self { revision: detached(self.revision.revision, &self.revision.events), ..*self }
     }
 
     /// Whether long values were left out.
@@ -103,8 +104,8 @@ impl Outline {
 }
 
 /// Whether a revision has so many bytes that few of its kind may wait in memory.
-pub(crate) fn is_large(revision: &RevisionEvents) -> bool {
-    revision.weight() >= LARGE_BYTES
+pub(crate) fn is_large(events: &[Event]) -> bool {
+    Event::weight_of(events) >= LARGE_BYTES
 }
 
 /// Leaves out the long values of an event; returns whether one was written by it.
@@ -153,8 +154,8 @@ pub(crate) fn fill_previous(
 ///
 /// The events that apply publishes are slices of the entry they came in, or of a block they were
 /// read from. An event of a few bytes that waits for its watcher would keep a mebibyte alive.
-fn detached(revision: &RevisionEvents) -> RevisionEvents {
-    let events = revision.events.iter().map(|event| Event {
+fn detached(revision: Revision, events: &[Event]) -> RevisionEvents {
+    let events = events.iter().map(|event| Event {
         kind: event.kind,
         entry: detached_entry(&event.entry),
         previous: match &event.previous {
@@ -162,7 +163,7 @@ fn detached(revision: &RevisionEvents) -> RevisionEvents {
             other => other.clone(),
         },
     });
-    RevisionEvents { revision: revision.revision, events: events.collect() }
+    RevisionEvents { revision, events: events.collect() }
 }
 
 fn detached_entry(entry: &Entry) -> Entry {
@@ -190,7 +191,7 @@ mod tests {
         let stored = Entry { key: entry.slice(..3), value: entry.slice(3..99), ..Entry::default() };
         let revision = put(stored.clone(), Previous::Loaded(Some(stored.clone())));
         drop(stored);
-        let held = detached(&revision);
+        let held = detached(revision.revision, &revision.events);
         assert_eq!(held, revision);
         drop(revision);
         assert!(entry.try_into_mut().is_ok(), "nothing else holds it");

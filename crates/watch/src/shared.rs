@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_kv::{Event, EventKind, Previous, RevisionEvents};
+use holdfast_model::Revision;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::filter::WatchFilter;
@@ -42,22 +43,26 @@ impl SharedRevision {
         Arc::new(Self { outline, bytes, buffered: buffered.clone(), room })
     }
 
-    /// Returns a copy of `revision` that keeps no memory alive but its own, with the previous
+    /// Returns a copy of `events` that keeps no memory alive but its own, with the previous
     /// versions only if `previous`. A large revision is only outlined if `room` has none for it.
     pub(crate) fn detached(
-        revision: &RevisionEvents,
+        revision: Revision,
+        events: &[Event],
         previous: bool,
         buffered: &Arc<AtomicUsize>,
         room: &Arc<Semaphore>,
     ) -> Arc<Self> {
         let take = || {
-            let bytes = u32::try_from(revision.weight()).unwrap_or(u32::MAX);
+            let bytes = u32::try_from(Event::weight_of(events)).unwrap_or(u32::MAX);
             room.clone().try_acquire_many_owned(bytes)
         };
-        let (mut outline, room) = match is_large(revision).then(take) {
-            None => (Outline::copy(revision), None),
-            Some(Ok(room)) => (Outline::copy(revision), Some(Arc::new(room))),
-            Some(Err(_)) => (Outline::bare(revision.clone()).detached(), None),
+        let (mut outline, room) = match is_large(events).then(take) {
+            None => (Outline::copy(revision, events), None),
+            Some(Ok(room)) => (Outline::copy(revision, events), Some(Arc::new(room))),
+            Some(Err(_)) => {
+                let whole = RevisionEvents { revision, events: events.to_vec() };
+                (Outline::bare(whole).detached(), None)
+            }
         };
         if !previous {
             let events = &mut outline.revision.events;
@@ -144,7 +149,7 @@ impl<'a> ByKey<'a> {
         };
         let SharedRevision { outline, buffered, room, .. } = &**self.revision;
         let part = outline.of(events.into_iter().map(copy).collect());
-        let room = room.clone().filter(|_| is_large(&part.revision));
+        let room = room.clone().filter(|_| is_large(&part.revision.events));
         SharedRevision::new(part, buffered, room)
     }
 }

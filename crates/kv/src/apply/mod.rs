@@ -23,7 +23,7 @@ mod transaction;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use holdfast_lsm::{Batch, Family, ReadPoint};
 use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_model::{RangeEpoch, Revision};
@@ -42,7 +42,7 @@ pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
 
 use crate::{
-    Alarm, Error, LockGrant, LogPosition, Outcome, RangeConfig, Refusal, Result, RevisionEvents,
+    Alarm, Error, Event, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig, Refusal, Result,
 };
 
 /// Deletions of at least this many records of an internal family use one range tombstone.
@@ -101,8 +101,6 @@ pub(crate) struct Applier<'a> {
     lag_ms: Option<i64>,
     /// The size of the live data before these entries.
     tally: Tally,
-    /// Buffer for the bytes of an operation while it is hashed.
-    scratch: BytesMut,
 }
 
 /// The effects of entries, ready for the engine, watchers and waiting callers.
@@ -111,7 +109,7 @@ pub(crate) struct Changes {
     pub point: ReadPoint,
     pub lag_ms: Option<i64>,
     pub tally: Tally,
-    pub events: Vec<RevisionEvents>,
+    pub events: Vec<Event>,
     pub grants: Vec<LockGrant>,
     pub config: Option<RangeConfig>,
     pub compacted: Option<Revision>,
@@ -157,7 +155,6 @@ impl<'a> Applier<'a> {
             remembered: None,
             lag_ms,
             tally,
-            scratch: BytesMut::new(),
         }
     }
 
@@ -173,7 +170,7 @@ impl<'a> Applier<'a> {
         let clock_ms = self.work.clock_ms;
         let point = ReadPoint { revision, index: last.index, clock_ms };
         let tally = self.tally.after(self.work.live_change()?);
-        let record = applied_record(last, point, self.lag_ms, tally);
+        let record = applied_record(&mut self.work.arena, last, point, self.lag_ms, tally);
         self.work.set(Family::Meta, APPLIED, Some(record));
         if let Some((position, membership)) = membership {
             let record = membership_record(*position, membership);
@@ -223,7 +220,7 @@ impl<'a> Applier<'a> {
         &mut self,
         envelope: Envelope,
         index: u64,
-    ) -> Result<(Vec<Vec<Outcome>>, Vec<Revision>)> {
+    ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
         self.index = index;
         self.lag_ms = envelope.lag_ms.or(self.lag_ms);
         if envelope.stamp_ms > self.work.clock_ms {
@@ -232,7 +229,7 @@ impl<'a> Applier<'a> {
         }
         let answers = if self.is_answered { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
-            (Vec::with_capacity(answers), Vec::with_capacity(answers));
+            (PerCommand::with_capacity(answers), PerCommand::with_capacity(answers));
         for command in envelope.commands {
             let (outcome, revision) = self.command(command)?;
             if self.is_answered {
@@ -249,11 +246,27 @@ impl<'a> Applier<'a> {
         self.remembered = None;
         let outcomes = match session {
             Some(tag) => self.in_session(&tag, items, user.as_ref())?,
-            None => outcomes_of(items, |item| self.item(item, user.as_ref()))?,
+            None => self.each(items, |applier, item| applier.item(item, user.as_ref()))?,
         };
         // A retry gets the revision of the first attempt.
         let remembered = self.remembered.filter(|_| outcomes.len() == 1);
         Ok((outcomes, remembered.unwrap_or(self.work.revision)))
+    }
+
+    /// Applies each item; returns their outcomes if callers get them.
+    fn each(
+        &mut self,
+        items: Vec<Item>,
+        mut apply: impl FnMut(&mut Self, Item) -> Result<Outcome>,
+    ) -> Result<Vec<Outcome>> {
+        let mut outcomes = Vec::with_capacity(if self.is_answered { items.len() } else { 0 });
+        for item in items {
+            let outcome = apply(self, item)?;
+            if self.is_answered {
+                outcomes.push(outcome);
+            }
+        }
+        Ok(outcomes)
     }
 
     fn item(&mut self, item: Item, user: Option<&User>) -> Result<Outcome> {
@@ -336,18 +349,6 @@ impl<'a> Applier<'a> {
         self.work.revision = Revision(self.work.revision.0 + 1);
         self.work.revision
     }
-}
-
-/// Applies each item. Most commands have one, and `collect` would allocate room for four outcomes.
-fn outcomes_of(
-    items: Vec<Item>,
-    mut apply: impl FnMut(Item) -> Result<Outcome>,
-) -> Result<Vec<Outcome>> {
-    let mut outcomes = Vec::with_capacity(items.len());
-    for item in items {
-        outcomes.push(apply(item)?);
-    }
-    Ok(outcomes)
 }
 
 /// Converts an early end into the outcome or the error it stands for.

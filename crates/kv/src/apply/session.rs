@@ -5,7 +5,7 @@ use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Applier, Step, Stop, outcomes_of, settle};
+use super::{Applier, Step, Stop, settle};
 use crate::auth::AuthRefusal;
 use crate::command::{
     Item, Operation, SessionClose, SessionKeepAlive, SessionOpen, SessionTag, User,
@@ -62,7 +62,7 @@ impl Applier<'_> {
             Ok(client)
         });
         match admitted {
-            Ok(client) => outcomes_of(items, |item| self.tagged_item(client, item, user)),
+            Ok(client) => self.each(items, |applier, item| applier.tagged_item(client, item, user)),
             Err(refusal) => Ok(items.iter().map(|_| Outcome::Refused(refusal)).collect()),
         }
     }
@@ -104,10 +104,10 @@ impl Applier<'_> {
 
     /// Returns the identity of an operation's payload: a hash of its bytes.
     fn payload(&mut self, operation: &Operation) -> u64 {
-        self.scratch.clear();
-        self.scratch.reserve(operation.encoded_len());
-        operation.encode(&mut self.scratch);
-        xxh3_64(&self.scratch)
+        self.work.arena.lend(operation.encoded_len(), |buffer| {
+            operation.encode(buffer);
+            xxh3_64(buffer)
+        })
     }
 
     pub(super) fn session_open(

@@ -177,7 +177,8 @@ pub struct SessionTag {
 impl SessionTag {
     /// Returns the tag of `client` with its watermark.
     pub fn new(client: ClientId, watermark: u64) -> Self {
-        Self { client: Bytes::copy_from_slice(&client.to_bytes()), watermark }
+        // Encoding clones it, for which a copy would allocate once more.
+        Self { client: Bytes::from_owner(client.to_bytes()), watermark }
     }
 
     /// Returns the client's id; `None` if the bytes are not an id.

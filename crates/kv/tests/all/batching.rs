@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use prost::Message;
 
 use crate::stream::{Step, cases, stream};
-use crate::world::{World, configure, open_tiny, position, run_jobs};
+use crate::world::{World, configure, open_tiny, position, revisions_of, run_jobs};
 
 /// Returns the log of a stream: commands with equal stamps may share an entry, at most
 /// `pack` of them.
@@ -48,8 +48,8 @@ fn log(steps: &[Step], pack: usize) -> Vec<LogEntry> {
 fn told(results: Vec<ApplyResult>) -> (Vec<Outcome>, Vec<RevisionEvents>, Vec<String>) {
     let mut told = (Vec::new(), Vec::new(), Vec::new());
     for result in results {
+        told.1.extend(revisions_of(&result));
         told.0.extend(result.outcomes.into_iter().flatten().flatten());
-        told.1.extend(result.events);
         told.2.extend(result.grants.iter().map(|grant| format!("{grant:?}")));
     }
     told

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_kv::command::*;
-use holdfast_kv::{Mutation, Operation, Outcome, Refusal, RevisionEvents};
+use holdfast_kv::{Event, Mutation, Operation, Outcome, Previous, Refusal};
 use holdfast_model::ClientId;
 use holdfast_model::limits::{
     BATCH_OPERATIONS_MAX, RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SESSION_UNANSWERED_MAX,
@@ -173,10 +173,10 @@ fn long_values_are_not_held_while_their_keys_are_changed() {
     for command in changes {
         let envelope = world.envelope(vec![command]);
         let events = world.apply(vec![envelope]).events;
-        let changed: usize = events.iter().map(|revision| revision.events.len()).sum();
-        let held: usize = events.iter().map(RevisionEvents::weight).sum();
+        let changed = events.len();
+        let held = Event::weight_of(&events);
         assert!(changed >= 5 && held < 100_000, "{held} bytes for {changed} changes");
-        let first = &events[0].events[0];
+        let first = &events[0];
         let previous = world.reader().previous(first).unwrap().expect("a version before");
         assert_eq!(previous.value.len(), 1 << 20, "watchers can still read it");
     }
@@ -222,7 +222,7 @@ fn short_values_are_held_up_to_a_bound_while_their_keys_are_changed() {
     let command = |from| Command::batch((from..from + 100).map(delete));
     let envelope = world.envelope((0..2_000).step_by(100).map(command).collect());
     let result = world.apply(vec![envelope]);
-    let held: usize = result.events.iter().map(RevisionEvents::weight).sum();
+    let held = Event::weight_of(&result.events);
     assert!(held < 16 << 20, "{held} bytes");
     for outcome in result.outcomes[0].iter().map(|outcomes| &outcomes[99]) {
         let Outcome::Applied(Mutation { previous: Some(previous), .. }) = outcome else {
@@ -230,7 +230,36 @@ fn short_values_are_held_up_to_a_bound_while_their_keys_are_changed() {
         };
         assert_eq!(previous.value, value, "callers are told what they asked for");
     }
-    let last = &result.events.last().unwrap().events[0];
+    let last = result.events.last().unwrap();
     let previous = world.reader().previous(last).unwrap().expect("a version before");
     assert_eq!(previous.value, value, "watchers can still read it");
+}
+
+#[test]
+fn a_short_previous_value_keeps_no_block_in_memory() {
+    let put = |key: &'static str, bytes| Put {
+        key: key.into(),
+        value: vec![7; bytes].into(),
+        ..Put::default()
+    };
+    for (bytes, is_cached) in [(1_100, false), (1_100, true), (2 << 10, false), (2 << 10, true)] {
+        let mut world = World::new();
+        world.command(Command::batch(["a", "b"].map(|key| put(key, bytes).into())));
+        world.flush();
+        let mut world = world.after_power_cut(1);
+        if is_cached {
+            world.one(put("b", bytes));
+        }
+        let envelope = world.envelope(vec![Command::single(put("a", 1))]);
+        let envelope = prost::Message::encode_to_vec(&envelope);
+        world.append(holdfast_kv::Kind::Normal(envelope.into()));
+        let mut prepared = world.machine.prepare(&world.log[world.log.len() - 1..]).unwrap();
+        let cold = prepared.take_cold(1);
+        assert_eq!(cold.is_empty(), is_cached);
+        cold.into_iter().for_each(|part| prepared.warm(part.read().unwrap()));
+        let events = world.machine.apply_prepared(prepared, 0).unwrap().events;
+        let Previous::Loaded(Some(previous)) = &events[0].previous else { panic!("{events:?}") };
+        assert_eq!(previous.value.len(), bytes);
+        assert!(previous.value.is_unique(), "{bytes} bytes, cached: {is_cached}");
+    }
 }

@@ -369,12 +369,11 @@ proptest! {
             let envelope = world.envelope(vec![command]);
             let result = world.apply(vec![envelope]);
             prop_assert_eq!(&result.outcomes[0][0][0], &expected);
-            let seen: Vec<(EventKind, Bytes)> = (result.events.iter())
-                .flat_map(|revision| &revision.events)
-                .map(|event| (event.kind, event.entry.key.clone()))
-                .collect();
+            let seen: Vec<(EventKind, Bytes)> =
+                result.events.iter().map(|event| (event.kind, event.entry.key.clone())).collect();
             prop_assert_eq!(seen, events);
-            prop_assert!(result.events.len() <= 1, "a transaction is one revision");
+            let revisions = crate::world::revisions_of(&result).len();
+            prop_assert!(revisions <= 1, "a transaction is one revision");
             let page = world.reader().scan(&ScanRequest::new("", "")).unwrap();
             let keys: Vec<Entry> = model.states.last().unwrap().values().cloned().collect();
             prop_assert_eq!(page.entries, keys);

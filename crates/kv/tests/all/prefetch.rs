@@ -10,7 +10,7 @@ use holdfast_kv::command::{
     LockAcquire, LockRelease, Put, RangeRead, Renew, SessionOpen, SessionTag, Txn, TxnOperation,
     TxnStep,
 };
-use holdfast_kv::{Command, Item, Kind, Operation, Outcome};
+use holdfast_kv::{Command, Item, Kind, Operation, Outcome, PerCommand, PerEntry};
 use holdfast_model::LeaseId;
 use prost::Message;
 
@@ -372,7 +372,7 @@ fn long_values(leased: u64) -> World {
 }
 
 /// Applies an entry like a replica: what is cold is read before.
-fn apply_prepared(world: &mut World, operation: &Operation) -> Vec<Vec<Vec<Outcome>>> {
+fn apply_prepared(world: &mut World, operation: &Operation) -> PerEntry<PerCommand<Vec<Outcome>>> {
     append(world, vec![operation.clone()]);
     let mut prepared =
         world.machine.prepare(&world.log[world.log.len() - 1..]).expect("it is read");

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_kv::command::{Command, Configure, Envelope};
 use holdfast_kv::{
-    ApplyResult, Kind, LogEntry, LogPosition, Outcome, Reader, StateMachine, record_expires_at_ms,
+    ApplyResult, Event, Kind, LogEntry, LogPosition, Outcome, Reader, RevisionEvents, StateMachine,
+    record_expires_at_ms,
 };
 use holdfast_lsm::{Completed, Engine, EngineOptions, ExpiresAt, Shared, SharedOptions, Staging};
 use holdfast_model::{History, KeyspaceId, LogIndex, RangeEpoch, RangeId, ReplicaId, Span, Term};
@@ -170,4 +171,12 @@ pub fn configure(span: Span, epoch: u64, history: History) -> Configure {
 
 pub fn position(index: u64) -> LogPosition {
     LogPosition { term: Term(1), leader: ReplicaId(1_000), index: LogIndex(index) }
+}
+
+/// Returns the events of a result as history has them: by revision.
+pub fn revisions_of(result: &ApplyResult) -> Vec<RevisionEvents> {
+    let revisions = Event::by_revision(&result.events);
+    revisions
+        .map(|(revision, events)| RevisionEvents { revision, events: events.to_vec() })
+        .collect()
 }

@@ -29,11 +29,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_env::sync::{AtomicPtr, Ordering as Sync};
 
+use crate::limits::VALUE_COPIED_BYTES_MAX;
 use crate::memtable::arena::{ALIGN, Arena, ChunkPool};
 use crate::prefetch::prefetch;
-
-/// Longer values stay in the `Bytes` they came in; copying them would cost more than sharing.
-const INLINE_BYTES_MAX: usize = 4 * 1024;
 
 /// Length of a line of the processor's cache.
 const LINE_BYTES: usize = 64;
@@ -347,7 +345,7 @@ impl Nodes {
         let height = next.len();
         let (kind, inline): (u8, &[u8]) = match value {
             None => (KIND_TOMBSTONE, &[]),
-            Some(value) if value.len() <= INLINE_BYTES_MAX => (KIND_INLINE, value),
+            Some(value) if value.len() <= VALUE_COPIED_BYTES_MAX => (KIND_INLINE, value),
             Some(_) => (KIND_SHARED, &[]),
         };
         let shared_bytes = if kind == KIND_SHARED { size_of::<Bytes>() } else { 0 };

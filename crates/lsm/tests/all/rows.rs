@@ -221,3 +221,21 @@ fn scans_of_other_keys_do_not_bring_a_memtable_into_the_cache() {
     flush(&engine);
     assert_eq!(node.cached_bytes(), 0);
 }
+
+#[test]
+fn every_value_but_that_of_a_row_is_detached() {
+    for (row_cache_bytes, expected) in [(1 << 20, "stored"), (0, "detached")] {
+        let engine = Node::new(row_cache_bytes).open("/engine");
+        let check = || {
+            let detach = |_| Bytes::from("detached");
+            let found = engine.get_cached_with(Family::Data, b"key", engine.read_point(), detach);
+            let Ok(Cached::Answer(Some(record))) = found else { panic!("{found:?}") };
+            assert_eq!(record.value, expected);
+        };
+        put(&engine, "key", "stored");
+        check();
+        flush(&engine);
+        get(&engine, "key");
+        check();
+    }
+}

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use holdfast_kv::Outcome;
+use holdfast_kv::{Outcome, PerCommand};
 use holdfast_lsm::ReadPoint;
 use holdfast_model::{NodeId, ReplicaId, Revision};
 use openraft::raft::responder::Responder;
@@ -82,9 +82,9 @@ pub struct RaftNode(pub(crate) NodeId);
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     /// Outcomes per command and item; empty for blanks and memberships.
-    pub(crate) outcomes: Vec<Vec<Outcome>>,
+    pub(crate) outcomes: PerCommand<Vec<Outcome>>,
     /// The newest revision after each command.
-    pub(crate) revisions: Vec<Revision>,
+    pub(crate) revisions: PerCommand<Revision>,
     /// The read point of the batch the entry was applied in.
     pub(crate) point: ReadPoint,
     /// The range's epoch after it.

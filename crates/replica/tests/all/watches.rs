@@ -81,8 +81,8 @@ impl Busy {
             let entry = Entry { key: format!("k{i}").into(), revision, ..Entry::default() };
             Event { kind: EventKind::Delete, entry, previous: Previous::OnDemand }
         };
-        let events = RevisionEvents { revision, events: (0..keys).map(event).collect() };
-        self.hub.publish(&[events], Vec::new(), self.reader.point().at_revision(revision));
+        let events: Vec<_> = (0..keys).map(event).collect();
+        self.hub.publish(&events, Vec::new(), self.reader.point().at_revision(revision));
     }
 }
 

@@ -97,7 +97,7 @@ fn flush(world: &mut World, envelopes: &mut Vec<Envelope>, answers: &mut Vec<Str
     for outcome in result.outcomes.iter().flatten().flatten() {
         answers.push(show::outcome(outcome));
     }
-    answers.extend(result.events.iter().flat_map(show::events));
+    answers.extend(crate::world::revisions_of(&result).iter().flat_map(show::events));
     for grant in &result.grants {
         let (name, owner) = (show::text(&grant.name), show::text(&grant.owner));
         answers.push(format!("  grant {name} to {owner} token {}", grant.token));
