@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use holdfast_env::sync::{Condvar, Mutex, MutexGuard};
+use smallvec::SmallVec;
 
 use crate::error::{Error, Result};
 use crate::group::{Entry, GroupId, LogPosition, LogState};
@@ -124,7 +125,7 @@ impl Journal {
     /// [`Error::Full`](crate::Error::Full): nothing was queued; purge or wait, then retry. Other
     /// caller errors change nothing. After any error `done` is dropped without being called.
     pub fn append(&self, group: GroupId, entries: Vec<Entry>, done: Done) -> Result<()> {
-        self.append_waking(group, &entries, done, Wake::Now)
+        self.append_waking(group, &entries, &mut Some(done), Wake::Now)
     }
 
     /// Appends like [`Journal::append`], for a caller with more appends to come in a moment: the
@@ -134,8 +135,14 @@ impl Journal {
     /// release they are written when the next mark is due, some milliseconds later.
     ///
     /// # Errors
-    /// Those of [`Journal::append`].
-    pub fn append_held(&self, group: GroupId, entries: &[Entry], done: Done) -> Result<()> {
+    /// Those of [`Journal::append`], but `done` is taken only on success, and serves for a retry.
+    /// If it is `None`, an earlier callback of the group stays as it is.
+    pub fn append_held(
+        &self,
+        group: GroupId,
+        entries: &[Entry],
+        done: &mut Option<Done>,
+    ) -> Result<()> {
         self.append_waking(group, entries, done, Wake::AtRelease)
     }
 
@@ -152,7 +159,7 @@ impl Journal {
         &self,
         group: GroupId,
         entries: &[Entry],
-        done: Done,
+        done: &mut Option<Done>,
         wake: Wake,
     ) -> Result<()> {
         // The superseded callback is dropped here, after the lock was released.
@@ -264,6 +271,19 @@ impl Journal {
     /// log. [`Error::Corrupt`](crate::Error::Corrupt): the journal retired the group, as by
     /// [`Journal::retire_group`]; retire the replica.
     pub fn read(&self, group: GroupId, range: Range<u64>, bytes_max: u64) -> Result<Vec<Entry>> {
+        self.read_inline(group, range, bytes_max).map(SmallVec::into_vec)
+    }
+
+    /// Reads like [`Journal::read`], but allocates nothing for a single entry that is cached.
+    ///
+    /// # Errors
+    /// Those of [`Journal::read`].
+    pub fn read_inline(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> Result<SmallVec<[Entry; 1]>> {
         let plan = read::plan(&self.lock(), group, range, bytes_max)?;
         let read = plan.run();
         if read.as_ref().is_err_and(Error::is_corruption) {

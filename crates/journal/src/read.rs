@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::error::{At, Error, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition};
@@ -36,7 +37,7 @@ pub(crate) struct Stored {
 pub(crate) struct Plan {
     group: GroupId,
     stored: Vec<Stored>,
-    cached: Vec<Entry>,
+    cached: SmallVec<[Entry; 1]>,
     readings: BTreeMap<u32, Reading>,
 }
 
@@ -49,7 +50,7 @@ pub(crate) fn plan(
 ) -> Result<Plan> {
     let log = state.readable(group)?;
     let mut plan =
-        Plan { group, stored: Vec::new(), cached: Vec::new(), readings: BTreeMap::new() };
+        Plan { group, stored: Vec::new(), cached: SmallVec::new(), readings: BTreeMap::new() };
     let end = log.last_index().map_or(0, |last| last + 1).min(range.end);
     if range.start < log.first() && range.start < range.end {
         return Err(Error::Purged { group, first: log.first() });
@@ -85,11 +86,11 @@ impl Plan {
     }
 
     /// Reads and verifies the stored entries, and appends the cached ones.
-    pub(crate) fn run(self) -> Result<Vec<Entry>> {
+    pub(crate) fn run(self) -> Result<SmallVec<[Entry; 1]>> {
         if self.stored.is_empty() {
             return Ok(self.cached);
         }
-        let mut entries = Vec::with_capacity(self.stored.len() + self.cached.len());
+        let mut entries = SmallVec::with_capacity(self.stored.len() + self.cached.len());
         let mut rest = self.stored.as_slice();
         while let Some(first) = rest.first() {
             let (run, later) = rest.split_at(run_length(rest));

@@ -190,7 +190,7 @@ impl State {
         &mut self,
         group: GroupId,
         entries: &[Entry],
-        done: Done,
+        done: &mut Option<Done>,
         wake: Wake,
     ) -> Result<Option<Done>> {
         let next = Self::writable(&mut self.groups, &self.poisoned, group)?.next_index();
@@ -223,7 +223,7 @@ impl State {
             Wake::Now => self.queue.urge(),
             Wake::AtRelease => self.queue.urge_later(),
         }
-        Ok(self.queue.appended(group, done))
+        Ok(done.take().and_then(|done| self.queue.appended(group, done)))
     }
 
     /// Checks indexes and sizes; returns the record bytes of all entries and of the longest one.
@@ -294,7 +294,8 @@ impl State {
 
     /// Queues the committed positions that wait.
     pub(crate) fn queue_committed(&mut self) {
-        for group in std::mem::take(&mut self.committed_waits) {
+        // One by one, so that the set keeps its memory.
+        while let Some(group) = self.committed_waits.pop_first() {
             let position =
                 self.groups.get_mut(&group).filter(|state| !state.retired).and_then(|s| {
                     s.committed_waits = false;

@@ -9,14 +9,14 @@
 //! one as well. So they wait for the end of the sync, and a reactor takes up all of its own
 //! together.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use holdfast_env::lock::Mutex;
 use holdfast_journal::{Done, Entry, GroupId, Journal};
 use holdfast_runtime::{Handle, spawn_on, yield_now};
 use openraft::storage::IOFlushed;
 use smallvec::SmallVec;
+use tokio::sync::mpsc;
 
 use crate::raft::types::TypeConfig;
 
@@ -26,8 +26,8 @@ pub struct Landing(Option<Arc<Lane>>);
 
 struct Lane {
     reactor: Handle,
-    /// Whether a task is about to wake the journal's writer. Only the reactor uses it.
-    is_release_due: AtomicBool,
+    /// Tells the lane's task that the journal holds appends. That task ends with the lane.
+    held: mpsc::Sender<()>,
     /// Appends that are durable since the last sync. A lock, since the journal has a thread of its
     /// own.
     durable: Mutex<SmallVec<[IOFlushed<TypeConfig>; 1]>>,
@@ -38,8 +38,8 @@ impl Landing {
     ///
     /// # Panics
     /// On a second call.
-    pub fn on(journal: &Journal, reactors: impl IntoIterator<Item = Handle>) -> Vec<Self> {
-        let lane = |reactor| Arc::new(Lane::new(reactor));
+    pub fn on(journal: &Arc<Journal>, reactors: impl IntoIterator<Item = Handle>) -> Vec<Self> {
+        let lane = |reactor| Arc::new(Lane::new(reactor, Arc::downgrade(journal)));
         let lanes: Vec<_> = reactors.into_iter().map(lane).collect();
         let landings = lanes.iter().cloned().map(|lane| Self(Some(lane))).collect();
         journal.set_synced(move || lanes.iter().for_each(|lane| lane.land()));
@@ -52,24 +52,20 @@ impl Landing {
         Self(None)
     }
 
-    /// Appends like [`Journal::append`], together with all others of this turn of the reactor. Must
-    /// be called on the reactor.
+    /// Appends like [`Journal::append_held`], together with all others of this turn of the reactor.
+    /// Must be called on the reactor.
     pub(crate) fn append(
         &self,
-        journal: &Arc<Journal>,
+        journal: &Journal,
         group: GroupId,
         entries: &[Entry],
-        done: Done,
+        done: &mut Option<Done>,
     ) -> holdfast_journal::Result<()> {
-        let Some(lane) = &self.0 else { return journal.append(group, entries.to_vec(), done) };
         journal.append_held(group, entries, done)?;
-        if !lane.is_release_due.swap(true, Ordering::Relaxed) {
-            let (own, journal) = (lane.clone(), Arc::downgrade(journal));
-            spawn_on(&lane.reactor, async move {
-                yield_now().await;
-                own.is_release_due.store(false, Ordering::Relaxed);
-                journal.upgrade().inspect(|journal| journal.release());
-            });
+        match &self.0 {
+            // If the channel is full, the release is due already.
+            Some(lane) => drop(lane.held.try_send(())),
+            None => journal.release(),
         }
         Ok(())
     }
@@ -84,8 +80,10 @@ impl Landing {
 }
 
 impl Lane {
-    fn new(reactor: Handle) -> Self {
-        Self { reactor, is_release_due: AtomicBool::new(false), durable: Mutex::default() }
+    fn new(reactor: Handle, journal: Weak<Journal>) -> Self {
+        let (held, turns) = mpsc::channel(1);
+        spawn_on(&reactor, release_after(turns, journal));
+        Self { reactor, held, durable: Mutex::default() }
     }
 
     fn land(&self) {
@@ -101,10 +99,20 @@ impl Lane {
     }
 }
 
+/// Wakes the journal's writer at the end of each turn of the reactor in which it was appended to.
+async fn release_after(mut turns: mpsc::Receiver<()>, journal: Weak<Journal>) {
+    while turns.recv().await.is_some() {
+        yield_now().await;
+        // This release also covers the appends since the first one.
+        let _ = turns.try_recv();
+        journal.upgrade().inspect(|journal| journal.release());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::atomic::AtomicU64;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     use bytes::Bytes;
     use holdfast_env::sim::{SimClock, SimDisk, SimEntropy};
@@ -117,7 +125,7 @@ mod tests {
 
     #[tokio::test]
     async fn appends_are_reported_together_once_their_sync_has_ended() {
-        let lane = Arc::new(Lane::new(Handle::current()));
+        let lane = Arc::new(Lane::new(Handle::current(), Weak::new()));
         let landing = Landing(Some(lane.clone()));
         let mut reported = [(); 2].map(|()| {
             let (sender, reported) = TokioOneshot::channel();
@@ -154,7 +162,8 @@ mod tests {
         journal.set_wake(move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
-        let landing = Landing(Some(Arc::new(Lane::new(Handle::current()))));
+        let landing =
+            Landing(Some(Arc::new(Lane::new(Handle::current(), Arc::downgrade(&journal)))));
         for index in 0..3 {
             while !matches!(writer.step().unwrap(), Step::Idle { .. }) {}
             wakes.store(0, Ordering::Relaxed);
@@ -162,7 +171,7 @@ mod tests {
             let append = move |group| {
                 let position = LogPosition { index, ..LogPosition::default() };
                 let entries = vec![Entry { position, payload: Bytes::from("entry") }];
-                landing.append(&journal, group, &entries, Box::new(drop)).unwrap();
+                landing.append(&journal, group, &entries, &mut Some(Box::new(drop))).unwrap();
                 seen.load(Ordering::Relaxed)
             };
             assert_eq!(append(groups[0]), 0);
@@ -176,8 +185,19 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_task_of_a_lane_ends_with_it() {
+        let lane = Lane::new(Handle::current(), Weak::new());
+        let tasks = || Handle::current().metrics().num_alive_tasks();
+        yield_now().await;
+        assert_eq!(tasks(), 1);
+        drop(lane);
+        yield_now().await;
+        assert_eq!(tasks(), 0);
+    }
+
+    #[tokio::test]
     async fn an_append_that_is_alone_needs_no_turn_of_its_reactor() {
-        let lane = Arc::new(Lane::new(Handle::current()));
+        let lane = Arc::new(Lane::new(Handle::current(), Weak::new()));
         let (sender, mut reported) = TokioOneshot::channel();
         Landing(Some(lane.clone())).add(IOFlushed::signal(sender));
         lane.land();

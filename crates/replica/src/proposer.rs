@@ -17,6 +17,7 @@ use holdfast_runtime::{Deadline, Pool, sleep, timeout};
 use openraft::Instant;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
+use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::admission::{Admission, Permit, room_left};
@@ -101,6 +102,9 @@ struct Answer {
     sender: oneshot::Sender<Result<Committed, ProposeError>>,
     _permits: [Permit; 2],
 }
+
+/// The answers to the commands of one entry.
+type Answers = SmallVec<[Answer; 1]>;
 
 /// The callers' side of the proposer.
 #[derive(Clone)]
@@ -459,7 +463,7 @@ impl Packer {
             let _ = self.growth.look_again();
             if !self.has_room(first.command.len()).await {
                 let leader = self.leadership.leader().filter(|_| !self.leadership.is_leader());
-                answer_all(vec![first.answer], &ProposeError::NotLeader { leader });
+                answer_all([first.answer], &ProposeError::NotLeader { leader });
                 continue;
             }
             if self.lone < LONE_MIN {
@@ -514,12 +518,12 @@ impl Packer {
     }
 
     /// Packs `first` and the proposals that wait behind it, as many as one entry holds.
-    fn pack(&mut self, first: Box<Proposal>) -> Vec<Answer> {
+    fn pack(&mut self, first: Box<Proposal>) -> Answers {
         let entry_bytes_max = self.journal.entry_bytes_max();
         let bytes_max = entry_bytes_max.saturating_sub(ENTRY_HEAD_BYTES);
         // Half of the largest entry leaves room for the headers of many small commands.
         let together_max = ENTRY_BYTES_MAX.min(entry_bytes_max / 2);
-        let mut answers = Vec::new();
+        let mut answers = Answers::new();
         let mut keys_removed = 0u64;
         let mut next = Some(first);
         self.load.clear();
@@ -528,7 +532,7 @@ impl Packer {
             if proposal.command.len() > bytes_max {
                 let bytes = proposal.command.len();
                 let max = bytes_max;
-                answer_all(vec![proposal.answer], &ProposeError::TooLarge { bytes, max });
+                answer_all([proposal.answer], &ProposeError::TooLarge { bytes, max });
                 next = self.proposals.try_recv().ok();
                 continue;
             }
@@ -552,7 +556,7 @@ impl Packer {
         answers
     }
 
-    async fn write_entry(&mut self, answers: Vec<Answer>) {
+    async fn write_entry(&mut self, answers: Answers) {
         let Some((stamp_ms, lag_ms)) = self.leadership.stamp() else {
             self.load.clear();
             let leader = self.leadership.leader();
@@ -571,7 +575,7 @@ impl Packer {
 }
 
 /// Hands the outcomes of an entry to the callers that wait for them.
-fn distribute(answers: Vec<Answer>, result: WriteResult) {
+fn distribute(answers: Answers, result: WriteResult) {
     let response = match result {
         Ok(response) => response,
         Err(error) => return answer_all(answers, &error_of_write(&error)),
@@ -589,7 +593,7 @@ fn distribute(answers: Vec<Answer>, result: WriteResult) {
     }
 }
 
-fn answer_all(answers: Vec<Answer>, error: &ProposeError) {
+fn answer_all(answers: impl IntoIterator<Item = Answer>, error: &ProposeError) {
     for answer in answers {
         let _ = answer.sender.send(Err(error.clone()));
     }

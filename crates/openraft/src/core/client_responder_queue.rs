@@ -1,8 +1,13 @@
-// Changed by Holdfast: tests are left out.
+// Changed by Holdfast: see README.md.
 //! Queue of client responders indexed by log index, optimized for sequential
 //! insertion and range extraction.
 
 use std::collections::VecDeque;
+
+use smallvec::SmallVec;
+
+/// Responders that were drained, with their log indexes. A single one needs no allocation.
+pub(crate) type Drained<T> = SmallVec<[(u64, T); 1]>;
 
 /// Queue of client responders indexed by log index.
 ///
@@ -71,7 +76,7 @@ impl<T> ClientResponderQueue<T> {
     ///
     /// Returns matching responders and removes them from the queue.
     /// Not all indices in the range may have responders.
-    pub(crate) fn drain_upto(&mut self, last_index: u64) -> Vec<(u64, T)> {
+    pub(crate) fn drain_upto(&mut self, last_index: u64) -> Drained<T> {
         let end_pos = self.responders.partition_point(|(index, _)| *index <= last_index);
         self.responders.drain(0..end_pos).collect()
     }

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use holdfast_env::defect;
-use holdfast_env::lock::Mutex;
 use holdfast_journal::{Done, GroupId, Journal};
 use holdfast_kv::Envelope;
 use holdfast_runtime::{Pool, sleep};
@@ -37,6 +36,9 @@ const READ_BYTES_MAX: u64 = 4 * ENTRY_BYTES_MAX as u64;
 const STAMPED_ENTRIES_MAX: u64 = 64;
 /// Time an append waits before it tries a full journal again.
 const FULL_RETRY: Duration = Duration::from_millis(20);
+
+/// Entries of the journal that need no allocation. With many ranges, most entries come alone.
+type Few = [holdfast_journal::Entry; 1];
 
 /// The log of one replica. Clones read and write the same log.
 #[derive(Clone)]
@@ -66,19 +68,24 @@ impl LogStore {
     /// Returns the stored entries of `[start, end)`, from the first one that is not purged: as many
     /// as fit into `bytes_max`, but at least one.
     fn read(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let read = match self.journal.read(self.group, start..end, bytes_max) {
+        let stored = self.read_encoded(start, end, bytes_max)?;
+        let mut entries = Vec::with_capacity(stored.len());
+        for entry in stored {
+            entries.push(decode(entry)?);
+        }
+        Ok(entries)
+    }
+
+    /// Reads like [`LogStore::read`], and leaves the entries as the journal has them.
+    fn read_encoded(&self, start: u64, end: u64, bytes_max: u64) -> io::Result<SmallVec<Few>> {
+        let read = match self.journal.read_inline(self.group, start..end, bytes_max) {
             Err(holdfast_journal::Error::Purged { first, .. }) if first < end => {
-                self.journal.read(self.group, first..end, bytes_max)
+                self.journal.read_inline(self.group, first..end, bytes_max)
             }
-            Err(holdfast_journal::Error::Purged { .. }) => Ok(Vec::new()),
+            Err(holdfast_journal::Error::Purged { .. }) => Ok(SmallVec::new()),
             read => read,
         };
-        let entries = read.map_err(|e| self.failed(e))?;
-        let decode = |entry: holdfast_journal::Entry| {
-            let payload = codec::decode_payload(entry.payload).map_err(io::Error::other)?;
-            Ok(Entry { log_id: codec::from_journal(entry.position), payload })
-        };
-        entries.into_iter().map(decode).collect()
+        read.map_err(|e| self.failed(e))
     }
 
     /// Waits until the record handed to `submit` is durable.
@@ -106,6 +113,11 @@ impl LogStore {
             false => Ok(()),
         }
     }
+}
+
+fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
+    let payload = codec::decode_payload(entry.payload).map_err(io::Error::other)?;
+    Ok(Entry { log_id: codec::from_journal(entry.position), payload })
 }
 
 /// Returns range time as the newest entries show it, back to the last one that records how far it
@@ -147,11 +159,7 @@ impl LogStore {
     /// calls it on its own thread, and only for the newest append of a sync: completions are
     /// watermarks. While it waits there it keeps nothing of the replica alive, since that would
     /// keep the journal alive.
-    fn completion(
-        &self,
-        flushed: Option<Arc<Mutex<Option<IOFlushed<TypeConfig>>>>>,
-        last: Option<u64>,
-    ) -> Done {
+    fn completion(&self, flushed: Option<IOFlushed<TypeConfig>>, last: Option<u64>) -> Done {
         let health = Arc::downgrade(&self.health);
         let tail = Arc::downgrade(&self.tail);
         let last = last.unwrap_or(0);
@@ -162,7 +170,7 @@ impl LogStore {
             {
                 health.untrustworthy_disk(&format!("journal: {error}"));
             }
-            let Some(flushed) = flushed.and_then(|flushed| flushed.lock().take()) else { return };
+            let Some(flushed) = flushed else { return };
             match (result, tail.upgrade()) {
                 (Ok(()), Some(tail)) => {
                     tail.synced(last, flushed).into_iter().for_each(|due| landing.add(due));
@@ -185,7 +193,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // Only apply reads this way, so all entries before these are applied.
         let needed = self.tail.first_lacking().map_or(start, |lacking| lacking.min(start));
         self.journal.uncache_below(self.group, needed);
-        Chunks { log: self, next: start, end, chunk: Vec::new().into_iter() }
+        Chunks { log: self, next: start, end, chunk: SmallVec::new().into_iter() }
     }
 
     async fn try_get_log_entries<R>(&mut self, range: R) -> Result<Vec<Entry>, io::Error>
@@ -276,7 +284,7 @@ struct Chunks<'a> {
     log: &'a LogStore,
     next: u64,
     end: u64,
-    chunk: std::vec::IntoIter<Entry>,
+    chunk: smallvec::IntoIter<Few>,
 }
 
 impl Stream for Chunks<'_> {
@@ -287,9 +295,9 @@ impl Stream for Chunks<'_> {
         _: &mut std::task::Context<'_>,
     ) -> std::task::Poll<Option<Self::Item>> {
         if self.chunk.as_slice().is_empty() && self.next < self.end {
-            match self.log.read(self.next, self.end, READ_BYTES_MAX) {
+            match self.log.read_encoded(self.next, self.end, READ_BYTES_MAX) {
                 Ok(entries) => {
-                    self.next = entries.last().map_or(self.end, |e| e.log_id.index + 1);
+                    self.next = entries.last().map_or(self.end, |e| e.position.index + 1);
                     self.chunk = entries.into_iter();
                 }
                 Err(error) => {
@@ -298,7 +306,12 @@ impl Stream for Chunks<'_> {
                 }
             }
         }
-        std::task::Poll::Ready(self.chunk.next().map(Ok))
+        let next = self.chunk.next().map(decode);
+        if let Some(Err(_)) = next {
+            // Nothing follows an entry that is left out.
+            (self.next, self.chunk) = (self.end, SmallVec::new().into_iter());
+        }
+        std::task::Poll::Ready(next)
     }
 }
 
@@ -349,15 +362,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             position: codec::to_journal(&entry.log_id),
             payload: codec::encode_payload(&entry.payload),
         };
-        let entries: SmallVec<[_; 1]> = entries.into_iter().map(entry).collect();
+        let entries: SmallVec<Few> = entries.into_iter().map(entry).collect();
         let last = entries.last().map(|entry| entry.position.index);
-        let flushed = Arc::new(Mutex::new(Some(flushed)));
+        let mut all_done = Some(self.completion(Some(flushed), last));
         let mut rest = entries.as_slice();
         let mut count = entries.len();
         let mut waits = None;
         loop {
             let (part, later) = rest.split_at(count);
-            let done = self.completion(later.is_empty().then(|| flushed.clone()), last);
+            let mut part_done = (!later.is_empty()).then(|| self.completion(None, last));
+            let done = if later.is_empty() { &mut all_done } else { &mut part_done };
             match self.landing.append(&self.journal, self.group, part, done) {
                 // All together may be more than the journal ever accepts at once.
                 Err(holdfast_journal::Error::Full { .. }) if count > 1 => count /= 2,
@@ -407,14 +421,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 mod tests {
     use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+    use futures_util::StreamExt;
     use holdfast_env::sim::SimDisk;
     use holdfast_model::{RangeId, ReplicaId};
+    use openraft::async_runtime::Oneshot;
     use openraft::storage::RaftLogStorageExt;
+    use openraft_rt_tokio::TokioOneshot;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Level, Metadata, Subscriber};
 
     use super::*;
     use crate::raft::suite::Stores;
+    use crate::raft::types::Encoded;
 
     /// Refusals in a row after which a journal counts as full. It also refuses entries while many
     /// wait to be written.
@@ -481,6 +499,55 @@ mod tests {
         let (appended, ()) = tokio::join!(appended, freed);
         appended.unwrap();
         assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn an_append_in_parts_is_reported_only_after_its_last_part() {
+        const LAST: u64 = 100;
+        let disk = Arc::new(SimDisk::new());
+        let stores = Stores { disk, root: "/node".into(), built: AtomicU64::new(0) };
+        let (_writer, mut log, _machine) = stores.open();
+        let (journal, group) = (log.journal.clone(), log.group);
+        // More than the journal holds.
+        let envelope = Envelope::pack(1, &[vec![0; 100_000].into()]);
+        let payload = Payload::Normal(Encoded(envelope));
+        let entry = |index| Entry { log_id: codec::log_id(1, 9, index), payload: payload.clone() };
+        let (sender, mut reported) = TokioOneshot::channel();
+        let appended = log.append((1..=LAST).map(entry), IOFlushed::signal(sender));
+        let purged = async {
+            let mut parts = 0;
+            while let Some(last) = journal.log_state(group).last.filter(|last| last.index < LAST) {
+                assert!(reported.try_recv().is_err(), "reported with {} entries", last.index);
+                if journal.durable() == journal.logical_end() {
+                    parts += 1;
+                    journal.purge(group, last).unwrap();
+                }
+                sleep(FULL_RETRY).await;
+            }
+            parts
+        };
+        let (appended, parts) = tokio::join!(biased; appended, purged);
+        appended.unwrap();
+        reported.await.unwrap().unwrap();
+        assert!(parts > 0);
+    }
+
+    #[tokio::test]
+    async fn nothing_is_applied_after_an_entry_that_cannot_be_decoded() {
+        let disk = Arc::new(SimDisk::new());
+        let stores = Stores { disk, root: "/node".into(), built: AtomicU64::new(0) };
+        let (_writer, mut log, _machine) = stores.open();
+        let entry = |(index, payload)| holdfast_journal::Entry {
+            position: codec::to_journal(&codec::log_id(1, 9, index)),
+            payload,
+        };
+        let blank = codec::encode_payload(&Payload::Blank);
+        let membership = codec::encode_payload(&Payload::Membership(Default::default()));
+        let malformed = [&membership[..1], &[0xff; 3]].concat().into();
+        let entries = (1..).zip([blank.clone(), malformed, blank]).map(entry).collect();
+        log.journal.append(log.group, entries, Box::new(drop)).unwrap();
+        let read = log.entries_stream(1..4).await.map(|entry| entry.is_ok());
+        assert_eq!(read.collect::<Vec<_>>().await, [true, false]);
     }
 
     #[test]

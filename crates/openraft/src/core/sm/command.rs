@@ -5,6 +5,7 @@ use std::fmt::Formatter;
 
 use crate::RaftTypeConfig;
 use crate::base::BoxAsyncOnceMut;
+use crate::core::client_responder_queue::Drained;
 use crate::engine::SMCommandName;
 use crate::raft::responder::core_responder::CoreResponder;
 use crate::raft_state::IOId;
@@ -45,9 +46,9 @@ where
         /// The last log id to apply, inclusive.
         last: LogIdOf<C>,
 
-        /// Client responders as a vector of (log_index, responder) pairs.
-        /// The vector is sorted by log_index in ascending order.
-        client_resp_channels: Vec<(u64, CoreResponder<C>)>,
+        /// Client responders as a list of (log_index, responder) pairs.
+        /// The list is sorted by log_index in ascending order.
+        client_resp_channels: Drained<CoreResponder<C>>,
     },
 
     /// Apply a typed function to the state machine.
@@ -89,7 +90,7 @@ where
     pub(crate) fn apply(
         first: LogIdOf<C>,
         last: LogIdOf<C>,
-        client_resp_channels: Vec<(u64, CoreResponder<C>)>,
+        client_resp_channels: Drained<CoreResponder<C>>,
     ) -> Self {
         Command::Apply {
             first,

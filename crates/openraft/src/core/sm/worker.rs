@@ -10,6 +10,7 @@ use crate::StorageError;
 use crate::async_runtime::MpscReceiver;
 use crate::async_runtime::OneshotSender;
 use crate::core::ApplyResult;
+use crate::core::client_responder_queue::Drained;
 use crate::core::notification::Notification;
 use crate::core::sm::Command;
 use crate::core::sm::CommandResult;
@@ -169,7 +170,7 @@ where
         &mut self,
         first: LogIdOf<C>,
         last: LogIdOf<C>,
-        client_resp_channels: Vec<(u64, CoreResponder<C>)>,
+        client_resp_channels: Drained<CoreResponder<C>>,
     ) -> Result<ApplyResult<C>, StorageError<C>> {
         let since = first.index();
         let end = last.index() + 1;
