@@ -30,15 +30,15 @@ pub struct PeerAddress {
 
 /// A pipelined replication session: requests go out in order, answers come back in order.
 ///
-/// Its channels hold pointers, since a channel has room for 32 items from the start. Most sessions
-/// are quiet, and a node has some for each of its ranges.
+/// Requests are behind pointers, since they are long, and a channel has room for 32 items from the
+/// start. Most sessions are quiet, and a node has some for each of its ranges.
 #[derive(Debug)]
 pub struct Session {
     /// Appends on their way out; at most [`SESSION_REQUESTS_MAX`] wait here. Dropping the sender
     /// ends the session: the transport then sends an end marker.
     pub requests: mpsc::Sender<Box<peer::AppendRequest>>,
     /// One answer per request. Ends after the end marker was answered, or with an error.
-    pub responses: mpsc::Receiver<Result<Box<peer::AppendResponse>, PeerError>>,
+    pub responses: mpsc::Receiver<Result<peer::AppendResponse, PeerError>>,
 }
 
 /// Access to the peers of a range.

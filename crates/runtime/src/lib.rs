@@ -1,9 +1,9 @@
 //! The asynchronous interfaces to the world: tasks, timers, threads and the network.
 //!
 //! Owns: spawning ([`spawn`], [`Tasks`], [`Reactors`]), waiting ([`sleep`], [`timeout`],
-//! [`interval`], [`Deadline`], [`few_at_once`], [`apart()`], [`step_aside`]), OS threads
-//! ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections ([`net`]),
-//! their encryption ([`tls`]), and the containment of panics ([`request`]).
+//! [`interval`], [`Deadline`], [`few_at_once`], [`apart()`], [`step_aside`], [`Turns`]), OS
+//! threads ([`thread()`], [`Pool`], and [`Workers`], which a simulation replaces), connections
+//! ([`net`]), their encryption ([`tls`]), and the containment of panics ([`request`]).
 //! Must never know: files but those of certificates, storage, what travels over a connection.
 //! Invariants:
 //! * Nothing below `server` and `cli` calls bare tokio spawn, time or net; so a simulation that
@@ -27,6 +27,7 @@ mod tasks;
 mod thread;
 mod time;
 pub mod tls;
+mod turns;
 mod workers;
 
 pub use apart::apart;
@@ -40,4 +41,5 @@ pub use thread::{Thread, thread};
 pub use time::{Alarm, Deadline, Elapsed, Interval, interval, sleep, step_aside, timeout};
 pub use tokio::runtime::Handle;
 pub use tokio::task::{JoinError, JoinHandle};
+pub use turns::Turns;
 pub use workers::{Nudge, Pace, Turn, Work, Worker, Workers, before_waiting};

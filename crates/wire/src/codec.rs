@@ -20,6 +20,9 @@ use crate::v1::{ErrorCode, ErrorInfo};
 
 /// First allocation of an encode or decode buffer, bytes; it grows to what a message needs.
 const BUFFER_BYTES: usize = 1024;
+/// The same for the streams that other nodes send to this one. tonic begins another buffer unless a
+/// message has room twice, so with less than this, each frame with an entry would get one.
+const PEER_BUFFER_BYTES: usize = 2 * 1024;
 /// Number of encoded bytes after which a stream hands them over.
 const YIELD_BYTES: usize = 32 * 1024;
 /// Maximum number of fields of a request, counting those of nested messages and each item of a
@@ -75,6 +78,8 @@ pub struct Codec<T, U> {
     types: PhantomData<(T, U)>,
     /// The shape of the messages to decode, if their fields are limited.
     shape: Option<&'static Shape>,
+    /// First allocation of the buffer in which they are decoded, bytes.
+    buffer_bytes: usize,
 }
 
 impl<T, U> Codec<T, U> {
@@ -85,11 +90,16 @@ impl<T, U> Codec<T, U> {
     pub(crate) fn of_requests(self, shape: &'static Shape) -> Self {
         Self { shape: Some(shape), ..self }
     }
+
+    /// Returns the codec of a server that other nodes call.
+    pub(crate) fn of_peers(self) -> Self {
+        Self { buffer_bytes: PEER_BUFFER_BYTES, ..self }
+    }
 }
 
 impl<T, U> Default for Codec<T, U> {
     fn default() -> Self {
-        Self { types: PhantomData, shape: None }
+        Self { types: PhantomData, shape: None, buffer_bytes: BUFFER_BYTES }
     }
 }
 
@@ -108,7 +118,7 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProtobufDecoder { item: PhantomData, shape: self.shape }
+        ProtobufDecoder { item: PhantomData, shape: self.shape, buffer_bytes: self.buffer_bytes }
     }
 }
 
@@ -139,6 +149,7 @@ impl<T: Message> Encoder for ProtobufEncoder<T> {
 pub struct ProtobufDecoder<U> {
     item: PhantomData<U>,
     shape: Option<&'static Shape>,
+    buffer_bytes: usize,
 }
 
 impl<U: Message + Default> ProtobufDecoder<U> {
@@ -157,7 +168,7 @@ impl<U: Message + Default> Decoder for ProtobufDecoder<U> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        settings()
+        BufferSettings::new(self.buffer_bytes, YIELD_BYTES)
     }
 }
 

@@ -62,7 +62,7 @@ struct Waiting {
 #[derive(Debug)]
 struct SessionIn {
     key: SessionKey,
-    responses: mpsc::Sender<Result<Box<AppendResponse>, PeerError>>,
+    responses: mpsc::Sender<Result<AppendResponse, PeerError>>,
     credits: Arc<Credits>,
 }
 
@@ -281,7 +281,7 @@ impl Conn {
     fn deliver_append(&self, id: u64, response: AppendResponse) {
         let mut waiting = self.waiting.lock();
         let Some(session) = waiting.sessions.get(&id) else { return };
-        if session.responses.try_send(Ok(Box::new(response))).is_ok() {
+        if session.responses.try_send(Ok(response)).is_ok() {
             session.credits.give();
         } else {
             // The replica has dropped the session or does not read it, so the session ends.

@@ -15,8 +15,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{SelectAll, Stream};
+use futures_util::Stream;
 use holdfast_env::lock::Mutex;
+use holdfast_runtime::Turns;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
@@ -175,8 +176,7 @@ pub(super) struct OutboxOptions {
 pub(super) struct Outbox {
     items: mpsc::Receiver<Item>,
     lazy: Lazy,
-    /// Behind pointers, since the set moves a session out and in again for each message.
-    sessions: SelectAll<Box<SessionOut>>,
+    sessions: Turns<SessionOut>,
     /// Messages that did not fit into the last frame.
     ready: VecDeque<Message>,
     hello: Option<Hello>,
@@ -198,7 +198,7 @@ impl Outbox {
         Self {
             items,
             lazy,
-            sessions: SelectAll::new(),
+            sessions: Turns::default(),
             ready: VecDeque::new(),
             hello: Some(hello),
             window,
@@ -233,7 +233,7 @@ impl Outbox {
                 Some(Item::Session(session)) => {
                     let open = session.message(Body::SessionOpen(SessionOpen {}));
                     self.put(frame, open);
-                    self.sessions.push(Box::new(session));
+                    self.sessions.push(session);
                 }
                 None => return Poll::Ready(()),
             }

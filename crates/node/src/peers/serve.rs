@@ -14,11 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{BoxStream, FuturesUnordered, SelectAll, Stream};
+use futures_util::stream::{BoxStream, FuturesUnordered, Stream};
 use holdfast_gateway::ForwardHandler;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_runtime::Turns;
 use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::{
     AppendRequest, AppendResponse, ForwardRequest, ForwardResponse, Frame, Hello, Message, Piece,
@@ -119,7 +120,7 @@ pub(super) struct Serve<S> {
     forward: Arc<dyn ForwardHandler>,
     node: NodeId,
     sessions: BTreeMap<u64, Requests>,
-    answers: SelectAll<Answers>,
+    answers: Turns<Answers>,
     requests: FuturesUnordered<BoxFuture<'static, Message>>,
     ready: VecDeque<Message>,
     /// The latest count of sent bytes that the caller wants acknowledged; 0 if none is due.
@@ -148,7 +149,7 @@ where
             forward,
             node,
             sessions: BTreeMap::new(),
-            answers: SelectAll::new(),
+            answers: Turns::default(),
             requests: FuturesUnordered::new(),
             ready: VecDeque::new(),
             arrived_bytes: 0,

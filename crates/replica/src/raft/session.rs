@@ -65,7 +65,7 @@ pub(crate) struct SessionStream<S> {
     /// `None` once openraft has nothing more to send; the session then ends by itself.
     input: Option<S>,
     requests: PollSender<Box<peer::AppendRequest>>,
-    answers: mpsc::Receiver<Result<Box<peer::AppendResponse>, PeerError>>,
+    answers: mpsc::Receiver<Result<peer::AppendResponse, PeerError>>,
     /// Last index of every request that waits for its answer, oldest first.
     in_flight: VecDeque<u64>,
     /// Index of the last entry sent.
@@ -187,7 +187,7 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
     /// Returns what openraft learns of an answer; `None` if a later answer covers it.
     fn answered(
         &mut self,
-        answer: Result<Box<peer::AppendResponse>, PeerError>,
+        answer: Result<peer::AppendResponse, PeerError>,
     ) -> Option<Poll<Option<Result<AppendResult, RpcError>>>> {
         let last = self.in_flight.pop_front();
         self.looks = 0;
@@ -341,7 +341,7 @@ mod tests {
         tail: Arc<Tail>,
         input: mpsc::Sender<AppendEntries>,
         requests: mpsc::Receiver<Box<peer::AppendRequest>>,
-        answers: mpsc::Sender<Result<Box<peer::AppendResponse>, PeerError>>,
+        answers: mpsc::Sender<Result<peer::AppendResponse, PeerError>>,
         session: SessionStream<stream::BoxStream<'static, AppendEntries>>,
     }
 
@@ -418,7 +418,7 @@ mod tests {
         fn answer_of(&self, index: u64, commit_can_wait: bool) {
             let answer = convert::append_result_to_wire(&Ok(Some(codec::log_id(1, 1, index))));
             let answer = peer::AppendResponse { commit_can_wait, ..answer };
-            self.answers.try_send(Ok(Box::new(answer))).unwrap();
+            self.answers.try_send(Ok(answer)).unwrap();
         }
     }
 

@@ -215,7 +215,7 @@ impl Peers for End {
                 if back.is_deaf(node) {
                     continue;
                 }
-                let answer = back.reach(node, &to).map(|_| Box::new(answer));
+                let answer = back.reach(node, &to).map(|_| answer);
                 let broken = answer.is_err();
                 if answers.send(answer).await.is_err() || broken {
                     return;

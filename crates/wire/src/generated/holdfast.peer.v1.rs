@@ -2145,7 +2145,7 @@ pub mod peer_server {
                     let fut = async move {
                         let method = ExchangeSvc(inner);
                         let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
+                        let mut grpc = tonic::server::Grpc::new(codec.of_peers())
                             .apply_compression_config(
                                 accept_compression_encodings,
                                 send_compression_encodings,
@@ -2211,7 +2211,7 @@ pub mod peer_server {
                     let fut = async move {
                         let method = SendSnapshotSvc(inner);
                         let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
+                        let mut grpc = tonic::server::Grpc::new(codec.of_peers())
                             .apply_compression_config(
                                 accept_compression_encodings,
                                 send_compression_encodings,
@@ -2276,7 +2276,7 @@ pub mod peer_server {
                     let fut = async move {
                         let method = ForwardWatchSvc(inner);
                         let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
+                        let mut grpc = tonic::server::Grpc::new(codec.of_peers())
                             .apply_compression_config(
                                 accept_compression_encodings,
                                 send_compression_encodings,
@@ -2436,7 +2436,7 @@ pub mod peer_server {
                     let fut = async move {
                         let method = DigestSvc(inner);
                         let codec = crate::Codec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
+                        let mut grpc = tonic::server::Grpc::new(codec.of_peers())
                             .apply_compression_config(
                                 accept_compression_encodings,
                                 send_compression_encodings,

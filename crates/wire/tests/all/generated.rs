@@ -67,6 +67,9 @@ const PUBLIC: [&str; 4] = ["holdfast.v1", "etcdserverpb", "v3lockpb", "v3electio
 /// The package whose services only nodes call.
 const INTERNAL: &str = "holdfast.peer.v1";
 
+/// The code that makes a server.
+const MADE: &str = "tonic::server::Grpc::new(codec)";
+
 #[test]
 fn the_generated_files_are_those_that_the_protos_give() {
     let folder = tempfile::tempdir().unwrap();
@@ -123,7 +126,9 @@ fn generate(folder: &Path) {
     for package in PUBLIC.into_iter().chain([INTERNAL]) {
         let file = folder.join(format!("{package}.rs"));
         let shared = share_code(&fs::read_to_string(&file).unwrap());
-        fs::write(file, shared).unwrap();
+        // Only the servers of nodes have a plain codec by now.
+        fs::write(file, shared.replace(MADE, "tonic::server::Grpc::new(codec.of_peers())"))
+            .unwrap();
     }
 }
 
@@ -144,7 +149,6 @@ fn parts(set: &FileDescriptorSet) -> BTreeMap<&'static str, FileDescriptorSet> {
 /// Makes the servers in generated code limit the fields of a request. The generator uses one codec
 /// for both ends, and answers may have more fields.
 fn bound_requests(code: &str, requests: &BTreeMap<String, String>) -> String {
-    const MADE: &str = "tonic::server::Grpc::new(codec)";
     assert!(code.contains(MADE), "no server is made by {MADE}");
     let (mut bounded, mut request) = (String::new(), None);
     for line in code.lines() {
