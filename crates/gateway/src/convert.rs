@@ -2,6 +2,7 @@
 //!
 //! Shared by the public services and by forwarding between nodes. Nothing is decided here.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use crate::api::{ApiError, Header, Point, ReadLevel, Staleness};
 /// Converts the header of an answer.
 pub fn header(header: &Header) -> v1::Header {
     v1::Header {
-        cluster_id: Bytes::copy_from_slice(&header.cluster.to_bytes()),
+        cluster_id: cluster_id(header.cluster),
         node_id: header.node.0,
         range_id: header.range.0,
         range_epoch: header.epoch.0,
@@ -23,6 +24,21 @@ pub fn header(header: &Header) -> v1::Header {
         term: header.term.0,
         leader_node_id: header.leader.map_or(0, |node| node.0),
     }
+}
+
+/// Returns the bytes of a cluster's id. All answers of a thread share them.
+fn cluster_id(cluster: ClusterId) -> Bytes {
+    thread_local! {
+        static LAST: RefCell<Bytes> = const { RefCell::new(Bytes::new()) };
+    }
+    let id = cluster.to_bytes();
+    LAST.with_borrow_mut(|last| {
+        // A node has none until it is founded, and a simulation has many nodes in a thread.
+        if *last != id[..] {
+            *last = Bytes::from_owner(id);
+        }
+        last.clone()
+    })
 }
 
 pub(crate) fn header_from(message: &v1::Header) -> Header {
@@ -128,6 +144,19 @@ pub fn item_status(error: Option<&ApiError>) -> v1::ItemStatus {
         None => v1::ItemStatus::default(),
         Some(error) => {
             v1::ItemStatus { grpc_code: error.grpc_code() as i32, error: Some(error.info()) }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_header_names_its_own_cluster() {
+        for cluster in [0, 7, 7, 8, 0].map(ClusterId) {
+            let message = header(&Header { cluster, ..Header::default() });
+            assert_eq!(message.cluster_id, cluster.to_bytes()[..]);
         }
     }
 }

@@ -25,8 +25,9 @@ impl Service {
     /// Builds the [`Call`] of a request.
     pub(super) fn call<T>(&self, request: &Request<T>, direct: bool) -> Result<Call, ApiError> {
         let asked = timeout(request.metadata())?;
+        let ends = self.ends.as_ref().or_else(|| request.extensions().get());
         Ok(Call {
-            identity: identity(&self.gateway, request.metadata(), request.extensions()),
+            identity: self.gateway.caller(ends, shown(request.metadata())),
             deadline: answer_by(self.gateway.limits().deadline(asked)),
             direct,
         })
@@ -66,7 +67,7 @@ pub(super) fn until_sent<T>(held: Option<AnswerHeld>, mut response: Response<T>)
 }
 
 /// Identifies the caller of a gRPC service by the token or API key that its request carries, or
-/// else by the certificate of its connection.
+/// else by the certificate of its connection. Requests to `holdfast.v1.Kv` do not name that.
 pub fn identity(gateway: &Gateway, metadata: &MetadataMap, extensions: &Extensions) -> Identity {
     gateway.caller(extensions.get::<Ends>(), shown(metadata))
 }

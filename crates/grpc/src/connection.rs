@@ -17,12 +17,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tonic::body::Body;
 use tonic::{Status, TimeoutExpired};
 
 use super::call::time_limit;
 use super::contained::{Answered, Serving};
-use super::port::Port;
+use super::port::{Port, Router};
 
 /// HTTP/2 window of one stream, bytes; that of a connection is twice as large.
 const WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -43,12 +42,10 @@ pub(super) async fn serve(
 ) {
     let builder = builder(port.has_pages());
     // No lock: a panic while one is held would end the node, not only the request.
-    let port = RefCell::new(port);
+    let router = RefCell::new(Router::new(port, ends));
     let service = service_fn(move |request: Request<Incoming>| {
-        let mut request = request.map(Body::new);
-        request.extensions_mut().insert(ends.clone());
         let limit = time_limit(request.headers());
-        in_time(port.borrow_mut().answer(request), limit)
+        in_time(router.borrow_mut().answer(request), limit)
     });
     let connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     let served = match select(pin!(closing), connection).await {

@@ -23,6 +23,7 @@ use holdfast_runtime::sleep;
 use http::{Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
+use tonic::codegen::StdError;
 use tonic::server::NamedService;
 use tower_service::Service;
 
@@ -135,7 +136,7 @@ impl<B> Guarded<B> {
 
 impl<B> Body for Guarded<B>
 where
-    B: Body<Data = Bytes, Error = Status> + Unpin,
+    B: Body<Data = Bytes, Error: Into<StdError>> + Unpin,
 {
     type Data = Bytes;
     type Error = Status;
@@ -161,7 +162,7 @@ where
                 Ok(()) => Some(Ok(frame)),
                 Err(error) => Some(Err((self.wording)(&error))),
             },
-            Some(Err(status)) => Some(Err(status)),
+            Some(Err(error)) => Some(Err(Status::from_error(error.into()))),
             None => match self.frames.finish() {
                 Ok(()) => None,
                 Err(error) => Some(Err((self.wording)(&error))),

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use holdfast_gateway::api::{ApiError, Gateway};
 use holdfast_runtime::Stop;
+use holdfast_runtime::net::Ends;
 use holdfast_wire::v1;
 use prost::Message;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
@@ -109,9 +110,8 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
     }
     let limit = gateway.limits().request_bytes_max;
     let arrivals = gateway.arrivals();
-    let service = || Service { gateway: gateway.clone() };
+    let service = || Service { gateway: gateway.clone(), ends: None };
     // The guard refuses over-long messages first, with a better error; tonic's limit is a fallback.
-    let kv = v1::kv_server::KvServer::new(service()).max_decoding_message_size(limit);
     let routes = Routes::default()
         .add_service(Guard::new(
             v1::session_server::SessionServer::new(service()).max_decoding_message_size(limit),
@@ -142,9 +142,7 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
     let others = routes.add_service(reflections.0).add_service(reflections.1).add_service(health);
     let direct = adapters.iter().flat_map(|one| (one.directly)(gateway)).collect();
     let pages = adapters.first().map(|one| (one.pages)(gateway));
-    let kv = Guard::new(kv, limit, arrivals);
-    let roles = gateway.roles().clone();
-    Ok(Port::new(kv, direct, others, pages, (roles, stop)))
+    Ok(Port::new(gateway.clone(), direct, others, pages, stop))
 }
 
 /// The names of the services that descriptors describe.
@@ -162,4 +160,6 @@ fn services_of(descriptors: &[u8]) -> Vec<String> {
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
     gateway: Gateway,
+    /// The connection, if it serves only one. Otherwise each request names its own.
+    ends: Option<Ends>,
 }

@@ -12,10 +12,12 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
-use holdfast_gateway::roles::Roles;
+use holdfast_gateway::api::Gateway;
 use holdfast_runtime::Stop;
+use holdfast_runtime::net::Ends;
 use holdfast_wire::v1::kv_server::KvServer;
 use http::{Method, Request, Response, StatusCode, Version, header};
+use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -68,27 +70,26 @@ where
 
 /// The services of the client port as one.
 pub struct Port {
-    kv: Kv,
+    gateway: Gateway,
     direct: Vec<Box<dyn Direct>>,
     others: Routes,
     /// The routes for HTTP/1.1.
     pages: Option<Routes>,
-    roles: Arc<Roles>,
     /// Shared, because cloning a [`Stop`] takes a lock.
     stop: Arc<Stop>,
 }
 
 impl Port {
     pub(super) fn new(
-        kv: Kv,
+        gateway: Gateway,
         direct: Vec<Box<dyn Direct>>,
         others: Routes,
         pages: Option<Routes>,
-        (roles, stop): (Arc<Roles>, Stop),
+        stop: Stop,
     ) -> Self {
         let others = others.prepare();
         let pages = pages.map(Routes::prepare);
-        Self { kv, direct, others, pages, roles, stop: Arc::new(stop) }
+        Self { gateway, direct, others, pages, stop: Arc::new(stop) }
     }
 
     /// Whether HTTP/1.1 is answered.
@@ -109,10 +110,10 @@ impl Port {
 impl Clone for Port {
     fn clone(&self) -> Self {
         let direct = self.direct.iter().map(|one| one.another()).collect();
-        let kv = self.kv.clone();
+        let gateway = self.gateway.clone();
         let others = self.others.clone();
         let pages = self.pages.clone();
-        Self { kv, direct, others, pages, roles: self.roles.clone(), stop: self.stop.clone() }
+        Self { gateway, direct, others, pages, stop: self.stop.clone() }
     }
 }
 
@@ -125,7 +126,7 @@ impl std::fmt::Debug for Port {
 
 /// Whether a browser may send the request for any web page, without asking this server first: it
 /// has a body, and does not say that it is gRPC. The health checks of proxies have none.
-fn may_be_of_page(request: &Request<Body>) -> bool {
+fn may_be_of_page<B>(request: &Request<B>) -> bool {
     const KIND: &[u8] = b"application/grpc";
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.and_then(|kind| kind.as_bytes().get(..KIND.len()));
@@ -138,21 +139,39 @@ fn parts_of(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.split_once('/')
 }
 
-impl Port {
+/// The services of a port for one connection.
+pub(super) struct Router {
+    port: Port,
+    ends: Ends,
+    /// It knows the connection, so its requests need no extension and no box around their body.
+    kv: Kv,
+}
+
+impl Router {
+    /// Returns the services of `port` for the connection with these `ends`.
+    pub(super) fn new(port: Port, ends: Ends) -> Self {
+        let limit = port.gateway.limits().request_bytes_max;
+        let service = Service { gateway: port.gateway.clone(), ends: Some(ends.clone()) };
+        let kv = KvServer::new(service).max_decoding_message_size(limit);
+        let kv = Guard::new(kv, limit, port.gateway.arrivals());
+        Self { port, ends, kv }
+    }
+
     /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
-    pub(super) fn answer(&mut self, request: Request<Body>) -> Serving {
+    pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
         Serving::begin(|| self.route(request))
     }
 
     /// Calls the service that a request names.
-    fn route(&mut self, request: Request<Body>) -> Answer {
+    fn route(&mut self, request: Request<Incoming>) -> Answer {
+        let Self { port, ends, kv } = self;
         if request.version() < Version::HTTP_2
-            && let Some(pages) = &mut self.pages
+            && let Some(pages) = &mut port.pages
         {
-            let answer = pages.call(request);
-            return self.until_stop(answer);
+            let answer = pages.call(with_ends(request, ends));
+            return port.until_stop(answer);
         }
-        if !self.roles.serve(request.uri().path()) {
+        if !port.gateway.roles().serve(request.uri().path()) {
             let refused = Status::unimplemented("no rule says who may call this method");
             return Box::pin(ready(Ok(refused.into_http())));
         }
@@ -164,16 +183,23 @@ impl Port {
         if let Some((service, method)) = parts_of(request.uri().path()) {
             if service == Kv::NAME {
                 let is_stream = KV_STREAMS.contains(&method);
-                let answer = self.kv.call(request);
-                return if is_stream { self.until_stop(answer) } else { answer };
+                let answer = kv.call(request);
+                return if is_stream { port.until_stop(answer) } else { answer };
             }
-            if let Some(direct) = self.direct.iter_mut().find(|one| one.name() == service) {
-                return direct.ask(request);
+            if let Some(direct) = port.direct.iter_mut().find(|one| one.name() == service) {
+                return direct.ask(with_ends(request, ends));
             }
         }
-        let answer = self.others.call(request);
-        self.until_stop(answer)
+        let answer = port.others.call(with_ends(request, ends));
+        port.until_stop(answer)
     }
+}
+
+/// Returns the request for a service that all connections share.
+fn with_ends(request: Request<Incoming>, ends: &Ends) -> Request<Body> {
+    let mut request = request.map(Body::new);
+    request.extensions_mut().insert(ends.clone());
+    request
 }
 
 #[cfg(test)]

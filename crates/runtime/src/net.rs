@@ -95,7 +95,8 @@ impl Debug for Opening {
     }
 }
 
-/// The two ends of a connection; a port hands it to services as an extension of the request.
+/// The two ends of a connection. A port hands it to services that serve many connections as an
+/// extension of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ends {
     /// Our address.
