@@ -284,7 +284,7 @@ impl<'a> Working<'a> {
     /// removal: values may be missing, and entries with long ones unread ([`Entry::is_unread`]).
     pub fn doomed(&self, keys: &[Bytes]) -> Result<Vec<Entry>> {
         let is_unknown =
-            |key: &&Bytes| !self.latest.contains_key(*key) && !self.fetched.contains_key(*key);
+            |key: &&Bytes| !self.latest.contains_key(key) && !self.fetched.contains_key(key);
         let unknown = keys.iter().filter(is_unknown).cloned().collect();
         // Never added to `fetched`, whose versions later writes rely on.
         let stored: KeyMap<Option<Version>> =
