@@ -67,7 +67,7 @@ func parsed() (*options, error) {
 	flag.StringVar(&o.report, "report", "", "folder for table and plot; empty: none")
 	flag.Float64Var(&seconds, "seconds", 10, "how long a cell is measured")
 	flag.IntVar(&o.rounds, "rounds", 3, "how often every cell is measured; the median counts")
-	flag.StringVar(&clients, "clients", "64,512", "how many closed loops at once")
+	flag.StringVar(&clients, "clients", "1,64,512", "how many closed loops at once")
 	flag.StringVar(&o.only, "only", "", "cells whose name contains one of these, a,b,c")
 	flag.IntVar(&o.scale, "scale", 100, "how much data is listed, percent of 100,000 keys")
 	flag.Parse()
