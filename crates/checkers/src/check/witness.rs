@@ -391,8 +391,14 @@ impl<'a> Judge<'a> {
             Shown::Entry(_) | Shown::Absent => true,
         };
         let by = self.log.operations[operation];
-        let is_open = !matches!(sighting.shown, Shown::Revision(_))
-            && self.log.may_have_changed(key, by.back);
+        // A version that no answer shows can only be newer than the last known one.
+        let may_be_unseen = match sighting.shown {
+            Shown::Revision(revision) => {
+                revision > last.map_or(0, |version| version.revision) && revision <= lo
+            }
+            _ => true,
+        };
+        let is_open = may_be_unseen && self.log.may_have_changed(key, by.back);
         if holds || is_open {
             return Ok(());
         }

@@ -206,6 +206,21 @@ fn a_lost_write_and_a_key_nobody_looked_at_again_are_found() {
     assert!(kept.verdict(&NothingLost).is_ok());
 }
 
+/// A client that names the revision of another key may hit one that no answer has shown.
+#[test]
+fn a_condition_may_hold_for_the_revision_of_a_write_of_unknown_outcome() {
+    let verdict = |before: &Maker, revision| {
+        let request = Request::Delete { key: "k".to_owned(), when: Some(When::Revision(revision)) };
+        before.clone().answered((20, 21), request, 5, Output::Deleted(1)).verdict(&Witness)
+    };
+    let known = Maker::default().put((0, 1), "a", 3);
+    let open = known.clone().unknown((10, 11), "b");
+    assert!(verdict(&open, 3).is_ok() && verdict(&open, 4).is_ok());
+    for (before, revision) in [(&known, 4), (&open, 2), (&open, 5)] {
+        assert!(is_violation(&verdict(before, revision), "must have been"), "{revision}");
+    }
+}
+
 #[test]
 fn many_sums_of_unknown_outcome_are_judged_as_far_as_they_can_be() {
     let add = |maker: Maker, at: u64, delta: i64, sum: Option<i64>| {
