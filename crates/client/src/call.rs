@@ -351,7 +351,8 @@ impl Inner {
         if self.config.direct || matches!(target, Target::Anyone) {
             return Ok(None);
         }
-        let mut pauses = PAUSES;
+        let mut pauses = PAUSES.at_once();
+        let mut failure = None;
         for round in 0..ATTEMPTS_MAX {
             let seen = self.cache.version();
             let missing = {
@@ -362,15 +363,23 @@ impl Inner {
                     Target::Anyone => return Ok(None),
                 };
                 match found {
+                    Ok(_) if round > 0 && limit.deadline.remaining() <= ATTEMPT_MIN => {
+                        failure = Some("the map arrived too late".to_owned());
+                        break;
+                    }
                     Ok(range) => return Ok(Some(range.clone())),
                     Err(_) if routes.is_empty() => Missing::Range,
                     Err(missing) => missing,
                 }
             };
+            // Only now: the map that came last may have the range.
+            if round > 0 && !pauses.wait_within(limit.deadline, &self.environment).await {
+                break;
+            }
             let refreshed = match (&missing, target) {
                 // One node may be behind its peers or cut off from them, so ask most of them.
                 (Missing::Keyspace, Target::Position(name, _)) => {
-                    match self.cache.ask_most(limit.deadline).await {
+                    match self.cache.ask_most(name, limit.deadline).await {
                         Ok(()) if self.cache.routes().ranges(name).is_none() => {
                             return Err(self.missing(name));
                         }
@@ -381,20 +390,10 @@ impl Inner {
             };
             match refreshed {
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(error) if limit.deadline.remaining() <= pauses.next() => {
-                    return Err(Error::Deadline { deadline: limit.total, last: error.to_string() });
-                }
-                Ok(()) if missing == Missing::Keyspace => continue,
-                Ok(()) | Err(_) => {}
-            }
-            if round > 0 {
-                pauses.wait(&self.environment).await;
-            }
-            if limit.deadline.has_passed() {
-                break;
+                refreshed => failure = refreshed.err().map(|error| error.to_string()),
             }
         }
-        let last = "the map names no range for this key".to_owned();
+        let last = failure.unwrap_or_else(|| "the map names no range for this key".to_owned());
         Err(Error::Deadline { deadline: limit.total, last })
     }
 

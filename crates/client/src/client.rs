@@ -410,10 +410,12 @@ impl Client {
             match self.inner.cache.refresh(0, limit.deadline).await {
                 Ok(()) => break,
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(error) if limit.deadline.remaining() <= pauses.next() => {
+                // The stream of the map may have brought one meanwhile.
+                Err(_) if !self.inner.cache.routes().is_empty() => break,
+                Err(_) if pauses.wait_within(limit.deadline, &self.inner.environment).await => {}
+                Err(error) => {
                     return Err(Error::Deadline { deadline: limit.total, last: error.to_string() });
                 }
-                Err(_) => pauses.wait(&self.inner.environment).await,
             }
         }
         Ok(())

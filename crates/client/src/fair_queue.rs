@@ -25,6 +25,7 @@ use holdfast_model::limits::SCAN_PAGE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 use holdfast_runtime::{Deadline, Elapsed, Handle};
 
+use crate::attempts::as_unknown;
 use crate::client::Client;
 use crate::error::Error;
 use crate::lease::{KeepAlive, Lease};
@@ -219,7 +220,7 @@ impl FairQueue {
     }
 
     /// Takes a slot if it is this party's turn at once; otherwise returns the state of the queue.
-    /// No attempt begins after the client's deadline.
+    /// It ends by the client's deadline, plus the time to leave the queue.
     ///
     /// # Errors
     /// As [`FairQueue::take`].
@@ -228,10 +229,10 @@ impl FairQueue {
         let total = self.client.deadline;
         let mut pauses = PAUSES;
         let deadline = Deadline::after(total);
-        while !deadline.has_passed() {
-            pauses.wait(&self.client.inner.environment).await;
-            let claim = self.join().await?;
-            let mut view = self.look().await?;
+        let late = |Elapsed| Error::Deadline { deadline: total, last: "no answer".to_owned() };
+        while pauses.wait_within(deadline, &self.client.inner.environment).await {
+            let claim = deadline.limit(self.join()).await.map_err(late)??;
+            let mut view = deadline.limit(self.look()).await.map_err(late)??;
             match view.position_of(claim.lease.id(), self.slots)? {
                 QueuePosition::Gone => {}
                 QueuePosition::Behind(_) => {
@@ -239,12 +240,15 @@ impl FairQueue {
                     claim.give_up().await;
                     return Ok(Err(view));
                 }
-                QueuePosition::Turn(slot) => match self.seize(&claim, slot).await? {
-                    Some(token) => return Ok(Ok(HeldSlot { claim, slot, token })),
-                    // Another party saw the queue differently and took the slot. There
-                    // may still be a free one.
-                    None => claim.give_up().await,
-                },
+                QueuePosition::Turn(slot) => {
+                    let seized = deadline.limit(self.seize(&claim, slot)).await;
+                    match seized.map_err(|elapsed| as_unknown(&late(elapsed)))?? {
+                        Some(token) => return Ok(Ok(HeldSlot { claim, slot, token })),
+                        // Another party saw the queue differently and took the slot. There
+                        // may still be a free one.
+                        None => claim.give_up().await,
+                    }
+                }
             }
         }
         let last = "its place or its slot was lost each time".to_owned();

@@ -372,23 +372,29 @@ impl MapCache {
 
     /// Asks all nodes for their maps and installs the newest. Concurrent callers share a round, but
     /// only one that begins after they called: the answers of an earlier round may be older than
-    /// what a caller has already seen.
+    /// what a caller has already seen. It ends early once the map has `keyspace`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if half of the nodes or more did not answer.
-    pub(crate) async fn ask_most(&self, deadline: Deadline) -> Result<(), Error> {
+    pub(crate) async fn ask_most(&self, keyspace: &str, deadline: Deadline) -> Result<(), Error> {
+        let is_found = || self.routes.load().ranges(keyspace).is_some();
         let before = self.rounds.load(Ordering::Acquire);
         let mut answered_last = self.turn(deadline).await?;
-        if *answered_last > before {
+        if *answered_last > before || is_found() {
             return Ok(());
         }
         let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
         let nodes = self.routes.load().nodes.clone();
         let patience = deadline.remaining().min(MAP_PATIENCE);
-        let asked = nodes.iter().map(|peer| self.ask(&peer.connection, patience));
+        let mut asked: FuturesUnordered<_> =
+            nodes.iter().map(|peer| self.ask(&peer.connection, patience)).collect();
         let mut answered = 0;
-        for map in futures_util::future::join_all(asked).await.into_iter().flatten() {
+        while let Some(answer) = asked.next().await {
+            let Ok(map) = answer else { continue };
             self.install(map);
+            if is_found() {
+                return Ok(());
+            }
             answered += 1;
         }
         if answered * 2 <= nodes.len() {

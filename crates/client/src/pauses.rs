@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use holdfast_runtime::sleep;
+use holdfast_runtime::{Deadline, sleep};
 
 use crate::environment::Environment;
 
@@ -41,6 +41,20 @@ impl Pauses {
             sleep(environment.jitter(self.next)).await;
         }
         self.grow();
+    }
+
+    /// Waits for the next pause; returns `false` at once if it could last until `deadline`.
+    #[must_use]
+    pub(crate) async fn wait_within(
+        &mut self,
+        deadline: Deadline,
+        environment: &Environment,
+    ) -> bool {
+        let fits = self.next < deadline.remaining();
+        if fits {
+            self.wait(environment).await;
+        }
+        fits
     }
 }
 

@@ -11,7 +11,7 @@ use holdfast_wire::v1::ErrorInfo;
 use prost::Message;
 use tonic::{Code, Status, Streaming};
 
-use crate::attempts::{Attempts, Next};
+use crate::attempts::{ATTEMPT_MIN, Attempts, Next};
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
 use crate::client::Client;
 use crate::error::{Error, error_of_info, error_of_status};
@@ -105,7 +105,9 @@ impl Way {
     {
         self.rests.wait().await;
         client.inner.renew_map(&self.attempts, limit.deadline).await;
-        self.range = client.range_of_stream(place, limit).await?;
+        let range = client.range_of_stream(place, limit).await;
+        // The search gives up shortly before the deadline, and would do so again at once.
+        self.range = range.inspect_err(|_| self.rests = Deadline::after(ATTEMPT_MIN))?;
         let found = client.inner.choose(self.range.as_deref(), &self.attempts);
         let asked = found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;
         self.asked = Some(asked.clone());

@@ -234,7 +234,8 @@ impl Cluster {
         Ok(answer.into())
     }
 
-    /// Asks every node in the map for its status, in parallel; each has its own result.
+    /// Asks every node in the map for its status, in parallel; each has its own result, and a
+    /// deadline that begins when the map has arrived.
     ///
     /// # Errors
     /// As [`Cluster::map`].

@@ -16,6 +16,8 @@ mod churn;
 mod clock;
 mod cluster;
 mod coverage;
+#[cfg(test)]
+mod deadlines;
 mod destroyed;
 mod disks;
 mod etcd;

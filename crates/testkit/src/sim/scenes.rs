@@ -42,7 +42,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 const LATE: &str = "late";
 
 /// Runs `script` on a cluster of three nodes.
-fn play(script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
+pub(super) fn play(script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
     play_on(NEWEST, script);
 }
 
