@@ -50,13 +50,14 @@ pub(super) fn timings(config: &Config) -> Timings {
 }
 
 fn journal_options(config: &Config) -> JournalOptions {
+    let segment_bytes = config.journal.segment_bytes;
+    // The few clients of a simulation would hardly ever fill the queue, even if the disk hangs.
+    let queue_bytes = squeezed!("journal queue", segment_bytes, segment_bytes / 8);
     JournalOptions {
-        segment_bytes: config.journal.segment_bytes,
+        segment_bytes,
         limit_bytes: config.journal.limit_bytes,
         cache_bytes: config.journal.cache_bytes,
-        queue_bytes_max: JournalOptions::default()
-            .queue_bytes_max
-            .min(config.journal.segment_bytes),
+        queue_bytes_max: JournalOptions::default().queue_bytes_max.min(queue_bytes),
         retention_group_bytes: config.journal.retention_range_bytes,
         ..JournalOptions::default()
     }
