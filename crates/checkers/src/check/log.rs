@@ -375,6 +375,16 @@ impl<'h> Log<'h> {
         let mut open = self.unresolved.get(key).into_iter().flatten();
         open.any(|index| self.operations[*index].call < moment)
     }
+
+    /// Returns the operations that were never seen to take effect and may have given `key` a value.
+    pub fn unseen_writers(&self, key: &str) -> impl Iterator<Item = &'h Operation> {
+        let open: BTreeSet<_> = self.unresolved.get(key).into_iter().flatten().collect();
+        let writes = move |step: &&Step| step.key() == key && !matches!(step, Step::Delete(_));
+        open.into_iter().map(|index| self.operations[*index]).filter(move |operation| {
+            matches!(operation.request, Request::Put { .. } | Request::Increment { .. })
+                || changing_steps(operation).iter().any(writes)
+        })
+    }
 }
 
 /// Adds the fields that `item` has and the known version lacks.

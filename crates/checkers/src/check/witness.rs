@@ -58,13 +58,19 @@ impl Checker for Witness {
 
     fn check(&self, history: &History) -> Verdict {
         let log = Log::of(history)?;
-        let mut judge = Judge { log: &log, gone: BTreeMap::new(), there: BTreeMap::new() };
+        let mut judge = Judge {
+            log: &log,
+            gone: BTreeMap::new(),
+            there: BTreeMap::new(),
+            implied: BTreeMap::new(),
+        };
         for (index, operation) in log.operations.iter().enumerate() {
             let judged = judge.real_time(index, operation);
             let judged = judged.and_then(|()| judge.answer(index, operation));
             judged.map_err(|what| Finding::Violation(format!("{what}: {operation:?}")))?;
         }
         judge.nothing_came_back()?;
+        judge.implied_versions_were_written()?;
         Ok(log.operations.len())
     }
 }
@@ -79,6 +85,8 @@ struct Judge<'a> {
     gone: Places<'a>,
     /// The last place at which a version was seen to exist.
     there: Places<'a>,
+    /// The versions that only a condition has shown, by range and key: revision and operation.
+    implied: BTreeMap<(u64, &'a str), BTreeMap<u64, usize>>,
 }
 
 impl<'a> Judge<'a> {
@@ -369,7 +377,7 @@ impl<'a> Judge<'a> {
 
     /// Checks the state that a key must have had just before a change for the change to get its
     /// answer.
-    fn judge_before(&self, sighting: &Sighting<'a>) -> Result<(), String> {
+    fn judge_before(&mut self, sighting: &Sighting<'a>) -> Result<(), String> {
         let Sighting { range, key, lo, operation, .. } = *sighting;
         let versions = self.versions(range, key);
         let last = versions.and_then(|v| v.range(..=lo).next_back()).map(|(_, version)| version);
@@ -390,19 +398,46 @@ impl<'a> Judge<'a> {
             }),
             Shown::Entry(_) | Shown::Absent => true,
         };
-        let by = self.log.operations[operation];
-        // A version that no answer shows can only be newer than the last known one.
-        let may_be_unseen = match sighting.shown {
-            Shown::Revision(revision) => {
-                revision > last.map_or(0, |version| version.revision) && revision <= lo
-            }
-            _ => true,
-        };
-        let is_open = may_be_unseen && self.log.may_have_changed(key, by.back);
-        if holds || is_open {
+        if holds {
             return Ok(());
         }
+        match sighting.shown {
+            // A client may name the revision of another key, and hit a version that no answer
+            // shows. That is newer than the last known one, and no acknowledged change made it.
+            Shown::Revision(revision) => {
+                let is_newer = revision > last.map_or(0, |version| version.revision);
+                let is_taken = self.range(range).is_some_and(|r| r.made.contains_key(&revision));
+                if is_newer && revision <= lo && !is_taken {
+                    self.implied.entry((range, key)).or_default().insert(revision, operation);
+                    return Ok(());
+                }
+            }
+            _ if self.log.may_have_changed(key, self.log.operations[operation].back) => {
+                return Ok(());
+            }
+            _ => {}
+        }
         Err(format!("{key} before it must have been {:?}, but was {last:?}", sighting.shown))
+    }
+
+    /// Checks that each version that only a condition has shown has a write of unknown outcome of
+    /// its own, which was called in time, and that no older version was seen in its place.
+    fn implied_versions_were_written(&self) -> Result<(), Finding> {
+        for (&(range, key), revisions) in &self.implied {
+            let writers = self.log.unseen_writers(key);
+            let floors: Vec<u64> = writers.map(|writer| self.floor(range, writer.call)).collect();
+            for (earlier, (&revision, &operation)) in revisions.iter().enumerate() {
+                let in_time = floors.iter().filter(|floor| **floor < revision).count();
+                let older = self.there.range((range, key, 0)..(range, key, revision)).next_back();
+                if in_time <= earlier || older.is_some_and(|(_, seen)| seen.0 >= revision) {
+                    return Err(Finding::Violation(format!(
+                        "{key} must have been written at revision {revision}, but was not: {:?}",
+                        self.log.operations[operation]
+                    )));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a version that was gone at one place of the log does not exist at a later one.

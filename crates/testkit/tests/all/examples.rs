@@ -222,6 +222,35 @@ fn a_condition_may_hold_for_the_revision_of_a_write_of_unknown_outcome() {
 }
 
 #[test]
+fn a_condition_on_a_revision_that_no_write_can_have_made_is_found() {
+    let put_if = |before: Maker, at: u64, when: u64, revision| {
+        let mut request = Request::put("k", format!("at {at}").as_str());
+        if let Request::Put { when: condition, .. } = &mut request {
+            *condition = Some(When::Revision(when));
+        }
+        before.answered((at, at + 1), request, revision, WRITTEN)
+    };
+    let known = || Maker::default().put((0, 1), "a", 3);
+    let other = |revision| known().answered((2, 3), Request::put("j", "x"), revision, WRITTEN);
+    let open = || known().unknown((10, 11), "b");
+    let deleted = known().op((10, 11), Request::delete("k"), Outcome::Unknown("?".to_owned()));
+    for (why, history) in [
+        ("another key has it", put_if(other(4).unknown((10, 11), "b"), 20, 4, 5)),
+        (
+            "a read shows the older version",
+            put_if(open().get((12, 13), Some(("a", 3)), 4), 20, 4, 5),
+        ),
+        ("a delete makes no version", put_if(deleted, 20, 4, 5)),
+        ("the write began too late", put_if(other(5).unknown((10, 11), "b"), 20, 4, 6)),
+        ("one write makes one version", put_if(put_if(open(), 20, 4, 5), 30, 6, 7)),
+    ] {
+        assert!(is_violation(&history.verdict(&Witness), "must have been"), "{why}");
+    }
+    let both = put_if(put_if(open().unknown((12, 13), "c"), 20, 4, 5), 30, 6, 7);
+    assert!(both.verdict(&Witness).is_ok());
+}
+
+#[test]
 fn many_sums_of_unknown_outcome_are_judged_as_far_as_they_can_be() {
     let add = |maker: Maker, at: u64, delta: i64, sum: Option<i64>| {
         let request = Request::increment("k", delta);
