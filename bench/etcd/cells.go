@@ -81,13 +81,11 @@ func (r *result) sustained(o *options, etcd *cluster.Cluster) (float64, error) {
 // rounds measures cells as often as there are rounds, the clusters taking turns. A cell in which an
 // operation fails has no figures; why is told.
 func (r *result) rounds(o *options, clusters []*cluster.Cluster, all []place) {
-	turn := 0
 	for round := range o.rounds {
-		for _, at := range all {
-			for i := range clusters {
-				which := (i + turn) % len(clusters)
+		for number, at := range all {
+			for _, which := range orderOf(at, round+number) {
 				c := clusters[which]
-				if c == nil || which == tunedSide && !comparesTuned(at) {
+				if c == nil {
 					continue
 				}
 				got, err := measure(o, c, at)
@@ -99,9 +97,18 @@ func (r *result) rounds(o *options, clusters []*cluster.Cluster, all []place) {
 				r.samples = append(r.samples, got)
 				fmt.Printf("round %d  %-11s %s\n", round+1, c.Name, got)
 			}
-			turn++
 		}
 	}
+}
+
+// orderOf is the systems that take part in a cell; each turn begins with the next one.
+func orderOf(at place, turn int) []int {
+	order := []int{etcdSide, holdfastSide}
+	if comparesTuned(at) {
+		order = append(order, tunedSide)
+	}
+	first := turn % len(order)
+	return slices.Concat(order[first:], order[:first])
 }
 
 // comparesTuned tells whether the tuned etcd takes part in a cell: in those that are judged.

@@ -96,9 +96,14 @@ func (c cell) medians(system int) (sample, bool) {
 
 // ratio of a system's figure to etcd's in the same round; false if no round has both.
 func (c cell) ratio(system int, figure func(sample) float64) (spread, bool) {
+	return c.ratioTo(etcdSide, system, figure)
+}
+
+// ratioTo is the same with the figure of another system than etcd as the base.
+func (c cell) ratioTo(base, system int, figure func(sample) float64) (spread, bool) {
 	var all []float64
 	for _, one := range c.rounds[system] {
-		for _, beside := range c.rounds[etcdSide] {
+		for _, beside := range c.rounds[base] {
 			if beside.round == one.round && figure(beside) > 0 {
 				all = append(all, figure(one)/figure(beside))
 			}

@@ -130,3 +130,16 @@ func TestSpaceIsThatOfAllFilesAndNotWhatTheyReserve(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestEverySystemOfACellComesFirstInTurn(t *testing.T) {
+	for _, at := range []place{{clients: judgedAt}, {clients: 1, atLeader: true}} {
+		taking := len(orderOf(at, 0))
+		firsts := map[int]bool{}
+		for turn := range taking {
+			firsts[orderOf(at, turn)[0]] = true
+		}
+		if len(firsts) != taking || firsts[tunedSide] != comparesTuned(at) {
+			t.Errorf("%v: of %d systems, these come first: %v", at, taking, firsts)
+		}
+	}
+}

@@ -33,7 +33,7 @@ const (
 type options struct {
 	etcd, holdfast, load string
 	folder, report       string
-	etcdVersion          string
+	etcdVersion, built   string
 	time                 time.Duration
 	rounds               int
 	clients              []int
@@ -62,6 +62,7 @@ func parsed() (*options, error) {
 	flag.StringVar(&o.etcd, "etcd", "", "etcd's server")
 	flag.StringVar(&o.etcdVersion, "etcd-version", "", "its version, for the report")
 	flag.StringVar(&o.holdfast, "holdfast", "", "the holdfast command, with holdfastd beside it")
+	flag.StringVar(&o.built, "built", "of an unknown build", "its origin, for the report")
 	flag.StringVar(&o.load, "load", "", "the client, etcd_load")
 	flag.StringVar(&o.folder, "folder", "", "where servers keep their data")
 	flag.StringVar(&o.report, "report", "", "folder for table and plot; empty: none")

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 )
@@ -27,6 +28,9 @@ func tableOf(cells []cell) string {
 			ratio := ""
 			if found, ok := one.ratio(system, sample.micros); ok && system != etcdSide {
 				ratio = found.String()
+			}
+			if found, ok := one.ratioTo(tunedSide, system, sample.micros); ok && system == holdfastSide {
+				ratio += "; the tuned one's: " + found.String()
 			}
 			fmt.Fprintf(&text,
 				"| %s | %d | %s | %s | %.1f µs | %s | %.0f | %v | %v | %v | %.1f µs "+
@@ -60,11 +64,11 @@ func writeReport(
 	}
 	var text strings.Builder
 	fmt.Fprintf(&text, "# Holdfast's etcd API beside etcd\n\n")
-	fmt.Fprintf(&text, "%s and Holdfast, three nodes each, on one machine with %d cores that "+
-		"they share with the client. Every cell was measured %d times for %v, the systems taking "+
-		"turns. CPU is that of all server processes. Figures are medians; ratios are those of the "+
-		"same round, with quartiles. [How to read them](reading.md).\n\n",
-		o.etcdVersion, runtime.NumCPU(), o.rounds, o.time)
+	fmt.Fprintf(&text, "%s and Holdfast, three nodes each, on one machine with %d cores (%s) "+
+		"that they share with the client. Holdfast is %s. Every cell was measured %d times for "+
+		"%v, the systems taking turns. CPU is that of all server processes. Figures are medians; "+
+		"ratios are those of the same round, with quartiles. [How to read them](reading.md).\n\n",
+		o.etcdVersion, runtime.NumCPU(), processor(), o.built, o.rounds, o.time)
 	fmt.Fprintf(&text, "Made by `%s`. The tuned etcd has `GOGC=400` and `--snapshot-count "+
 		"100000`. Keys that are listed: %d, of 1 KiB, with ten versions each.\n\n",
 		command(o), o.listKeys)
@@ -83,6 +87,15 @@ func writeReport(
 		return err
 	}
 	return os.WriteFile(filepath.Join(o.report, "plot.svg"), []byte(plot(cells)), 0o644)
+}
+
+// processor is the model of this machine's processors.
+func processor() string {
+	text, _ := os.ReadFile("/proc/cpuinfo")
+	if found := regexp.MustCompile(`model name\s*: (.*)`).FindSubmatch(text); found != nil {
+		return string(found[1])
+	}
+	return "unknown model"
 }
 
 // command repeats the run.
