@@ -155,6 +155,17 @@ impl PinnedSource {
         self.health.retire(reason.clone());
         Err(io::Error::other(reason))
     }
+
+    /// Judges the error of a read like that of any other. Nothing else may ever read this place,
+    /// and the transfer would break off there forever.
+    fn failed(&self, error: holdfast_lsm::Error) -> io::Error {
+        if error.is_fatal() {
+            self.health.untrustworthy_disk(&format!("sending a snapshot: {error}"));
+        } else if error.is_corruption() {
+            self.health.retire(format!("sending a snapshot: {error}"));
+        }
+        io::Error::other(error)
+    }
 }
 
 impl SnapshotSource for PinnedSource {
@@ -166,7 +177,7 @@ impl SnapshotSource for PinnedSource {
         let bytes_max = bytes_max.clamp(1, SNAPSHOT_CHUNK_BYTES_MAX);
         while let Some((file, offset)) = self.advance() {
             let bytes = self.pin.read_chunk(self.file, offset, bytes_max);
-            let bytes = bytes.map_err(io::Error::other)?;
+            let bytes = bytes.map_err(|error| self.failed(error))?;
             if bytes.is_empty() {
                 self.close(&file)?;
                 continue;

@@ -487,6 +487,7 @@ mod tests {
     use openraft::storage::RaftStateMachine;
 
     use super::*;
+    use crate::health::Health;
     use crate::peers::{PeerAddress, SnapshotSource};
     use crate::raft::lanes::{apply, entry};
     use crate::raft::snapshot::outgoing;
@@ -497,6 +498,11 @@ mod tests {
 
     /// Returns a snapshot of some keys, ready to be sent.
     async fn some_snapshot(disk: &Arc<dyn Disk>) -> Sent {
+        snapshot_with_health(disk).await.0
+    }
+
+    /// Returns the same, and the health of its sender.
+    async fn snapshot_with_health(disk: &Arc<dyn Disk>) -> (Sent, Arc<Health>) {
         let (disk, root) = (disk.clone(), PathBuf::from("/sender"));
         let stores = Stores { disk, root, built: AtomicU64::new(0) };
         let (_guard, _log, suited) = stores.open();
@@ -511,7 +517,35 @@ mod tests {
         let (from, to, node) = (ReplicaId(1_000), ReplicaId(1_001), NodeId(2));
         let to = PeerAddress { cluster: ClusterId(1), range, from, to, node };
         let vote = Vote::new_committed(1, from);
-        outgoing(&to, NodeId(1), &vote, snapshot, &machine.health).unwrap()
+        let health = machine.health.clone();
+        (outgoing(&to, NodeId(1), &vote, snapshot, &health).unwrap(), health)
+    }
+
+    /// Sends a snapshot after `damage` has struck one of its tables; returns its sender's health.
+    async fn send_damaged(damage: fn(&SimDisk, &Path) -> io::Result<()>) -> Arc<Health> {
+        let disk = Arc::new(SimDisk::new());
+        let ((_, mut source), health) = snapshot_with_health(&(disk.clone() as _)).await;
+        let files = disk.files(Path::new("/sender")).unwrap();
+        let table = files.keys().find(|path| path.extension().is_some_and(|kind| kind == "tbl"));
+        damage(&disk, table.unwrap()).unwrap();
+        let mut chunks = std::iter::from_fn(|| source.next_chunk(100).transpose());
+        assert!(chunks.any(|chunk| chunk.is_err()), "everything was sent");
+        health
+    }
+
+    #[tokio::test]
+    async fn a_sender_whose_file_is_cut_or_changed_is_retired() {
+        let cut = send_damaged(|disk, table| disk.truncate(table, 10)).await;
+        let changed = send_damaged(|disk, table| disk.flip_bit(table, 10, 0)).await;
+        for health in [cut, changed] {
+            assert!(health.failure().is_some_and(|failure| failure.is_damage));
+        }
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "sending a snapshot")]
+    async fn a_sender_whose_disk_cannot_read_a_sector_ends_its_process() {
+        send_damaged(|disk, table| disk.mark_bad(table, 10, 1)).await;
     }
 
     #[tokio::test]
