@@ -353,6 +353,7 @@ impl Inner {
         }
         let mut pauses = PAUSES.at_once();
         let mut failure = None;
+        let attempt_min = ATTEMPT_MIN.min(limit.total / 2);
         for round in 0..ATTEMPTS_MAX {
             let seen = self.cache.version();
             let missing = {
@@ -363,7 +364,7 @@ impl Inner {
                     Target::Anyone => return Ok(None),
                 };
                 match found {
-                    Ok(_) if round > 0 && limit.deadline.remaining() <= ATTEMPT_MIN => {
+                    Ok(_) if round > 0 && limit.deadline.remaining() <= attempt_min => {
                         failure = Some("the map arrived too late".to_owned());
                         break;
                     }

@@ -372,7 +372,7 @@ impl MapCache {
 
     /// Asks all nodes for their maps and installs the newest. Concurrent callers share a round, but
     /// only one that begins after they called: the answers of an earlier round may be older than
-    /// what a caller has already seen. It ends early once the map has `keyspace`.
+    /// what a caller has already seen. It ends once most have answered, if the map has `keyspace`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if half of the nodes or more did not answer.
@@ -392,10 +392,11 @@ impl MapCache {
         while let Some(answer) = asked.next().await {
             let Ok(map) = answer else { continue };
             self.install(map);
-            if is_found() {
+            answered += 1;
+            // Not sooner: a node that is cut off may show a dropped keyspace of that name.
+            if answered * 2 > nodes.len() && is_found() {
                 return Ok(());
             }
-            answered += 1;
         }
         if answered * 2 <= nodes.len() {
             let text = format!("only {answered} of {} nodes returned the cluster map", nodes.len());

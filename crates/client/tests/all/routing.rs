@@ -297,6 +297,27 @@ async fn a_keyspace_is_not_denied_because_a_node_has_not_heard_of_it() {
 }
 
 #[tokio::test]
+async fn a_new_keyspace_is_not_taken_from_the_word_of_one_outdated_node() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    for round in 0..12 {
+        let (client, name) = (cluster.client().await, format!("young-{round}"));
+        let newest = {
+            let mut map = cluster.map.lock();
+            let mut space = map.keyspaces["default"].clone();
+            space.name.clone_from(&name);
+            map.keyspaces.insert(name.clone(), space);
+            map.revision.0 += 1;
+            // It may have been dropped and created again since.
+            *cluster.late.lock() = [(1 + round % 3, map.clone())].into();
+            map.revision.0 += 1;
+            map.revision
+        };
+        client.keyspace(&name).get("k").await.unwrap();
+        assert_eq!(client.map().revision, newest, "round {round}");
+    }
+}
+
+#[tokio::test]
 async fn an_unreachable_cluster_fails_by_the_deadline() {
     // Port 1 of the loopback refuses connections.
     let deadline = Duration::from_millis(200);
