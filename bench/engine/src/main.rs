@@ -195,13 +195,13 @@ impl Arguments {
     }
 
     /// Returns the storage engines that take part, each with its options.
-    fn storage(&self) -> Vec<(Launch, &'static str)> {
+    fn storage(&self) -> Vec<(Launch, String)> {
         let mut engines = Vec::new();
         if !self.wants_storage() {
             return engines;
         }
         if self.wants_engine("holdfast") {
-            engines.push((launch("holdfast".into(), "holdfast"), holdfast::OPTIONS));
+            engines.push((launch("holdfast".into(), "holdfast"), holdfast::OPTIONS.into()));
         }
         for (version, library) in self.rocksdb.iter().filter(|_| self.wants_engine("rocksdb")) {
             let mut launch = launch(format!("rocksdb {version}"), "rocksdb");
@@ -213,22 +213,24 @@ impl Arguments {
                 // What the variable does for the other engines.
                 launch.variables.push(("MALLOC_CONF", "thp:always".into()));
             }
-            engines.push((launch, rocksdb::OPTIONS));
+            let allocator =
+                if self.jemalloc.is_some() { "jemalloc" } else { "the system's malloc" };
+            engines.push((launch, format!("{}; {allocator}", rocksdb::OPTIONS)));
         }
         if self.wants_engine("fjall") {
             let name = format!("fjall {}", version_of("fjall"));
-            engines.push((launch(name, "fjall"), fjall::OPTIONS));
+            engines.push((launch(name, "fjall"), fjall::OPTIONS.into()));
         }
         engines
     }
 
     /// Returns the systems that take part, each with its options, for the report.
-    fn systems(&self) -> Vec<(String, &'static str)> {
+    fn systems(&self) -> Vec<(String, String)> {
         let storage = self.storage().into_iter().map(|(launch, options)| (launch.name, options));
         let mut systems: Vec<_> = storage.collect();
         if self.wants("journal") && self.wants_engine("journal") {
             let name = format!("raft-engine {}", version_of("raft-engine"));
-            systems.push((name, raft_engine::OPTIONS));
+            systems.push((name, raft_engine::OPTIONS.into()));
         }
         systems
     }
@@ -450,5 +452,14 @@ mod tests {
         assert_eq!(names, ["holdfast", "rocksdb 7.8.3", "rocksdb 11.8.1"]);
         let other = parsed("--rocksdb 7.8.3=a.so --only journal,nodes").expect("valid");
         assert!(other.storage().is_empty(), "nothing is compared with it");
+    }
+
+    #[test]
+    fn the_report_names_the_allocator_of_rocksdb() {
+        for (more, allocator) in [("", "the system's malloc"), ("--jemalloc j.so", "jemalloc")] {
+            let words = format!("--rocksdb 7.8.3=a.so --engines rocksdb {more}");
+            let systems = parsed(&words).expect("valid").systems();
+            assert!(systems[0].1.ends_with(allocator), "{systems:?}");
+        }
     }
 }

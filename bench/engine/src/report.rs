@@ -11,7 +11,7 @@ pub struct Page {
     pub command: String,
     pub keys: u64,
     /// Each system with its version and its options.
-    pub systems: Vec<(String, &'static str)>,
+    pub systems: Vec<(String, String)>,
 }
 
 /// Returns a description of the machine.

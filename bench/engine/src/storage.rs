@@ -20,8 +20,8 @@ const CALM_RATE: u64 = 100_000;
 /// Length of a turn of reads, and the time before it in which the processor's caches are filled.
 const SLICE: Duration = Duration::from_millis(50);
 const WARM_UP: Duration = Duration::from_millis(10);
-/// Length of a turn whose reads come from the disk.
-const SLICE_COLD: Duration = Duration::from_secs(1);
+/// Length of a turn whose reads come from the disk. A longer one would warm the page cache.
+const SLICE_COLD: Duration = Duration::from_millis(100);
 /// Length of a turn in which the slowest operations are looked for.
 const TAIL: Duration = Duration::from_secs(4);
 /// A cache for this many times the data holds all blocks while some are being rewritten. It must be
@@ -124,8 +124,8 @@ impl Storage {
         let mut section = self.section(
             "Writing",
             "In batches of 16, without syncs, with a cache for a tenth of the data. Each round \
-             begins with nothing. Processor time includes flushes and compactions until there is \
-             nothing left to do, and so does the time \"until settled\".",
+             begins with nothing. Processor time includes flushes and compactions until the \
+             engine begins no more of them, and so does the time \"until settled\".",
         );
         for round in 1..=self.plan.rounds {
             eprintln!("writing: round {round} of {}", self.plan.rounds);
@@ -145,9 +145,7 @@ impl Storage {
             let overwrite = fill(&mut group, Order::Overwrite)?;
             note(&mut section, "overwrite", &overwrite);
             self.space(&mut section, &group, &random, &overwrite);
-            if round == self.plan.rounds {
-                self.calm(&mut section, &mut group)?;
-            }
+            self.calm(&mut section, &mut group)?;
             group.end()?;
         }
         self.is_filled = true;
@@ -312,12 +310,15 @@ impl Storage {
         let warm_up = Duration::ZERO;
         let request =
             Request::Repeat(Slice { work, threads: 1, warm_up, time: SLICE_COLD, step: 1 });
-        for _ in 0..self.plan.rounds {
+        for _ in 0..self.plan.turns {
             let answers = group.turn_after(&request, |peer| cool(&peer.folder.join(LARGE)))?;
             let each = answers.iter().map(|answer| answer.wall() / 1e3);
             section.add(name, Unit::Micros, each);
-            let slow = answers.iter().map(|answer| answer.reads.p99_ns as f64 / 1e3);
-            section.add(&format!("{name}: p99"), Unit::Micros, slow);
+            // A turn has too few scans for a percentile.
+            if matches!(work, Work::Get) {
+                let slow = answers.iter().map(|answer| answer.reads.p99_ns as f64 / 1e3);
+                section.add(&format!("{name}: p99"), Unit::Micros, slow);
+            }
             let read = |answer: &Answer| answer.read_bytes as f64 / answer.operations.max(1) as f64;
             section.add(&format!("{name}: read"), Unit::Bytes, answers.iter().map(read));
         }
@@ -334,21 +335,37 @@ impl Storage {
         let mut group = self.reopen(self.whole_cache()?, self.plan.keys)?;
         eprintln!("slow operations");
         let rate = |answer: &Answer| answer.per_second() * BATCH as f64;
-        let sustained = group.turn(&Request::Sustain)?;
-        section.add("writes sustained", Unit::PerSecond, sustained.iter().map(rate));
+        for _ in 0..self.plan.rounds {
+            let sustained = group.turn(&Request::Sustain)?;
+            section.add("writes sustained", Unit::PerSecond, sustained.iter().map(rate));
+        }
         group.turn(&Request::Warm { reads: self.plan.keys })?;
-        let reads = |answer: &Answer| answer.reads.p999_ns as f64 / 1e3;
         // First, because writes leave work and an older cache behind.
         for _ in 0..self.plan.rounds {
             let quiet = group.turn(&Request::Tail { is_busy: false, time: TAIL })?;
-            section.add("get p99.9, quiet", Unit::Micros, quiet.iter().map(reads));
+            section.add("get p99.9, quiet", Unit::Micros, quiet.iter().map(slow_reads));
         }
+        self.busy(&mut section, &mut group, "while compacting")?;
+        group.end()?;
+        // Flushes now meet a cache that has no room for their blocks.
+        let mut group = self.reopen(self.raw_bytes() / 10, 0)?;
+        let sustained = group.turn(&Request::Sustain)?;
+        let name = "writes sustained, cache for a tenth";
+        section.add(name, Unit::PerSecond, sustained.iter().map(rate));
+        group.turn(&Request::Warm { reads: self.plan.keys / 10 })?;
+        self.busy(&mut section, &mut group, "while compacting, cache for a tenth")?;
+        group.end()?;
+        Ok(section)
+    }
+
+    /// Adds the slowest operations beside writes; the names of the rows end with `when`.
+    fn busy(&self, section: &mut Section, group: &mut Group, when: &str) -> Result<()> {
         let mut worst = vec![(0, 0); group.peers.len()];
         for _ in 0..self.plan.rounds {
             let busy = group.turn(&Request::Tail { is_busy: true, time: TAIL })?;
-            section.add("get p99.9, while compacting", Unit::Micros, busy.iter().map(reads));
+            section.add(&format!("get p99.9, {when}"), Unit::Micros, busy.iter().map(slow_reads));
             let writes = busy.iter().map(|answer| answer.writes.p999_ns as f64 / 1e3);
-            section.add("batch of 16 p99.9, while compacting", Unit::Micros, writes);
+            section.add(&format!("batch of 16 p99.9, {when}"), Unit::Micros, writes);
             for ((longest, stalls), answer) in worst.iter_mut().zip(&busy) {
                 let here = answer.reads.longest_ns.max(answer.writes.longest_ns);
                 *longest = here.max(*longest);
@@ -356,12 +373,16 @@ impl Storage {
             }
         }
         let longest = worst.iter().map(|(longest, _)| *longest as f64 / 1e6);
-        section.add("longest operation, while compacting", Unit::Millis, longest);
+        section.add(&format!("longest operation, {when}"), Unit::Millis, longest);
         let stalls = worst.iter().map(|(_, stalls)| *stalls as f64);
-        section.add("stalls > 20 ms, while compacting", Unit::Count, stalls);
-        group.end()?;
-        Ok(section)
+        section.add(&format!("stalls > 20 ms, {when}"), Unit::Count, stalls);
+        Ok(())
     }
+}
+
+/// Returns the p99.9 of the reads of a turn, µs.
+fn slow_reads(answer: &Answer) -> f64 {
+    answer.reads.p999_ns as f64 / 1e3
 }
 
 /// The cost of writing all keys: until the last one was written, and until nothing was left to do.

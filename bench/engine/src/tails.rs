@@ -46,19 +46,21 @@ const STANDSTILLS_MAX: usize = 10_000;
 pub struct Load<'a> {
     pub store: &'a dyn Store,
     pub keys: u64,
-    pub value: &'a [u8],
+    pub value_bytes: usize,
+    /// Draws a value.
+    pub value: &'a dyn Fn(&mut Random) -> &'a [u8],
 }
 
 impl Load<'_> {
     fn write(&self, random: &mut Random) -> Result<()> {
         let batch: Vec<_> =
-            (0..BATCH).map(|_| (key(random.next() % self.keys), self.value)).collect();
+            (0..BATCH).map(|_| (key(random.next() % self.keys), (self.value)(random))).collect();
         self.store.write(&batch)
     }
 
     /// Writes as fast as the engine can in the long run; counts batches.
     pub fn sustained(&self, random: &mut Random) -> Result<Answer> {
-        let least = PROBE_BYTES_MIN / self.value.len().max(1) as u64;
+        let least = PROBE_BYTES_MIN / self.value_bytes.max(1) as u64;
         let batches = (self.keys / PROBE_SHARE).max(least) / BATCH as u64;
         let usage = Usage::start();
         for _ in 0..batches {
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn reads_go_on_while_writes_are_behind() {
         let counter = Counter::default();
-        let load = Load { store: &counter, keys: 10, value: b"value" };
+        let load = Load { store: &counter, keys: 10, value_bytes: 5, value: &|_| b"value" };
         // More writes are due than any engine can do.
         let interval = Some(Duration::from_nanos(1));
         load.tail(&mut Random(1), interval, Duration::from_millis(20)).expect("no error");

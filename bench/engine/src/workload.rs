@@ -92,14 +92,21 @@ pub struct Engine {
     text: Vec<u8>,
     random: Random,
     data: Option<Data>,
-    /// Time per batch at the rate that was sustained.
-    sustained: Option<Duration>,
+    /// Times per batch at the rates that were sustained, in ascending order.
+    sustained: Vec<Duration>,
 }
 
 impl Engine {
     /// Returns the engine with data in folders below `folder`.
     pub fn new(open: Open, folder: PathBuf) -> Self {
-        Self { open, folder, text: Vec::new(), random: Random(1), data: None, sustained: None }
+        Self {
+            open,
+            folder,
+            text: Vec::new(),
+            random: Random(1),
+            data: None,
+            sustained: Vec::new(),
+        }
     }
 
     /// Does what a request wants, and measures it.
@@ -109,7 +116,9 @@ impl Engine {
         }
         let data = self.data.as_ref().context("nothing is open")?;
         let (text, random) = (self.text.as_slice(), &mut self.random);
-        let load = Load { store: data.store.as_ref(), keys: data.keys, value: data.value(text) };
+        let value = |random: &mut Random| data.value(text, random);
+        let (store, keys, value_bytes) = (data.store.as_ref(), data.keys, data.value_bytes);
+        let load = Load { store, keys, value_bytes, value: &value };
         match request {
             Request::Open { .. } => bail!("was answered above"),
             Request::Fill { order, part, parts, per_second } => {
@@ -117,16 +126,18 @@ impl Engine {
                 let positions = total * part / parts..total * (part + 1) / parts;
                 data.fill(text, random, order, positions, per_second)
             }
-            Request::Settle => data.settle(text),
+            Request::Settle => data.settle(text, random),
             Request::Warm { reads } => data.warm(random, reads),
             Request::Repeat(slice) => data.repeat(text, random, slice),
             Request::Sustain => {
                 let answer = load.sustained(random)?;
-                self.sustained = Some(Duration::from_nanos(answer.wall() as u64));
+                self.sustained.push(Duration::from_nanos(answer.wall() as u64));
+                self.sustained.sort_unstable();
                 Ok(answer)
             }
             Request::Tail { is_busy, time } => {
-                let interval = self.sustained.filter(|_| is_busy);
+                let median = self.sustained.get(self.sustained.len() / 2);
+                let interval = median.copied().filter(|_| is_busy);
                 load.tail(random, interval.map(|each| each * 100 / RATE_PERCENT), time)
             }
         }
@@ -173,8 +184,10 @@ impl Order {
 }
 
 impl Data {
-    fn value<'a>(&self, text: &'a [u8]) -> &'a [u8] {
-        &text[..self.value_bytes]
+    /// Returns a random part of `text`: equal values would compress to almost nothing.
+    fn value<'a>(&self, text: &'a [u8], random: &mut Random) -> &'a [u8] {
+        let start = random.next() as usize % TEXT_BYTES;
+        &text[start..start + self.value_bytes]
     }
 
     fn fill(
@@ -190,8 +203,7 @@ impl Data {
         let (mut count, mut batch) = (0_u64, Vec::with_capacity(BATCH));
         for position in positions {
             let Some(number) = order.key(position, self.keys, random) else { continue };
-            let start = random.next() as usize % TEXT_BYTES;
-            batch.push((key(number), &text[start..start + self.value_bytes]));
+            batch.push((key(number), self.value(text, random)));
             count += 1;
             if batch.len() == BATCH {
                 if let Some(due) = (count * 1_000_000_000).checked_div(per_second) {
@@ -207,17 +219,18 @@ impl Data {
         Ok(self.without_journal(watch.read(count), journal_bytes))
     }
 
-    fn settle(&self, text: &[u8]) -> Result<Answer> {
+    fn settle(&self, text: &[u8], random: &mut Random) -> Result<Answer> {
         let store = self.store.as_ref();
         let watch = Watch::start();
         store.settle()?;
         let answer = watch.read(0);
         let answer = Answer { filter_bytes: store.filter_bytes(), ..answer };
+        // Not measured: these flushes force a compaction that the data itself does not call for.
         for _ in 0..FLUSHES_MAX {
             if store.level0_tables() == 0 {
                 break;
             }
-            store.write(&[(key(0), self.value(text))])?;
+            store.write(&[(key(0), self.value(text, random))])?;
             store.settle()?;
         }
         Ok(answer)
@@ -303,7 +316,9 @@ impl Data {
                 let bytes = store.scan(&key(wanted), count, is_backward)?;
                 ensure!(bytes > 0, "a scan from key {wanted} found nothing");
             }
-            Work::Mixed if number % 10 == 9 => store.write(&[(key(wanted), self.value(text))])?,
+            Work::Mixed if number % 10 == 9 => {
+                store.write(&[(key(wanted), self.value(text, random))])?
+            }
             Work::Mixed => ensure!(is_there(&key(wanted))?, "key {wanted} is missing"),
         }
         Ok(())
