@@ -111,6 +111,8 @@ pub(crate) struct Attempts {
     avoided: Option<Arc<Connection>>,
     /// Whether the last failure suggests that this client's map is out of date.
     wants_map: bool,
+    /// Whether the node of the last failure said that it does not have the range.
+    pub(crate) is_misrouted: bool,
     /// Whether an earlier attempt may have been executed.
     is_unknown: bool,
     /// The reason to give if time runs out.
@@ -132,6 +134,7 @@ impl Attempts {
             hinted: false,
             avoided: None,
             wants_map: false,
+            is_misrouted: false,
             is_unknown: false,
             last: None,
             told_by: None,
@@ -263,6 +266,7 @@ impl Attempts {
         self.avoided = avoided.cloned();
         // The node may be gone for good; refresh the map after every eighth failure.
         self.wants_map = self.count.is_multiple_of(8);
+        self.is_misrouted = false;
     }
 
     /// Records what an error says about the leader and the replicas. Returns whether it names a
@@ -282,7 +286,7 @@ impl Attempts {
                 return is_first;
             }
             ErrorCode::NotHere | ErrorCode::UnknownKeyspace => {
-                self.wants_map = true;
+                (self.wants_map, self.is_misrouted) = (true, true);
                 range.into_iter().for_each(|range| range.hint(0));
             }
             // Another replica may know a leader. Other ranges of this node must not suffer.

@@ -22,8 +22,10 @@ use crate::types::FollowerChoice;
 pub(crate) enum Target<'a> {
     /// The range at this position of a keyspace.
     Position(&'a str, u64),
-    /// This range.
+    /// This range, which may be newer than the cached map.
     Range(RangeId),
+    /// This range of the cached map. Once it has left the map: [`Error::UnknownKeyspace`].
+    Cached(RangeId),
     /// Any node.
     Anyone,
 }
@@ -217,6 +219,11 @@ headerless!(
     LoginResponse
 );
 
+/// Describes a range that the cached map no longer has: it was dropped, or is hidden from the user.
+pub(crate) fn has_left(range: RangeId) -> String {
+    format!("range {} has left the cluster map", range.0)
+}
+
 impl Inner {
     /// Makes the call that `plan` describes.
     ///
@@ -323,9 +330,15 @@ impl Inner {
     pub(crate) async fn rest(&self, attempts: &Attempts, pause: Duration) -> bool {
         let pause = self.jitter(pause);
         let deadline = attempts.limit.deadline;
+        let before = self.cache.routes().map.revision;
         self.renew_map(attempts, deadline).await;
-        if attempts.count >= ATTEMPTS_MAX || deadline.remaining() <= pause + ATTEMPT_MIN {
+        if attempts.count >= ATTEMPTS_MAX {
             return false;
+        }
+        if deadline.remaining() <= pause + ATTEMPT_MIN {
+            // A newer map may name the right node, which needs no pause.
+            let is_newer = self.cache.routes().map.revision > before;
+            return attempts.is_misrouted && is_newer && deadline.remaining() > ATTEMPT_MIN;
         }
         if !pause.is_zero() {
             sleep(pause).await;
@@ -361,6 +374,10 @@ impl Inner {
                 let found = match target {
                     Target::Position(keyspace, position) => routes.range_at(keyspace, position),
                     Target::Range(id) => routes.range(id).ok_or(Missing::Range),
+                    Target::Cached(id) => match routes.range(id) {
+                        Some(range) => Ok(range),
+                        None => return Err(Error::UnknownKeyspace(has_left(id))),
+                    },
                     Target::Anyone => return Ok(None),
                 };
                 match found {

@@ -10,12 +10,13 @@ use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
 use holdfast_runtime::{Elapsed, Tasks, sleep, spawn};
 use holdfast_wire::v1;
 
-use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
+use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target, has_left};
 use crate::endpoint::{parse_endpoint, wants_encryption};
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::map::{MapCache, Pool, Range};
 use crate::method;
+use crate::mutate::SESSIONS_MAX;
 use crate::pauses::Pauses;
 use crate::session::{RangeSession, Sessions};
 use crate::types::{FollowerChoice, ReadLevel};
@@ -349,11 +350,9 @@ impl Client {
     /// # Errors
     /// As for any call, but never [`Error::Unknown`].
     pub async fn open_session(&self, key: &[u8]) -> Result<(), Error> {
-        let (target, limit) = (Target::Position(&self.keyspace, position(key)), self.limit());
-        if self.inner.config.sessions
-            && let Some(range) = self.inner.resolve(target, limit).await?
-        {
-            self.inner.session(&self.keyspace, &range, limit).await?;
+        if self.inner.config.sessions {
+            let target = Target::Position(&self.keyspace, position(key));
+            self.inner.session_at(&self.keyspace, target, self.limit()).await?;
         }
         Ok(())
     }
@@ -488,11 +487,33 @@ impl Inner {
         inner
     }
 
+    /// Returns this client's session in the range of `target`, opening it if needed; `None` if the
+    /// client does not route.
+    ///
+    /// # Errors
+    /// As [`Inner::session`].
+    pub(crate) async fn session_at(
+        &self,
+        keyspace: &str,
+        target: Target<'_>,
+        limit: Limit,
+    ) -> Result<Option<Arc<RangeSession>>, Error> {
+        let mut tried = 1;
+        loop {
+            let Some(range) = self.resolve(target, limit).await? else { return Ok(None) };
+            match self.session(keyspace, &range, limit).await {
+                Err(Error::FailedPrecondition(_)) if tried < SESSIONS_MAX => tried += 1,
+                opened => return opened.map(Some),
+            }
+        }
+    }
+
     /// Returns this client's session in `range`, opening it if needed.
     ///
     /// # Errors
     /// As for any call, but never [`Error::Unknown`]: the operation that needs the
-    /// session has not been sent.
+    /// session has not been sent. [`Error::FailedPrecondition`] if the range has forgotten this
+    /// client's identity, or has left the map: look up the range and try again.
     pub(crate) async fn session(
         &self,
         keyspace: &str,
@@ -523,6 +544,11 @@ impl Inner {
         let opened = limit.deadline.limit(opening).await;
         match opened {
             Ok(Ok(())) => Ok(session),
+            Ok(Err(Error::Unknown(_))) if self.cache.routes().range(range.id()).is_none() => {
+                Err(Error::FailedPrecondition(has_left(range.id())))
+            }
+            // The keyspace may exist again, with other ranges.
+            Ok(Err(Error::UnknownKeyspace(text))) => Err(Error::FailedPrecondition(text)),
             Ok(Err(Error::Unknown(last))) => late(&last),
             Ok(Err(error)) => Err(error),
             Err(Elapsed) => late("no answer in time"),
@@ -642,7 +668,7 @@ impl Inner {
 
 fn plan_of(session: &RangeSession, limit: Limit) -> Plan<'static> {
     Plan {
-        target: Target::Range(session.range),
+        target: Target::Cached(session.range),
         prefer: Prefer::Leader,
         kind: Kind::Recognised,
         limit,

@@ -249,14 +249,8 @@ impl Client {
         if !self.inner.config.sessions {
             return Ok(None);
         }
-        let Some(range) = self.inner.resolve(target, limit).await? else { return Ok(None) };
-        let session = match self.inner.session(&self.keyspace, &range, limit).await {
-            // The range has forgotten this client's identity, and another one has been drawn.
-            Err(Error::FailedPrecondition(_)) => {
-                self.inner.session(&self.keyspace, &range, limit).await?
-            }
-            other => other?,
-        };
+        let session = self.inner.session_at(&self.keyspace, target, limit).await?;
+        let Some(session) = session else { return Ok(None) };
         let begin = self.inner.sessions.begin(&session, count);
         limit.deadline.limit(begin).await.map(Some).map_err(|_| Error::Deadline {
             deadline: limit.total,

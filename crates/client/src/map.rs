@@ -27,6 +27,9 @@ use crate::transport::{Connection, Token};
 
 /// Time limit of one node's answer to a request for the map; then the next node is asked.
 const MAP_PATIENCE: Duration = Duration::from_secs(1);
+/// Maximum number of hidden ranges whose state is kept. They look like dropped ones, which never
+/// come back; the oldest ranges are forgotten first.
+const HIDDEN_MAX: usize = 65_536;
 /// Delay before the map stream is opened; clients that live shorter never open one.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 /// Pauses before a broken map stream is opened again.
@@ -108,6 +111,9 @@ pub(crate) struct Routes {
     /// Ranges by keyspace name, in ring order.
     spaces: BTreeMap<String, Vec<Arc<Range>>>,
     by_id: BTreeMap<RangeId, Arc<Range>>,
+    /// The state of ranges that a user's map no longer shows, and that may still execute writes of
+    /// this client. If they come back, later writes must not overtake those.
+    hidden: BTreeMap<RangeId, Arc<RangeState>>,
     pub(crate) nodes: Vec<Peer>,
 }
 
@@ -118,6 +124,11 @@ pub(crate) enum Missing {
     Range,
 }
 
+/// Returns the name under which the map lists `keyspace`.
+fn name_of(keyspace: &str) -> &str {
+    if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace }
+}
+
 impl Routes {
     pub(crate) fn is_empty(&self) -> bool {
         self.map.cluster == ClusterId::default()
@@ -125,8 +136,7 @@ impl Routes {
 
     /// The ranges of `keyspace` (empty = `default`), in ring order.
     pub(crate) fn ranges(&self, keyspace: &str) -> Option<&[Arc<Range>]> {
-        let name = if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace };
-        self.spaces.get(name).map(Vec::as_slice)
+        self.spaces.get(name_of(keyspace)).map(Vec::as_slice)
     }
 
     pub(crate) fn range_at(&self, keyspace: &str, position: u64) -> Result<&Arc<Range>, Missing> {
@@ -372,35 +382,53 @@ impl MapCache {
 
     /// Asks all nodes for their maps and installs the newest. Concurrent callers share a round, but
     /// only one that begins after they called: the answers of an earlier round may be older than
-    /// what a caller has already seen. It ends once most have answered, if the map has `keyspace`.
+    /// what a caller has already seen.
+    ///
+    /// A node that is cut off may show a dropped keyspace of that name. So a map with `keyspace`
+    /// ends the round only once most have answered, or after half of the time that was left.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] if half of the nodes or more did not answer.
+    /// The refusal of most nodes; [`Error::Unavailable`] if half of them or more gave no map.
     pub(crate) async fn ask_most(&self, keyspace: &str, deadline: Deadline) -> Result<(), Error> {
-        let is_found = || self.routes.load().ranges(keyspace).is_some();
         let before = self.rounds.load(Ordering::Acquire);
         let mut answered_last = self.turn(deadline).await?;
-        if *answered_last > before || is_found() {
+        let routes = self.routes.load_full();
+        if *answered_last > before || routes.ranges(keyspace).is_some() {
             return Ok(());
         }
         let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
-        let nodes = self.routes.load().nodes.clone();
         let patience = deadline.remaining().min(MAP_PATIENCE);
         let mut asked: FuturesUnordered<_> =
-            nodes.iter().map(|peer| self.ask(&peer.connection, patience)).collect();
-        let mut answered = 0;
-        while let Some(answer) = asked.next().await {
-            let Ok(map) = answer else { continue };
-            self.install(map);
+            routes.nodes.iter().map(|peer| self.ask(&peer.connection, patience)).collect();
+        let is_most = |count: usize| count * 2 > routes.nodes.len();
+        let (mut answered, mut refusals, mut newest) = (0, Vec::new(), None::<ClusterMap>);
+        let mut until = None;
+        while let Ok(Some(answer)) = until.unwrap_or(deadline).limit(asked.next()).await {
+            let map = match answer {
+                Ok(map) if map.cluster == routes.map.cluster => map,
+                Err(error) if !error.is_retryable() => {
+                    refusals.push(error);
+                    continue;
+                }
+                _ => continue,
+            };
             answered += 1;
-            // Not sooner: a node that is cut off may show a dropped keyspace of that name.
-            if answered * 2 > nodes.len() && is_found() {
-                return Ok(());
+            newest = newest.into_iter().chain([map]).max_by_key(|map| map.revision);
+            if newest.as_ref().is_some_and(|map| map.keyspaces.contains_key(name_of(keyspace))) {
+                if is_most(answered) {
+                    break;
+                }
+                until.get_or_insert_with(|| Deadline::after(deadline.remaining() / 2));
             }
         }
-        if answered * 2 <= nodes.len() {
-            let text = format!("only {answered} of {} nodes returned the cluster map", nodes.len());
-            return Err(Error::Unavailable(text));
+        if let Some(map) = newest {
+            self.install(map);
+        }
+        if !is_most(answered) {
+            let refusal = is_most(refusals.len()).then(|| refusals.pop()).flatten();
+            let nodes = routes.nodes.len();
+            let text = format!("only {answered} of {nodes} nodes returned the cluster map");
+            return Err(refusal.unwrap_or(Error::Unavailable(text)));
         }
         *answered_last = round;
         Ok(())
@@ -492,7 +520,8 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
     let mut by_id = BTreeMap::new();
     for descriptor in map.ranges.values() {
         let known = old.by_id.get(&descriptor.id);
-        let state = known.map(|range| range.state.clone()).unwrap_or_default();
+        let state = known.map(|range| &range.state).or_else(|| old.hidden.get(&descriptor.id));
+        let state = state.cloned().unwrap_or_default();
         let news = known.is_none_or(|range| range.descriptor.leader != descriptor.leader);
         if let (true, Some(leader)) = (news, descriptor.leader) {
             state.leader.store(leader.0, Ordering::Relaxed);
@@ -508,7 +537,21 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         ranges.sort_by_key(|range| range.descriptor.span.start);
         spaces.insert(keyspace.name.clone(), ranges);
     }
-    Routes { map, spaces, by_id, nodes }
+    let hidden = if map.is_partial { hidden_by(&map, old) } else { BTreeMap::new() };
+    Routes { map, spaces, by_id, hidden, nodes }
+}
+
+/// Returns [`Routes::hidden`] for a partial `map` that follows `old`.
+fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState>> {
+    let known = old.by_id.iter().map(|(id, range)| (id, &range.state)).chain(&old.hidden);
+    let mut hidden: BTreeMap<_, _> = known
+        .filter(|(id, state)| !map.ranges.contains_key(id) && state.session.may_execute())
+        .map(|(id, state)| (*id, state.clone()))
+        .collect();
+    while hidden.len() > HIDDEN_MAX {
+        hidden.pop_first();
+    }
+    hidden
 }
 
 #[cfg(test)]

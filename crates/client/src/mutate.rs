@@ -50,16 +50,8 @@ impl Client {
         plan.kind = Kind::Recognised;
         let mut last = None;
         for _ in 0..SESSIONS_MAX {
-            let Some(range) = self.inner.resolve(target, limit).await? else { break };
-            let session = match self.inner.session(&self.keyspace, &range, limit).await {
-                Ok(session) => session,
-                // The range has forgotten the identity: the next round uses another.
-                Err(error @ Error::FailedPrecondition(_)) => {
-                    last = Some(error);
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let session = self.inner.session_at(&self.keyspace, target, limit).await?;
+            let Some(session) = session else { break };
             let begin = self.inner.sessions.begin(&session, 1);
             let Ok(mut ticket) = limit.deadline.limit(begin).await else {
                 let last = "too many operations of this client are under way".to_owned();

@@ -116,8 +116,8 @@ impl DeletePrefix {
         }
     }
 
-    /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity,
-    /// and nothing was deleted.
+    /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity
+    /// or has left the map, and nothing was deleted.
     async fn step_in_session(&self) -> Result<v1::DeleteResponse, Ended> {
         let client = &self.client;
         let mut limit = client.limit();

@@ -167,6 +167,16 @@ impl RangeSessions {
         self.current.load_full().filter(|session| session.opened.initialized())
     }
 
+    /// Whether the range may still execute an operation that is open, or was given up.
+    pub(crate) fn may_execute(&self) -> bool {
+        let may = |session: &Arc<RangeSession>| {
+            // In this order: an operation is given up before it leaves the window.
+            let is_open = !session.window.lock().is_empty();
+            is_open || session.fence().is_some()
+        };
+        self.current.load().as_ref().is_some_and(may) || self.replaced.lock().iter().any(may)
+    }
+
     /// Returns the replaced sessions in which the range may still execute operations that were
     /// given up, each with the watermark that prevents it. No request of the current session
     /// raises their watermarks, so that has to be done before it is used.

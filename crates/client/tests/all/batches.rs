@@ -290,6 +290,24 @@ async fn a_write_that_was_given_up_cannot_undo_a_batch_of_a_later_identity() {
 }
 
 #[tokio::test]
+async fn a_write_that_was_given_up_is_fenced_although_its_range_was_hidden_meanwhile() {
+    let (cluster, client) = renewed(|| Reply::Usual).await;
+    let whole = cluster.map.lock().clone();
+    {
+        let mut map = cluster.map.lock();
+        (map.keyspaces, map.ranges) = Default::default();
+        map.is_partial = true;
+    }
+    // This looks at the maps of all nodes.
+    let denied = client.keyspace("other").get("k").await;
+    assert!(matches!(denied, Err(Error::PermissionDenied(_))), "{denied:?}");
+    assert!(client.map().ranges.is_empty());
+    *cluster.map.lock() = whole;
+    assert!(write(&client, "new").await.iter().all(Result::is_ok));
+    assert_eq!(cluster.asked(|call| matches!(call, Call::SessionAlive(_)).then_some(())).len(), 1);
+}
+
+#[tokio::test]
 async fn a_fence_that_is_denied_for_lack_of_a_permission_is_sent_again() {
     let cluster = Cluster::start(|_, call, earlier| match (call, earlier) {
         (Call::Put(_), 0) => Reply::Silence,

@@ -4,6 +4,7 @@
 mod batches;
 mod coordination;
 mod encryption;
+mod keyspaces;
 mod mock;
 mod retries;
 mod routing;

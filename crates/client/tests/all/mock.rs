@@ -91,6 +91,7 @@ struct Node {
     id: u64,
     map: Arc<Mutex<ClusterMap>>,
     late: Arc<Mutex<BTreeMap<u64, ClusterMap>>>,
+    map_refusal: Arc<Mutex<Option<Status>>>,
     log: Log,
     shown: Shown,
     is_silent: Arc<AtomicBool>,
@@ -106,6 +107,8 @@ pub struct Cluster {
     pub map: Arc<Mutex<ClusterMap>>,
     /// Outdated maps, by the nodes that still return them.
     pub late: Arc<Mutex<BTreeMap<u64, ClusterMap>>>,
+    /// The answer of all nodes to requests for the map, if they refuse them.
+    pub map_refusal: Arc<Mutex<Option<Status>>>,
     pub endpoints: Vec<String>,
     is_silent: Arc<AtomicBool>,
     /// Notified when a node drops the stream of a watch.
@@ -133,14 +136,20 @@ impl Cluster {
         let (log, shown) = (Log::default(), Shown::default());
         let (mut endpoints, mut servers) = (Vec::new(), Vec::new());
         let (is_silent, watch_ended) = (Arc::<AtomicBool>::default(), Arc::<Notify>::default());
-        let map_streams = Arc::<MapStreams>::default();
+        let (map_streams, map_refusal) = (Arc::<MapStreams>::default(), Arc::default());
         for id in 1..=3 {
-            let (map, log, handler) = (map.clone(), log.clone(), handler.clone());
-            let (late, shown) = (late.clone(), shown.clone());
-            let (is_silent, watch_ended) = (is_silent.clone(), watch_ended.clone());
-            let map_streams = map_streams.clone();
-            let node =
-                Node { id, map, late, log, shown, is_silent, watch_ended, map_streams, handler };
+            let node = Node {
+                id,
+                map: map.clone(),
+                late: late.clone(),
+                map_refusal: Arc::clone(&map_refusal),
+                log: log.clone(),
+                shown: shown.clone(),
+                is_silent: is_silent.clone(),
+                watch_ended: watch_ended.clone(),
+                map_streams: map_streams.clone(),
+                handler: handler.clone(),
+            };
             let mut builder = Builder::new_multi_thread();
             let runtime = builder.worker_threads(1).enable_all().build().unwrap();
             let (tell, told) = tokio::sync::oneshot::channel();
@@ -150,7 +159,18 @@ impl Cluster {
         }
         *map.lock() = whole_map(&endpoints, 1);
         let servers = Mutex::new(servers);
-        Self { log, shown, map, late, endpoints, is_silent, watch_ended, map_streams, servers }
+        Self {
+            log,
+            shown,
+            map,
+            late,
+            map_refusal,
+            endpoints,
+            is_silent,
+            watch_ended,
+            map_streams,
+            servers,
+        }
     }
 
     pub fn builder(&self) -> ClientBuilder {
@@ -615,7 +635,8 @@ impl cluster_server::Cluster for Node {
 
     async fn map(&self, _: Request<v1::MapRequest>) -> Answer<v1::MapResponse> {
         self.speak().await;
-        Ok(Response::new(self.told_map()))
+        let refusal = self.map_refusal.lock().clone();
+        refusal.map_or_else(|| Ok(Response::new(self.told_map())), Err)
     }
 
     async fn watch_map(&self, _: Request<v1::MapRequest>) -> Answer<Self::WatchMapStream> {

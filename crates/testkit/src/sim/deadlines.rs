@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_client::{Client, Error, KeyspaceOptions};
+use holdfast_client::{Client, Error, KeyspaceOptions, ReadLevel};
 use holdfast_runtime::{Deadline, sleep};
 use parking_lot::Mutex;
 
@@ -84,13 +84,13 @@ fn leads_newest(cluster: &Cluster, machine: usize) -> bool {
     hosted.iter().max_by_key(|(id, _)| **id).is_some_and(|(_, newest)| newest.replica.is_leader())
 }
 
-#[test]
-fn a_new_keyspace_is_found_in_time_although_a_node_does_not_answer() {
-    play(|cluster| {
+/// Reads from a keyspace that the client's map lacks, while `silent` nodes do not answer.
+fn find_new_keyspace(silent: usize, level: ReadLevel) {
+    play(move |cluster| {
         let (is_created, read) = (Arc::new(Mutex::new(false)), Arc::new(Mutex::new(None)));
         let (created, told) = (is_created.clone(), read.clone());
-        // Less than the time for which a client waits for the map of a node.
-        let new_client = cluster.client_maker(Duration::from_millis(900));
+        // Less than a leader's lease, and than the time for which a client waits for a map.
+        let new_client = cluster.client_maker(Duration::from_millis(300));
         cluster.run_client("reader", 5 * DEADLINE, move |creator| async move {
             let reader = new_client();
             reader.ready().await.expect("the nodes are up");
@@ -100,16 +100,27 @@ fn a_new_keyspace_is_found_in_time_although_a_node_does_not_answer() {
             *created.lock() = true;
             sleep(SPACING).await;
             let is_known = reader.map().keyspace("new").is_ok();
-            let result = reader.keyspace("new").get("key").await.map(drop);
+            let reader = reader.keyspace("new").with_read_level(level);
+            let result = reader.get("key").await.map(drop);
             *told.lock() = Some((is_known, result));
         });
         cluster.run_until("the keyspace is created", 5 * DEADLINE, |_| *is_created.lock())?;
-        let silent = (0..cluster.nodes()).find(|machine| !leads_newest(cluster, *machine));
-        let silent = silent.expect("only one node leads it");
-        cluster.pause(silent, DEADLINE);
+        let others = (0..cluster.nodes()).filter(|machine| !leads_newest(cluster, *machine));
+        let silent: Vec<_> = others.take(silent).collect();
+        silent.iter().for_each(|machine| cluster.pause(*machine, DEADLINE));
         cluster.run_for(DEADLINE)?;
-        cluster.resume(silent);
+        silent.iter().for_each(|machine| cluster.resume(*machine));
         assert!(matches!(*read.lock(), Some((false, Ok(())))), "{:?}", read.lock());
         Ok(())
     });
+}
+
+#[test]
+fn a_new_keyspace_is_found_in_time_although_a_node_does_not_answer() {
+    find_new_keyspace(1, ReadLevel::Linearizable);
+}
+
+#[test]
+fn a_new_keyspace_is_found_in_time_although_most_nodes_do_not_answer() {
+    find_new_keyspace(2, ReadLevel::Lease);
 }
