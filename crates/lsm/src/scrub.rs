@@ -61,9 +61,9 @@ impl Scrubber {
     /// cache is neither used nor filled.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if a file is damaged: the replica must be replaced. The next step begins
-    /// with the file after it. [`Error::Void`] if the engine was destroyed. Environment errors: the
-    /// same file is tried again.
+    /// [`Error::Corrupt`] if a file is damaged: the replica must be replaced. After that, and after
+    /// an error of the device, the next step begins with the next file. [`Error::Void`] if the
+    /// engine was destroyed. Other environment errors: the same file is tried again.
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed> {
         let mut scrubbed = Scrubbed::default();
         while scrubbed.bytes < bytes_max {
@@ -75,6 +75,10 @@ impl Scrubber {
             };
             let bytes = match reading.advance(&mut self.buffer, bytes_max - scrubbed.bytes) {
                 Err(_) if self.tree.home.is_destroyed() => return Err(Error::Void),
+                Err(error) if error.is_corruption() || error.is_fatal() => {
+                    self.done = reading.file.descriptor().number;
+                    return Err(error);
+                }
                 outcome => outcome?,
             };
             scrubbed.bytes += bytes;

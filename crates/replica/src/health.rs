@@ -86,10 +86,24 @@ impl Health {
 
     /// Ends the process or retires the replica if an error of the state machine requires it.
     pub(crate) fn judge(&self, error: &holdfast_kv::Error) {
-        if error.is_fatal() {
-            self.untrustworthy_disk(&format!("state machine: {error}"));
-        } else if error.is_corruption() {
-            self.retire(format!("state machine: {error}"));
+        self.judge_as("state machine", error, error.is_fatal(), error.is_corruption());
+    }
+
+    /// Does the same for an error of the journal.
+    pub(crate) fn judge_journal(&self, error: &holdfast_journal::Error) {
+        self.judge_as("journal", error, error.is_fatal(), error.is_corruption());
+    }
+
+    /// Does the same for an error of the engine while a snapshot is sent.
+    pub(crate) fn judge_sending(&self, error: &holdfast_lsm::Error) {
+        self.judge_as("sending a snapshot", error, error.is_fatal(), error.is_corruption());
+    }
+
+    fn judge_as(&self, place: &str, error: &dyn fmt::Display, is_fatal: bool, is_damage: bool) {
+        if is_fatal {
+            self.untrustworthy_disk(&format!("{place}: {error}"));
+        } else if is_damage {
+            self.retire(format!("{place}: {error}"));
         }
     }
 

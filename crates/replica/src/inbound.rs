@@ -340,7 +340,7 @@ impl SnapshotReceiver {
     /// [`Error::Malformed`] for a damaged chunk, [`Error::Engine`]: drop the receiver; the sender
     /// starts again and resumes. [`Error::Stopped`]: it has already started again.
     pub fn write(&mut self, data: &peer::SnapshotData) -> Result<()> {
-        self.inner.staging.write(self.turn, data)
+        self.inner.staging.write(self.turn, data).inspect_err(|error| self.inner.log_staging(error))
     }
 
     /// Syncs the staged files and switches to them. Returns this replica's vote. If the future is
@@ -354,7 +354,8 @@ impl SnapshotReceiver {
 
     async fn finish_unboxed(self) -> Result<peer::SnapshotResult> {
         let Self { inner, incoming, turn, _presence } = self;
-        let checked = inner.staging.finish_in_steps(turn).await?;
+        let checked = inner.staging.finish_in_steps(turn).await;
+        let checked = checked.inspect_err(|error| inner.log_staging(error))?;
         inner.heard();
         if !fits_log(&inner, &incoming) {
             return Err(Error::Malformed("snapshot contradicts what is committed here"));
@@ -389,6 +390,18 @@ fn fits_log(inner: &Inner, incoming: &Incoming) -> bool {
 }
 
 impl Inner {
+    /// Reports it if the device fails under an incoming snapshot. The process goes on: nothing
+    /// depends on these files yet, and they are sent again.
+    fn log_staging(&self, error: &Error) {
+        if matches!(error, Error::Engine(error) if error.is_fatal()) {
+            tracing::error!(
+                range = %self.options.range,
+                %error,
+                "the disk fails to store a snapshot; if that goes on, replace the disk"
+            );
+        }
+    }
+
     /// Waits until the journal has room for the entries of `request` and the core takes requests.
     /// `None` if the session ends before that.
     async fn let_in(

@@ -375,9 +375,9 @@ async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -
     close_gap(&deps.journal, group, state.applied().position)?;
     let may_have_granted_lease =
         deps.journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE);
-    let leadership = new_leadership(&options, &deps, &state, &reader);
-    let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let health = new_health(group, &deps, &reader);
+    let leadership = new_leadership(&options, &deps, &state, &reader, &health);
+    let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership);
     let staging = new_staging(&options, &deps);
     let waiting = Waiting::new(deps.clock.clone());
@@ -461,12 +461,13 @@ fn new_leadership(
     deps: &Deps,
     state: &StateMachine,
     reader: &Reader,
+    health: &Arc<Health>,
 ) -> Arc<Leadership> {
     let group = GroupId { range: options.range, replica: options.replica };
     let walls = Arc::new(PeerWalls(deps.peers.clone()));
     let clock = deps.clock.clone();
     let timings = options.timings.clone();
-    let last_stamp = last_stamp(group, deps, reader);
+    let last_stamp = last_stamp(group, deps, reader, health);
     let leadership = Leadership::new(clock, options.node, timings, walls, last_stamp);
     // If it cannot be decoded, openraft refuses it as well.
     let applied = machine::membership_of(&state.applied()).unwrap_or_default();
@@ -476,11 +477,15 @@ fn new_leadership(
 
 /// Looks up range time in the log, which holds everything that was promised. If the log does not
 /// show how far it was behind wall time, the applied state does.
-fn last_stamp(group: GroupId, deps: &Deps, reader: &Reader) -> Box<LookUpStamp> {
-    let journal = deps.journal.clone();
-    let reader = reader.clone();
+fn last_stamp(
+    group: GroupId,
+    deps: &Deps,
+    reader: &Reader,
+    health: &Arc<Health>,
+) -> Box<LookUpStamp> {
+    let (journal, reader, health) = (deps.journal.clone(), reader.clone(), health.clone());
     Box::new(move || {
-        let last = log_store::last_stamp(&journal, group);
+        let last = log_store::last_stamp(&journal, group, &health);
         let lag_ms = last.lag_ms.or_else(|| reader.lag_ms().ok().flatten());
         LastStamp { lag_ms, ..last }
     })

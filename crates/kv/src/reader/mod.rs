@@ -226,6 +226,10 @@ impl Reader {
     /// # Errors
     /// Those of the engine.
     pub fn lag_ms(&self) -> Result<Option<i64>> {
+        self.shared.noted(self.read_lag_ms())
+    }
+
+    fn read_lag_ms(&self) -> Result<Option<i64>> {
         let record = self.engine.get(Family::Meta, &APPLIED, self.point())?;
         let record = record.map(|record| unseal::<AppliedRecord>("meta", record.value));
         Ok(record.transpose()?.and_then(|record| record.lag_ms))

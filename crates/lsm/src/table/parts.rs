@@ -185,7 +185,8 @@ pub(crate) fn read_block<T>(
     Ok(taken)
 }
 
-/// Converts an I/O error: if a file that the manifest names is missing or too short, it is corrupt.
+/// Converts an I/O error: a file that the manifest names is corrupt if it is missing or too short,
+/// or if the file system finds it damaged.
 pub(crate) fn missing_is_corrupt(
     error: std::io::Error,
     path: &Path,
@@ -194,6 +195,30 @@ pub(crate) fn missing_is_corrupt(
     match error.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(path, 0, "file is missing"),
         std::io::ErrorKind::UnexpectedEof => Error::corrupt(path, 0, "file is cut"),
+        _ if is_damage(&error) => Error::corrupt(path, 0, "the file system finds it damaged"),
         _ => Error::unreferenced(action, path, error),
+    }
+}
+
+/// Whether `error` is how ext4 and XFS report a wrong checksum or structure of their own.
+fn is_damage(error: &std::io::Error) -> bool {
+    const EBADMSG: i32 = 74;
+    const EUCLEAN: i32 = 117;
+    cfg!(target_os = "linux") && matches!(error.raw_os_error(), Some(EBADMSG | EUCLEAN))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_that_the_file_system_finds_is_corruption() {
+        let converted = |number| {
+            missing_is_corrupt(std::io::Error::from_raw_os_error(number), Path::new("a"), "read")
+        };
+        // EBADMSG and EUCLEAN.
+        assert!([74, 117].into_iter().all(|number| converted(number).is_corruption()));
+        // EIO, ENOMEM and EMFILE.
+        assert!(![5, 12, 24].into_iter().any(|number| converted(number).is_corruption()));
     }
 }

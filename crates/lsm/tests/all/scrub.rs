@@ -79,6 +79,17 @@ fn file_that_could_not_be_read_is_tried_again() {
 }
 
 #[test]
+fn bad_sector_keeps_no_other_file_from_being_read() {
+    let world = filled();
+    let tables = files_of(&world.disk, &world.dir, ".tbl");
+    world.disk.mark_bad(&tables[0], 60, 1).unwrap();
+    let mut scrubber = world.engine.scrubber();
+    assert!(round(&mut scrubber, 1_000).unwrap_err().is_fatal());
+    round(&mut scrubber, 1_000).unwrap();
+    assert!(round(&mut scrubber, 1_000).is_err(), "the next round meets it again");
+}
+
+#[test]
 fn scrubbing_goes_on_while_tables_are_merged_and_deleted() {
     let mut world = filled();
     let mut scrubber = world.engine.scrubber();

@@ -14,6 +14,8 @@ use holdfast_lsm::{Engine, Error, Scrubber};
 const STEP: Duration = Duration::from_millis(200);
 /// Maximum number of parts that are read at once, because workers have looked less often.
 const PARTS_MAX: u128 = 5;
+/// Minimum time between two log lines about files that cannot be read.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The engines of the node.
 pub(super) type Engines = Mutex<BTreeMap<GroupId, Arc<Engine>>>;
@@ -32,6 +34,8 @@ struct State {
     scrubber: Option<Scrubber>,
     /// The earliest time of the next part.
     next: Duration,
+    /// The earliest time of the next log line.
+    next_line: Duration,
 }
 
 impl Scrub {
@@ -60,12 +64,30 @@ impl Scrub {
         }
         let bytes = self.bytes_per_second.saturating_mul(STEP.as_millis() as u64) / 1_000;
         let outcome = state.scrubber.as_mut()?.step(bytes);
-        if !outcome.as_ref().is_ok_and(|step| !step.is_round_done) {
-            state.scrubber = None;
+        match outcome {
+            Ok(step) if !step.is_round_done => {}
+            Err(error) if error.is_fatal() => self.log_unreadable(state, &error),
+            // The engine is done, damaged or destroyed, or cannot be read for now.
+            outcome => {
+                state.scrubber = None;
+                return state.at.zip(outcome.err().filter(Error::is_corruption));
+            }
         }
-        // An engine that was destroyed meanwhile, or a disk that failed, is reported elsewhere.
-        let error = outcome.err().filter(Error::is_corruption)?;
-        state.at.map(|group| (group, error))
+        None
+    }
+
+    /// Reports an error of the device. It does not end the process, since every start would meet
+    /// it again. Nor does it retire the replica: a disk that is gone for a while would lose all.
+    fn log_unreadable(&self, state: &mut State, error: &Error) {
+        let now = self.clock.monotonic();
+        if now >= state.next_line {
+            state.next_line = now + LOG_INTERVAL;
+            tracing::error!(
+                %error,
+                "the disk cannot read a file; the process will end when it needs that data: drain \
+                 this node and replace its disk"
+            );
+        }
     }
 }
 
@@ -106,17 +128,38 @@ mod tests {
             EngineOptions::default(),
         )
         .unwrap();
+        add_table(&engine, 1);
+        (group(number), Arc::new(engine))
+    }
+
+    /// Flushes a thousand keys as the entry `index`.
+    fn add_table(engine: &Engine, index: u64) {
         let mut batch = Batch::new();
-        for n in 0..1_000u64 {
+        for n in (index - 1) * 1_000..index * 1_000 {
             batch.put(Family::Data, Bytes::from(format!("{n:08}")), n + 1, 0, Bytes::from("v"));
         }
-        let point = ReadPoint { revision: Revision(1_000), index: LogIndex(1), clock_ms: 0 };
-        engine.write(batch, point, 0).unwrap();
+        let revision = Revision(index * 1_000);
+        engine
+            .write(batch, ReadPoint { revision, index: LogIndex(index), clock_ms: 0 }, 0)
+            .unwrap();
         engine.seal();
         while let Some(job) = engine.next_job() {
             job.run().unwrap();
         }
-        (group(number), Arc::new(engine))
+    }
+
+    /// Returns the tables of an engine, the oldest first.
+    fn tables(disk: &SimDisk, number: u64) -> Vec<PathBuf> {
+        let files = disk.files(&dir(number)).unwrap().into_keys();
+        files.filter(|path| path.extension().is_some_and(|kind| kind == "tbl")).collect()
+    }
+
+    /// Returns the first engine that `scrub` finds damaged.
+    fn first_damaged(scrub: &Scrub, clock: &SimClock, engines: &Engines) -> Option<GroupId> {
+        (0..200).find_map(|_| {
+            clock.advance(STEP);
+            scrub.step(engines).map(|(group, _)| group)
+        })
     }
 
     fn dir(number: u64) -> PathBuf {
@@ -148,14 +191,23 @@ mod tests {
         assert!(scrub.step(&engines).is_none());
         assert!(read() - before <= 20_000, "but not for a long one");
         assert!(engines.lock().values().all(|e| e.stats().scrub_rounds > 0));
-        let table = disk.files(&dir(2)).unwrap().into_keys();
-        let table = table.into_iter().find(|p| p.extension().is_some_and(|e| e == "tbl")).unwrap();
-        disk.flip_bit(&table, 100, 1).unwrap();
-        let told = (0..200).find_map(|_| {
-            clock.advance(STEP);
-            scrub.step(&engines)
-        });
-        assert_eq!(told.map(|(group, _)| group), Some(group(2)));
+        disk.flip_bit(&tables(&disk, 2)[0], 100, 1).unwrap();
+        assert_eq!(first_damaged(&scrub, &clock, &engines), Some(group(2)));
+    }
+
+    #[test]
+    fn bad_sector_retires_no_replica_and_hides_no_damage_behind_it() {
+        let disk = SimDisk::new();
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let engines: Engines = Mutex::new([engine(&disk, 1)].into());
+        add_table(&engines.lock()[&group(1)], 2);
+        let clock = Arc::new(SimClock::default());
+        let scrub = Scrub::new(10_000, clock.clone());
+        let tables = tables(&disk, 1);
+        disk.mark_bad(&tables[0], 100, 1).unwrap();
+        assert_eq!(first_damaged(&scrub, &clock, &engines), None);
+        disk.flip_bit(&tables[1], 100, 1).unwrap();
+        assert_eq!(first_damaged(&scrub, &clock, &engines), Some(group(1)));
     }
 
     #[test]

@@ -57,11 +57,7 @@ impl LogStore {
     /// Converts an error for openraft. One that makes the disk untrustworthy ends the process, one
     /// that shows damage ends the replica.
     fn failed(&self, error: holdfast_journal::Error) -> io::Error {
-        if error.is_fatal() {
-            self.health.untrustworthy_disk(&format!("journal: {error}"));
-        } else if error.is_corruption() {
-            self.health.retire(format!("journal: {error}"));
-        }
+        self.health.judge_journal(&error);
         io::Error::other(error)
     }
 
@@ -122,11 +118,12 @@ fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
 
 /// Returns range time as the newest entries show it, back to the last one that records how far it
 /// was behind wall time. Waits for the disk if they are not in memory.
-pub(crate) fn last_stamp(journal: &Journal, group: GroupId) -> LastStamp {
+pub(crate) fn last_stamp(journal: &Journal, group: GroupId, health: &Health) -> LastStamp {
     let mut found = LastStamp::default();
     let Some(last) = journal.log_state(group).last else { return found };
     for index in (last.index.saturating_sub(STAMPED_ENTRIES_MAX) + 1..=last.index).rev() {
         let read = journal.read(group, index..index + 1, 1);
+        let read = read.inspect_err(|error| health.judge_journal(error));
         let Some(entry) = read.ok().and_then(|mut entries| entries.pop()) else { break };
         let Ok(Payload::Normal(encoded)) = codec::decode_payload(entry.payload) else { continue };
         let Ok(envelope) = Envelope::decode(encoded.0) else { continue };

@@ -159,11 +159,7 @@ impl PinnedSource {
     /// Judges the error of a read like that of any other. Nothing else may ever read this place,
     /// and the transfer would break off there forever.
     fn failed(&self, error: holdfast_lsm::Error) -> io::Error {
-        if error.is_fatal() {
-            self.health.untrustworthy_disk(&format!("sending a snapshot: {error}"));
-        } else if error.is_corruption() {
-            self.health.retire(format!("sending a snapshot: {error}"));
-        }
+        self.health.judge_sending(&error);
         io::Error::other(error)
     }
 }

@@ -139,6 +139,18 @@ async fn a_replica_whose_table_is_damaged_is_retired_by_the_first_read_that_meet
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replica_is_retired_if_it_meets_damage_when_it_looks_up_range_time() {
+    let cluster = Cluster::start(3).await;
+    cluster.put("k", "v").await;
+    cluster.settle().await;
+    let follower = cluster.follower().await;
+    follower.flush().await;
+    assert!(damage_tables(&follower.disk) > 0);
+    assert!(follower.replica.reader().lag_ms().is_err_and(|error| error.is_corruption()));
+    retired(follower).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_whose_apply_meets_damage_is_retired_and_does_not_end_the_process() {
     let mut cluster = Cluster::start(3).await;
     for i in 0..20 {
