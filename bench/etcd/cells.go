@@ -88,11 +88,16 @@ func (r *result) rounds(o *options, clusters []*cluster.Cluster, all []place) {
 				if c == nil {
 					continue
 				}
-				got, err := measure(o, c, at)
+				var got sample
+				most, err := peakDuring(c.PIDs(), folderOf(o, which), func() (err error) {
+					got, err = measure(o, c, at)
+					return err
+				})
 				if err != nil {
 					r.fail(c, at, err)
 					continue
 				}
+				got.peak = most
 				got.system, got.round, got.disk = which, round, diskBytes(folderOf(o, which))
 				r.samples = append(r.samples, got)
 				fmt.Printf("round %d  %-11s %s\n", round+1, c.Name, got)

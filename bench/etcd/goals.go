@@ -91,6 +91,10 @@ func (c cell) medians(system int) (sample, bool) {
 		client:    median(rounds, func(s sample) time.Duration { return s.client }),
 		resident:  median(rounds, func(s sample) int64 { return s.resident }),
 		disk:      median(rounds, func(s sample) int64 { return s.disk }),
+		peak: peak{
+			resident: median(rounds, func(s sample) int64 { return s.peak.resident }),
+			disk:     median(rounds, func(s sample) int64 { return s.peak.disk }),
+		},
 	}, true
 }
 

@@ -17,8 +17,8 @@ func tableOf(cells []cell) string {
 	var text strings.Builder
 	text.WriteString("| workload | clients | asked | system | CPU per operation | times etcd's " +
 		"| operations/s | p50 | p99 | p99.9 | CPU of the client | memory of all servers " +
-		"| space on disk |\n" +
-		"|---|--:|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n")
+		"| space on disk | peak of one server: memory | space |\n" +
+		"|---|--:|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n")
 	for _, one := range cells {
 		for system, name := range names {
 			s, ok := one.medians(system)
@@ -34,10 +34,10 @@ func tableOf(cells []cell) string {
 			}
 			fmt.Fprintf(&text,
 				"| %s | %d | %s | %s | %.1f µs | %s | %.0f | %v | %v | %v | %.1f µs "+
-					"| %d MiB | %d MiB |\n",
+					"| %d MiB | %d MiB | %d MiB | %d MiB |\n",
 				one.workload, one.clients, one.asked(), name, s.micros(), ratio, s.perSecond,
 				s.p50, s.p99, s.p999, float64(s.client.Nanoseconds())/1e3,
-				s.resident>>20, s.disk>>20)
+				s.resident>>20, s.disk>>20, s.peak.resident>>20, s.peak.disk>>20)
 		}
 	}
 	return text.String()

@@ -60,6 +60,7 @@ type sample struct {
 	cpu, client time.Duration
 	// resident is the memory of all servers, disk the space that their files take.
 	resident, disk int64
+	peak           peak
 }
 
 func (s sample) String() string {
