@@ -28,6 +28,9 @@ const BESIDE_PEERS: [(&str, &str, f64); 12] = [
 const FILTER_BYTES_MAX: f64 = 3.0;
 /// Maximum p99.9 of reads during compactions, as a multiple of the value without them.
 const TAIL_TIMES_MAX: f64 = 3.0;
+/// The rows that count stalls; there may be none.
+const STALLS: [&str; 2] =
+    ["stalls > 20 ms, while compacting", "stalls > 20 ms, while compacting, cache for a tenth"];
 /// Minimum share of the disk's rate of syncs, and of one group's rate with 64.
 const SYNCS_SHARE_MIN: f64 = 0.95;
 /// Minimum number of entries with 64 groups, as a multiple of those with one.
@@ -101,9 +104,8 @@ fn alone(section: &Section) -> Vec<Verdict> {
     let tails = tails.map(|(quiet, busy)| {
         Verdict::at_most("get p99.9 while compacting, times quiet", busy / quiet, TAIL_TIMES_MAX)
     });
-    let stalls = "stalls > 20 ms, while compacting";
-    let stalls = ours(stalls).map(|count| Verdict::at_most(stalls, count, 0.0));
-    [filter, tails, stalls].into_iter().flatten().collect()
+    let stalls = STALLS.map(|name| ours(name).map(|count| Verdict::at_most(name, count, 0.0)));
+    [filter, tails].into_iter().chain(stalls).flatten().collect()
 }
 
 fn journal(section: &Section) -> Vec<Verdict> {
@@ -175,15 +177,16 @@ mod tests {
 
     #[test]
     fn own_figures_are_judged_without_peers() {
-        let tails: [(&str, &[f64]); 3] = [
+        let tails: [(&str, &[f64]); 4] = [
             ("get p99.9, quiet", &[10.0]),
             ("get p99.9, while compacting", &[31.0]),
             ("stalls > 20 ms, while compacting", &[0.0]),
+            ("stalls > 20 ms, while compacting, cache for a tenth", &[1.0]),
         ];
         let met = |engine| -> Vec<bool> {
             judge(&[section(&[engine], &tails)]).iter().map(|verdict| verdict.is_met).collect()
         };
-        assert_eq!(met("holdfast"), [false, true]);
+        assert_eq!(met("holdfast"), [false, true, false]);
         assert!(met("fjall 3.1").is_empty(), "a peer has no goals");
         let peers = section(&["rocksdb 7.8.3", "fjall 3.1"], &[("get, missing", &[100.0, 400.0])]);
         assert!(judge(&[peers]).is_empty(), "nor has one beside another");

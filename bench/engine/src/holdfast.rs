@@ -16,8 +16,8 @@ use holdfast_model::{LogIndex, Revision};
 use crate::store::{Key, Settings, Store};
 
 /// Options besides those of all engines, for the report.
-pub const OPTIONS: &str = "as in a node; one thread for flushes and compactions, 1,000 revisions \
-                           kept";
+pub const OPTIONS: &str = "as in a node, but without a row cache; one thread for flushes and \
+                           compactions, 1,000 revisions kept";
 /// Overload of the engine at which writers must stop.
 const OVERLOAD_MILLI: u32 = 1_000;
 /// Pause before a write checks again whether it may continue.

@@ -115,6 +115,7 @@ impl Storage {
         let mut group = self.start()?;
         self.open(&mut group, RANDOM, cache_bytes)?;
         group.turn(&Request::Settle)?;
+        group.turn(&Request::EmptyLevel0)?;
         group.turn(&Request::Warm { reads: warmed })?;
         Ok(group)
     }
@@ -176,6 +177,7 @@ impl Storage {
         let mut sums = group.turn(&Request::Fill { order, part: 0, parts: 2, per_second })?;
         let records = sums.first().map_or(0, |answer| answer.operations);
         add(&mut sums, &group.turn(&Request::Settle)?);
+        group.turn(&Request::EmptyLevel0)?;
         let raw = (records * RECORD_BYTES) as f64;
         let written = sums.iter().map(|answer| answer.written_bytes as f64 / raw);
         section.add("write amplification, 100,000 records a second", Unit::Times, written);
@@ -385,10 +387,12 @@ fn slow_reads(answer: &Answer) -> f64 {
     answer.reads.p999_ns as f64 / 1e3
 }
 
-/// The cost of writing all keys: until the last one was written, and until nothing was left to do.
+/// The cost of writing all keys: until the last one was written, until nothing was left to do, and
+/// until level 0 was forced to be empty.
 struct Fill {
     written: Answer,
     settled: Answer,
+    emptied: Answer,
 }
 
 /// Writes all keys into all engines, which take turns part by part.
@@ -400,8 +404,10 @@ fn fill(group: &mut Group, order: Order) -> Result<Vec<Fill>> {
     }
     let written = sums.clone();
     add(&mut sums, &group.turn(&Request::Settle)?);
-    let both = written.into_iter().zip(sums);
-    Ok(both.map(|(written, settled)| Fill { written, settled }).collect())
+    let settled = sums.clone();
+    add(&mut sums, &group.turn(&Request::EmptyLevel0)?);
+    let all = written.into_iter().zip(settled).zip(sums);
+    Ok(all.map(|((written, settled), emptied)| Fill { written, settled, emptied }).collect())
 }
 
 fn add(sums: &mut [Answer], parts: &[Answer]) {
@@ -412,6 +418,8 @@ fn add(sums: &mut [Answer], parts: &[Answer]) {
 
 fn note(section: &mut Section, name: &str, fills: &[Fill]) {
     section.add(name, Unit::Nanos, fills.iter().map(|fill| fill.settled.cpu()));
+    let emptied = fills.iter().map(|fill| fill.emptied.cpu());
+    section.add(&format!("{name}: until level 0 is empty"), Unit::Nanos, emptied);
     let wall = fills.iter().map(|fill| fill.written.wall());
     section.add(&format!("{name}: wall time"), Unit::Nanos, wall);
     let wall = fills.iter().map(|fill| fill.settled.wall());

@@ -27,10 +27,11 @@ pub enum Request {
     Open { folder: String, keys: u64, value_bytes: usize, cache_bytes: u64 },
     /// Writes one of `parts` equal parts of the keys, at most `per_second` if that is not 0.
     Fill { order: Order, part: u64, parts: u64, per_second: u64 },
-    /// Flushes and compacts until there is nothing left to do. The answer does not count that level
-    /// 0 is emptied afterwards: the number of tables left there is chance, and reads must find the
-    /// same state in all engines.
+    /// Flushes and compacts until there is nothing left to do.
     Settle,
+    /// Forces the compaction of what a settled engine has left in level 0. The number of tables
+    /// there is chance, and reads must find the same state in all engines.
+    EmptyLevel0,
     /// Reads this many records, one after another if they are all, so that they are in the cache.
     Warm { reads: u64 },
     /// Repeats an operation for a while.
@@ -126,7 +127,8 @@ impl Engine {
                 let positions = total * part / parts..total * (part + 1) / parts;
                 data.fill(text, random, order, positions, per_second)
             }
-            Request::Settle => data.settle(text, random),
+            Request::Settle => data.settle(),
+            Request::EmptyLevel0 => data.empty_level0(text, random),
             Request::Warm { reads } => data.warm(random, reads),
             Request::Repeat(slice) => data.repeat(text, random, slice),
             Request::Sustain => {
@@ -219,13 +221,17 @@ impl Data {
         Ok(self.without_journal(watch.read(count), journal_bytes))
     }
 
-    fn settle(&self, text: &[u8], random: &mut Random) -> Result<Answer> {
+    fn settle(&self) -> Result<Answer> {
+        let watch = Watch::start();
+        self.store.settle()?;
+        let answer = watch.read(0);
+        Ok(Answer { filter_bytes: self.store.filter_bytes(), ..answer })
+    }
+
+    /// Flushes single records until level 0 has enough tables to be compacted.
+    fn empty_level0(&self, text: &[u8], random: &mut Random) -> Result<Answer> {
         let store = self.store.as_ref();
         let watch = Watch::start();
-        store.settle()?;
-        let answer = watch.read(0);
-        let answer = Answer { filter_bytes: store.filter_bytes(), ..answer };
-        // Not measured: these flushes force a compaction that the data itself does not call for.
         for _ in 0..FLUSHES_MAX {
             if store.level0_tables() == 0 {
                 break;
@@ -233,7 +239,7 @@ impl Data {
             store.write(&[(key(0), self.value(text, random))])?;
             store.settle()?;
         }
-        Ok(answer)
+        Ok(watch.read(0))
     }
 
     /// Takes off what was written to a journal since it had `before` bytes.
@@ -384,6 +390,7 @@ mod tests {
         let fill = Request::Fill { order: Order::Random, part: 0, parts: 1, per_second: 0 };
         assert_eq!(ask(fill).operations, KEYS);
         ask(Request::Settle);
+        ask(Request::EmptyLevel0);
         assert_eq!(ask(Request::Warm { reads: KEYS }).operations, KEYS);
         let scan = |is_backward| Work::Scan { count: 10, is_backward };
         for work in [Work::Get, Work::Hot, Work::Missing, scan(false), scan(true), Work::Mixed] {
