@@ -11,6 +11,7 @@
 //! | 2 | formats 1 of all files, apply behaviour 2; no node mistakes newer files for damaged ones |
 //! | 3 | as 2, and the records and calls by which nodes join and leave, and replicas move |
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
+//! | 5 | as 4, and one record per user and role, and dropped keyspaces whose ranges are closing |
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -25,7 +26,7 @@ use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 /// The oldest version that this program speaks.
 pub const OLDEST: u32 = 1;
 /// The newest version that this program speaks.
-pub const NEWEST: u32 = 4;
+pub const NEWEST: u32 = 5;
 /// The first version in which keyspaces have quotas.
 pub(crate) const QUOTAS: u32 = 2;
 /// The first version in which nodes join and leave, and replicas move.

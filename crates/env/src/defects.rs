@@ -183,6 +183,12 @@ table! {
             "A follower votes for any candidate while its leader sleeps.";
         SLEEPER_TELLS_NO_TIME = "sleeper-tells-no-time":
             "The followers of a sleeping leader do not hear its range time.";
+        RANGE_TIME_STARTS_AT_ZERO = "range-time-starts-at-zero":
+            "Under a leader whose wall clock is off, range time starts in 1970 and jumps later.";
+        TERM_SETTLED_BEFORE_APPLY = "term-settled-before-apply":
+            "A new leader serves reads before it has expired what the previous term left it.";
+        BOUND_FROM_WALL_CLOCK = "bound-from-wall-clock":
+            "A staleness bound that only wall clocks support satisfies `max_staleness`.";
     }
     Node {
         WIPED_FOUNDER_FOUNDS_AGAIN = "wiped-founder-founds-again":
@@ -201,6 +207,10 @@ table! {
             "A replica whose creation broke off half way cannot be created any more.";
         FOUNDING_RESUMED_LATE = "founding-resumed-late":
             "A node that did not note the end of a founding carries it out again.";
+        NAME_FREED_BEFORE_CLOSE = "name-freed-before-close":
+            "The name of a dropped keyspace is reused while its ranges can still serve requests.";
+        UNREACHABLE_LEADER_STAYS = "unreachable-leader-stays":
+            "A node that the other nodes cannot connect to keeps its leaderships.";
     }
     Moves {
         DEPOSED_LEADER_CONDEMNS = "deposed-leader-condemns":
@@ -229,9 +239,6 @@ table! {
             "A refusal of a later attempt is told as the outcome of an earlier unknown one.";
     }
 }
-
-// The set is one word.
-const _: () = assert!(ALL.len() <= 64, "one bit per defect");
 
 /// The defects of one part of the product.
 pub fn of(part: Part) -> impl Iterator<Item = Defect> {
@@ -267,15 +274,14 @@ pub fn disable(name: &str) -> Result<(), Unknown> {
 
 /// The defects whose place the process has reached so far, on or off; none without the feature.
 pub fn reached() -> impl Iterator<Item = Defect> {
-    let bits = set::reached();
-    ALL.iter().copied().filter(move |defect| bits & 1 << defect.number != 0)
+    ALL.iter().copied().filter(|defect| set::was_reached(*defect))
 }
 
 /// Whether `defect` is switched on; called by [`defect!`](crate::defect).
 #[cfg(feature = "defects")]
 pub fn is_on(defect: Defect) -> bool {
     set::reach(defect);
-    set::bits() & 1 << defect.number != 0
+    set::is_on(defect)
 }
 
 /// Whether `defect` is switched on: never, in a program built without the feature.
@@ -287,52 +293,51 @@ pub const fn is_on(_: Defect) -> bool {
 
 #[cfg(feature = "defects")]
 mod set {
-    //! The defects that are on, one bit each.
+    //! The defects that are on, and those that were reached: one flag each.
 
     use std::sync::OnceLock;
-    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::sync::atomic::{AtomicBool, Ordering};
 
-    use super::{Defect, VARIABLE, named};
+    use super::{ALL, Defect, VARIABLE, named};
 
-    static SET: OnceLock<AtomicU64> = OnceLock::new();
-    static REACHED: AtomicU64 = AtomicU64::new(0);
+    type Flags = [AtomicBool; ALL.len()];
 
-    fn set() -> &'static AtomicU64 {
-        SET.get_or_init(|| {
+    static SET: OnceLock<Flags> = OnceLock::new();
+    static REACHED: Flags = [const { AtomicBool::new(false) }; ALL.len()];
+
+    fn flag(defect: Defect) -> &'static AtomicBool {
+        let set = SET.get_or_init(|| {
+            let set: Flags = [const { AtomicBool::new(false) }; ALL.len()];
             let names = std::env::var(VARIABLE).unwrap_or_default();
-            let asked = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-            let bit = |name| match named(name) {
-                Ok(defect) => 1 << defect.number,
-                // A misspelt name would make a run that shows nothing look like proof.
-                Err(unknown) => panic!("{VARIABLE}: {unknown}"),
-            };
-            AtomicU64::new(asked.map(bit).fold(0, |bits: u64, bit: u64| bits | bit))
-        })
+            for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+                match named(name) {
+                    Ok(defect) => set[defect.number as usize].store(true, Ordering::Relaxed),
+                    // A misspelt name would make a run that shows nothing look like proof.
+                    Err(unknown) => panic!("{VARIABLE}: {unknown}"),
+                }
+            }
+            set
+        });
+        &set[defect.number as usize]
     }
 
-    pub(super) fn bits() -> u64 {
-        set().load(Ordering::Relaxed)
+    pub(super) fn is_on(defect: Defect) -> bool {
+        flag(defect).load(Ordering::Relaxed)
     }
 
-    pub(super) fn reached() -> u64 {
-        REACHED.load(Ordering::Relaxed)
+    pub(super) fn was_reached(defect: Defect) -> bool {
+        REACHED[defect.number as usize].load(Ordering::Relaxed)
     }
 
     pub(super) fn reach(defect: Defect) {
-        let bit = 1 << defect.number;
         // Written once only, so that threads do not contend for it.
-        if reached() & bit == 0 {
-            REACHED.fetch_or(bit, Ordering::Relaxed);
+        if !was_reached(defect) {
+            REACHED[defect.number as usize].store(true, Ordering::Relaxed);
         }
     }
 
     pub(super) fn change(defect: Defect, is_on: bool) {
-        let bit = 1 << defect.number;
-        if is_on {
-            set().fetch_or(bit, Ordering::Relaxed);
-        } else {
-            set().fetch_and(!bit, Ordering::Relaxed);
-        }
+        flag(defect).store(is_on, Ordering::Relaxed);
     }
 }
 
@@ -340,8 +345,8 @@ mod set {
 mod set {
     //! Nothing can be switched on.
 
-    pub(super) const fn reached() -> u64 {
-        0
+    pub(super) const fn was_reached(_: super::Defect) -> bool {
+        false
     }
 
     pub(super) fn change(defect: super::Defect, _: bool) {
