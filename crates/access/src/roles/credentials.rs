@@ -94,7 +94,8 @@ impl Rules {
 
     fn holder_of_token(&self, sealed: &[u8], wall: Duration) -> Option<(Arc<str>, Proof)> {
         let said = self.open(sealed, wall)?;
-        let age = wall.saturating_sub(Duration::from_millis(said.issued_ms));
+        // A token from a clock that was far ahead must not be valid until that time.
+        let age = wall.abs_diff(Duration::from_millis(said.issued_ms));
         let is_node = said.user == NODE_USER;
         let is_valid = match is_node {
             true => age < NODE_TTL,

@@ -39,7 +39,8 @@ impl Tokens {
 
     /// Whether a token is valid at wall time `wall`; if so, records a use at monotonic time `now`.
     pub fn is_alive(&self, said: &Statement, seal: Seal, wall: Duration, now: Duration) -> bool {
-        let age = wall.saturating_sub(Duration::from_millis(said.issued_ms));
+        // A token from a clock that was far ahead must not be valid until that time.
+        let age = wall.abs_diff(Duration::from_millis(said.issued_ms));
         let mut uses = self.uses.lock();
         let is_fresh = |last: Duration| now.saturating_sub(last) < self.time_to_live;
         let is_alive = age < self.time_to_live || uses.last(&seal).is_some_and(is_fresh);
@@ -100,6 +101,13 @@ mod tests {
         let tokens = Tokens::new(LIFE);
         assert!(tokens.is_alive(&statement(0), seal(1), at(1), at(1)));
         assert!(tokens.is_alive(&statement(0), seal(1), at(10_000), at(2)));
+    }
+
+    #[test]
+    fn a_token_from_a_clock_that_was_far_ahead_is_refused() {
+        let tokens = Tokens::new(LIFE);
+        assert!(tokens.is_alive(&statement(11_000), seal(1), at(10), at(1)));
+        assert!(!tokens.is_alive(&statement(3_600_000), seal(2), at(10), at(1)));
     }
 
     #[test]
