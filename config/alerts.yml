@@ -125,6 +125,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use the changed certificates; its log names the file."
 
+      - alert: HoldfastClockSkew
+        # The default of cluster.max_clock_offset_ms.
+        expr: abs(holdfast_clock_offset_seconds) > 0.5
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The wall clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}; synchronize it with NTP."
+
       - alert: HoldfastFilesRunOut
         expr: process_open_fds{job="holdfast"} / process_max_fds{job="holdfast"} > 0.8
         for: 5m

@@ -153,6 +153,11 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Keeps connections to `nodes` with these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>);
 
+    /// How far this node's wall clock is from theirs; `None` while none of their clocks is known.
+    fn clock_skew(&self) -> Option<crate::ClockSkew> {
+        None
+    }
+
     /// The nodes that answer now.
     fn connected(&self) -> Vec<NodeId>;
 

@@ -96,6 +96,7 @@ impl System {
             self.hang(),
             self.silence(),
             self.unfinished_change(),
+            self.transport.clock_skew().and_then(|skew| skew.problem()),
         ];
         let not_running = self.registry.not_running().into_iter();
         let not_running = not_running.map(|(group, why)| {

@@ -50,6 +50,7 @@ mod rounds;
 #[cfg(test)]
 mod scenarios;
 mod seeds;
+mod skew;
 mod steward;
 mod store;
 mod tally;
@@ -86,6 +87,7 @@ pub use deps::{Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, Slots, Spac
 pub use figures::MoveFigures;
 pub use members::other_voters;
 pub use quota::LimitedKeyspace;
+pub use skew::ClockSkew;
 
 /// The phases of a node's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

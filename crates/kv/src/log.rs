@@ -79,4 +79,6 @@ pub struct ApplyResult {
     pub urgent_due_ms: Option<u64>,
     /// The published read point after the last entry.
     pub point: ReadPoint,
+    /// See [`Reader::lag_ms`](crate::Reader::lag_ms).
+    pub lag_ms: Option<i64>,
 }

@@ -277,7 +277,7 @@ impl StateMachine {
         let point = self.progress.applied().point;
         assert_eq!(prepared.base, point, "entries are prepared for the state they are applied to");
         let Some(last) = prepared.decoded.last().map(|entry| entry.position) else {
-            return Ok(ApplyResult { point, ..ApplyResult::default() });
+            return Ok(ApplyResult { point, lag_ms: self.progress.lag_ms, ..<_>::default() });
         };
         self.poisoned = true;
         let result = self.apply_decoded(prepared, last, gate)?;
@@ -353,6 +353,7 @@ impl StateMachine {
             due_ms: changes.due_ms,
             urgent_due_ms: changes.urgent_due_ms,
             point: changes.point,
+            lag_ms: changes.lag_ms,
         })
     }
 

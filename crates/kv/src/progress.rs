@@ -17,7 +17,7 @@ use crate::{Applied, LogPosition, Result};
 /// The applied position, and enough of its past to determine the durable one.
 pub(crate) struct Progress {
     applied: Applied,
-    /// The lag of range time behind wall time at the last entry that carried it, milliseconds.
+    /// The lag of range time behind wall time at the last entry with commands, milliseconds.
     pub lag_ms: Option<i64>,
     /// The size of the live data after the last entry.
     pub tally: Tally,

@@ -116,7 +116,7 @@ pub(crate) struct AppliedRecord {
     pub revision: u64,
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
-    /// From the last entry that carried it.
+    /// From the last entry with commands.
     #[prost(sint64, optional, tag = "6")]
     pub lag_ms: Option<i64>,
     /// If it is counted. An earlier release drops it with the next entry.

@@ -10,6 +10,7 @@ use holdfast_kv::command::{Compact, Expire};
 use holdfast_kv::{Command, Outcome};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
+use crate::leadership::{LeaderInfo, Role};
 use crate::replica::Inner;
 
 /// Keys removed by one `Expire`: a fraction of a millisecond of apply, which clients'
@@ -69,13 +70,21 @@ pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
 pub(crate) async fn expire(inner: Arc<Inner>) {
     let mut leader = inner.leadership.watch();
     loop {
-        if leader.wait_for(|info| info.role == crate::Role::Leader).await.is_err() {
+        if leader.wait_for(|info| info.role == Role::Leader).await.is_err() {
             return;
+        }
+        let term = inner.leadership.info().term;
+        let is_over = |info: &LeaderInfo| info.role != Role::Leader || info.term != term;
+        tokio::select! {
+            biased;
+            _ = leader.wait_for(is_over) => continue,
+            () = Box::pin(begin_term(&inner)) => {}
         }
         inner.progress.look_for_due(&inner.reader);
         let mut is_backlog = false;
-        let mut term = inner.leadership.info().term;
-        while let Some(now_ms) = inner.leadership.stamp_ms() {
+        while !is_over(&inner.leadership.info())
+            && let Some(now_ms) = inner.leadership.stamp_ms()
+        {
             let due_ms = inner.progress.due_ms();
             if due_ms > now_ms {
                 inner.leadership.settle(term);
@@ -92,8 +101,18 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
                     true => expire_of_backlog(&inner).await,
                 };
             }
-            term = inner.leadership.info().term;
         }
+    }
+}
+
+/// Waits until a new leader's clock runs and it has applied the log of earlier terms. Only then
+/// does its state show what is due: followers learn of a commit after the client does.
+async fn begin_term(inner: &Inner) {
+    let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
+    inner.leadership.start_clock().await;
+    if !defect!(TERM_SETTLED_BEFORE_APPLY) {
+        // The sender lives as long as `inner`.
+        let _ = inner.progress.applied.subscribe().wait_for(|applied| *applied >= last).await;
     }
 }
 
@@ -175,10 +194,15 @@ fn until_check(now: Duration, interval: Duration) -> Duration {
     interval.saturating_sub(Duration::from_nanos(u64::try_from(beyond).unwrap_or(0)))
 }
 
-/// Proposes `Compact` as the range's history setting allows, while this replica leads.
+/// Proposes `Compact` as the range's history setting allows, while this replica leads. At the same
+/// interval it keeps the lag of range time in the log current, while any data can expire.
 pub(crate) async fn compact(inner: Arc<Inner>) {
     loop {
         sleep(until_check(inner.clock.monotonic(), COMPACT_EVERY)).await;
+        if inner.progress.due_ms() != u64::MAX && inner.leadership.has_unrecorded_lag() {
+            // Every entry records it.
+            expire_once(&inner).await;
+        }
         let Some(now_ms) = inner.leadership.stamp_ms() else { continue };
         let early_ms = if defect!(HISTORY_CUT_SHORT) { 3_600_000 } else { 0 };
         let Some(revision) = inner.reader.compactable(now_ms + early_ms) else { continue };

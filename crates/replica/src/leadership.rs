@@ -7,12 +7,16 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
 use holdfast_model::{NodeId, ReplicaId, Term};
-use smallvec::SmallVec;
 use tokio::sync::watch;
 
 use crate::options::Timings;
 use crate::raft::types::Membership;
-use crate::range_time::{LeaderTime, RangeTime, most_agree};
+use crate::range_time::{LeaderTime, Origin, RangeTime};
+
+/// Interval at which a leader whose clock has not started asks for the agreed wall time.
+const AGREEMENT_POLL: Duration = Duration::from_millis(20);
+/// Number of these polls, two seconds in all, after which the clock starts without it.
+const AGREEMENT_POLLS_MAX: u32 = 100;
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,17 +62,18 @@ pub struct LeaderInfo {
     pub term: Term,
 }
 
-/// Offsets of wall clocks, by which a leader judges whether its own can be trusted.
-pub(crate) trait WallClocks: Send + Sync {
-    /// Returns how far the wall clock of a node is ahead of ours, milliseconds.
-    fn offset_ms(&self, node: NodeId) -> Option<i64>;
-}
+/// Returns the wall time on which the nodes of the cluster agree, if they do.
+pub(crate) type AgreedWall = dyn Fn() -> Option<Duration> + Send + Sync;
 
 /// Range time, as far as this replica knows.
 #[derive(Default)]
 struct Times {
     /// The running clock of this leadership.
     running: Option<RangeTime>,
+    /// The origin of this leadership's clock, while it waits for the agreed wall time.
+    starting: Option<Origin>,
+    /// Milliseconds by which the applied range clock was behind wall time, if that is known.
+    applied_lag_ms: Option<i64>,
     /// Range time received from a leader since this process began, or known when this replica last
     /// led.
     received: Option<LeaderTime>,
@@ -103,10 +108,10 @@ pub(crate) struct Leadership {
     clock: Arc<dyn Clock>,
     node: NodeId,
     timings: Timings,
-    walls: Arc<dyn WallClocks>,
+    wall: Box<AgreedWall>,
     /// Used by a new leader that has received no other leader's range time.
     last_stamp: Box<LookUpStamp>,
-    /// Nodes whose wall clocks count: those of the voters, this one included.
+    /// The nodes of the voters, this one included.
     members: Mutex<Vec<NodeId>>,
     /// A lock, because leadership changes on another task than the one that stamps; never held
     /// across an await.
@@ -124,7 +129,7 @@ impl Leadership {
         clock: Arc<dyn Clock>,
         node: NodeId,
         timings: Timings,
-        walls: Arc<dyn WallClocks>,
+        wall: Box<AgreedWall>,
         last_stamp: Box<LookUpStamp>,
     ) -> Self {
         Self {
@@ -137,7 +142,7 @@ impl Leadership {
             clock,
             node,
             timings,
-            walls,
+            wall,
             last_stamp,
             members: Mutex::default(),
             times: Mutex::default(),
@@ -253,13 +258,24 @@ impl Leadership {
         }
     }
 
-    /// The stamp for an entry proposed now; `None` while this replica does not lead.
+    /// Waits until the clock of this leadership runs, or the leadership is over. The clock starts
+    /// at once unless it needs the agreed wall time and the nodes have not compared clocks yet.
+    pub(crate) async fn start_clock(&self) {
+        for poll in 0..=AGREEMENT_POLLS_MAX {
+            if self.try_start(&mut self.times.lock(), poll == AGREEMENT_POLLS_MAX) {
+                return;
+            }
+            holdfast_runtime::sleep(AGREEMENT_POLL).await;
+        }
+    }
+
+    /// The stamp for an entry proposed now; `None` unless this replica leads and its clock runs.
     pub(crate) fn stamp_ms(&self) -> Option<u64> {
         self.stamp().map(|(stamp_ms, _)| stamp_ms)
     }
 
     /// The stamp for an entry proposed now, and how far it is behind wall time, milliseconds, while
-    /// most nodes of the range agree about that. `None` while this replica does not lead.
+    /// the nodes agree about that. `None` unless this replica leads and its clock runs.
     pub(crate) fn stamp(&self) -> Option<(u64, Option<i64>)> {
         let monotonic = self.clock.monotonic();
         let wall = self.agreed_wall();
@@ -272,6 +288,32 @@ impl Leadership {
         let millis = |ms: u128| i64::try_from(ms).unwrap_or(i64::MAX);
         let lag_ms = wall.map(|wall| millis(wall.as_millis()) - millis(stamp_ms.into()));
         Some((stamp_ms, lag_ms))
+    }
+
+    /// Whether this leader's clock is further behind wall time than the applied entries record. A
+    /// leader that started from them would take the difference for downtime.
+    pub(crate) fn has_unrecorded_lag(&self) -> bool {
+        let Some((_, Some(lag_ms))) = self.stamp() else { return false };
+        let tolerated = self.timings.clock_offset_max / 2;
+        self.times.lock().applied_lag_ms.is_none_or(|recorded_ms| {
+            let more_ms = lag_ms.saturating_sub(recorded_ms.max(0));
+            u64::try_from(more_ms).is_ok_and(|more_ms| Duration::from_millis(more_ms) > tolerated)
+        })
+    }
+
+    /// Returns the age of the applied state by the clocks of the nodes, not by a proof.
+    pub(crate) fn estimated_age(&self) -> Duration {
+        let wall = (self.wall)().unwrap_or_else(|| self.clock.wall());
+        let lag_ms = self.times.lock().applied_lag_ms.filter(|_| !defect!(BOUND_FROM_WALL_CLOCK));
+        let stamped_ms = self.applied_ms().saturating_add_signed(lag_ms.unwrap_or(0));
+        let stamped = Duration::from_millis(stamped_ms);
+        if defect!(BOUND_FROM_WALL_CLOCK) {
+            return self.clock.wall().saturating_sub(stamped);
+        }
+        // An entry from the future shows that the clocks cannot tell its age.
+        let by_wall = (wall + self.timings.clock_offset_max).checked_sub(stamped);
+        let by_wall = by_wall.map_or(wall, |_| wall.saturating_sub(stamped));
+        by_wall.max(self.unwritten_for().min(wall))
     }
 
     /// Returns the range time that this leader sends to its followers; 0 while it does not
@@ -345,6 +387,11 @@ impl Leadership {
         age.max(self.clock.monotonic().saturating_sub(applied_at))
     }
 
+    /// Notes how far the range clock after an apply was behind wall time, if its entry records it.
+    pub(crate) fn applied_lag(&self, lag_ms: Option<i64>) {
+        self.times.lock().applied_lag_ms = lag_ms;
+    }
+
     /// Notes the range clock after an apply.
     pub(crate) fn applied(&self, clock_ms: u64) {
         let now = u64::try_from(self.clock.monotonic().as_nanos()).unwrap_or(u64::MAX);
@@ -355,9 +402,9 @@ impl Leadership {
     /// Ends the clock of a leadership in term `before`, if there was one, and begins the next.
     fn change_clock(&self, before: Term, leads: bool) {
         let now = self.clock.monotonic();
-        let wall = self.agreed_wall();
         let clock_ms = self.applied_clock_ms.load(Ordering::Acquire);
         let mut times = self.times.lock();
+        times.starting = None;
         if let Some(ended) = times.running.take() {
             // The next leader may have sent its time already, which takes precedence.
             let known = LeaderTime::new(before, ended.at_ms(now).max(clock_ms), now);
@@ -366,41 +413,50 @@ impl Leadership {
         if leads {
             let reported = times.reported.take();
             let received = times.received.take();
-            let known = received.map(|received| received.or_newer(reported)).or(reported);
-            times.running = Some(match known {
-                Some(known) => RangeTime::go_on(clock_ms, known, now),
-                None => {
-                    let applied_at = self.applied_at_nanos.load(Ordering::Acquire);
-                    let since = now.saturating_sub(Duration::from_nanos(applied_at));
-                    // The log may hold entries that are not applied yet, since this process does
-                    // not know that they are committed. They may have arrived just now, so no
-                    // time is added to theirs.
-                    let last = (self.last_stamp)();
-                    let ahead = Duration::from_millis(last.clock_ms.saturating_sub(clock_ms));
-                    let clock_ms = clock_ms.max(last.clock_ms);
-                    let since = since - ahead.min(since);
-                    let offset_max = self.timings.clock_offset_max;
-                    RangeTime::start(clock_ms, since, now, wall, offset_max, last.lag_ms)
-                }
-            });
+            match received.map(|received| received.or_newer(reported)).or(reported) {
+                Some(known) => times.running = Some(RangeTime::go_on(clock_ms, known, now)),
+                None => times.starting = Some(self.origin(clock_ms, times.applied_lag_ms, now)),
+            }
+            self.try_start(&mut times, defect!(RANGE_TIME_STARTS_AT_ZERO));
         }
     }
 
-    /// Returns the wall clock if those of most of the range's nodes agree with it.
+    /// Returns the last range time in the log, which holds everything that was promised.
+    fn origin(&self, applied_ms: u64, applied_lag_ms: Option<i64>, now: Duration) -> Origin {
+        let applied_at = Duration::from_nanos(self.applied_at_nanos.load(Ordering::Acquire));
+        // The log may hold entries that are not applied yet, since this process does not know that
+        // they are committed. They may have arrived just now, so no time is added to theirs.
+        let last = (self.last_stamp)();
+        let ahead = Duration::from_millis(last.clock_ms.saturating_sub(applied_ms));
+        Origin {
+            clock_ms: applied_ms.max(last.clock_ms),
+            reached_at: applied_at.saturating_add(ahead).min(now),
+            lag_ms: if last.clock_ms >= applied_ms { last.lag_ms } else { applied_lag_ms },
+        }
+    }
+
+    /// Starts a clock that waits for the agreed wall time, if that is known or the wait is over.
+    /// Returns whether no clock waits any more.
+    fn try_start(&self, times: &mut Times, is_wait_over: bool) -> bool {
+        let Some(origin) = times.starting else { return true };
+        let agreed = self.agreed_wall();
+        if agreed.is_none() && origin.needs_wall() && !is_wait_over {
+            return false;
+        }
+        // A new range has promised nothing, so a wrong clock does it no harm.
+        let is_new = origin.clock_ms == 0 && !defect!(RANGE_TIME_STARTS_AT_ZERO);
+        let wall = agreed.or_else(|| is_new.then(|| self.clock.wall()));
+        let now = self.clock.monotonic();
+        times.running = Some(RangeTime::start(origin, now, wall, self.timings.clock_offset_max));
+        times.starting = None;
+        true
+    }
+
+    /// Returns the wall time on which the nodes agree.
     fn agreed_wall(&self) -> Option<Duration> {
-        let members = self.members.lock();
-        let offset = |node: &NodeId| match *node == self.node {
-            true => Some(0),
-            false => self.walls.offset_ms(*node),
-        };
-        let agree = match members.as_slice() {
-            [only] => *only == self.node,
-            members => most_agree(
-                &members.iter().map(offset).collect::<SmallVec<[_; 5]>>(),
-                self.timings.clock_offset_max,
-            ),
-        };
-        agree.then(|| self.clock.wall())
+        let agreed = (self.wall)()?;
+        let is_off = || agreed.abs_diff(self.clock.wall()) > self.timings.clock_offset_max;
+        (!(defect!(RANGE_TIME_STARTS_AT_ZERO) && is_off())).then_some(agreed)
     }
 }
 
@@ -415,13 +471,10 @@ mod tests {
 
     const SECOND_MS: u64 = 1_000;
 
-    /// Wall clocks that are all ahead of ours by as many milliseconds.
-    struct Ahead(i64);
-
-    impl WallClocks for Ahead {
-        fn offset_ms(&self, _: NodeId) -> Option<i64> {
-            Some(self.0)
-        }
+    /// Whether the nodes agree about wall time.
+    enum Walls {
+        Agree,
+        Disagree,
     }
 
     struct Rig {
@@ -432,16 +485,18 @@ mod tests {
 
     impl Rig {
         fn new() -> Self {
-            Self::of(Ahead(0), LastStamp::default())
+            Self::of(Walls::Agree, LastStamp::default())
         }
 
-        fn of(walls: Ahead, last: LastStamp) -> Self {
+        fn of(walls: Walls, last: LastStamp) -> Self {
             let clock = Arc::new(SimClock::new(SimTime::new()));
             let nodes: BTreeMap<_, _> =
                 (1..=3).map(|n| (ReplicaId(n), RaftNode(NodeId(n)))).collect();
             let voters: BTreeSet<_> = nodes.keys().copied().collect();
             let membership = Membership::new(vec![voters], nodes).unwrap();
-            let (timings, walls) = (Timings::default(), Arc::new(walls));
+            let timings = Timings::default();
+            let agreed = matches!(walls, Walls::Agree).then(|| clock.clone());
+            let walls = Box::new(move || agreed.as_ref().map(|clock| clock.wall()));
             let last = Box::new(move || last);
             let leadership = Leadership::new(clock.clone(), NodeId(1), timings, walls, last);
             Self { clock, leadership, membership }
@@ -498,18 +553,36 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_knows_no_range_time_starts_near_the_wall_clock() {
+    fn a_new_range_starts_near_the_wall_clock() {
         let rig = Rig::new();
-        rig.leadership.applied(7 * SECOND_MS);
         rig.is(Role::Leader, 1);
         assert_eq!(rig.stamp_ms(), rig.wall_ms() - 500);
         assert_eq!(rig.leadership.leader_time_ms(), rig.stamp_ms());
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_new_range_waits_for_the_agreed_time_and_then_starts_at_its_own() {
+        let rig = Rig::of(Walls::Disagree, LastStamp::default());
+        rig.is(Role::Leader, 1);
+        assert_eq!((rig.leadership.stamp(), rig.leadership.leader_time_ms()), (None, 0));
+        rig.leadership.start_clock().await;
+        assert_eq!(rig.leadership.stamp(), Some((rig.wall_ms() - 500, None)));
+    }
+
+    #[test]
+    fn the_lag_of_an_older_entry_does_not_count_for_a_newer_one() {
+        let rig = Rig::of(Walls::Agree, LastStamp { clock_ms: 9 * SECOND_MS, lag_ms: None });
+        rig.leadership.applied(7 * SECOND_MS);
+        rig.leadership.applied_lag(Some(0));
+        rig.is(Role::Leader, 2);
+        assert_eq!(rig.stamp_ms(), 9 * SECOND_MS);
+        assert!(rig.leadership.has_unrecorded_lag());
+    }
+
     #[test]
     fn range_time_does_not_stand_still_while_a_leader_applies_what_its_log_held_before() {
         let last = LastStamp { clock_ms: 40 * SECOND_MS, lag_ms: None };
-        let rig = Rig::of(Ahead(3_600_000), last);
+        let rig = Rig::of(Walls::Disagree, last);
         rig.leadership.applied(7 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(1));
         rig.is(Role::Leader, 2);
@@ -522,7 +595,7 @@ mod tests {
     #[test]
     fn the_time_before_an_entry_arrived_is_not_added_to_its_own() {
         let last = LastStamp { clock_ms: 650 * SECOND_MS, lag_ms: None };
-        let rig = Rig::of(Ahead(3_600_000), last);
+        let rig = Rig::of(Walls::Disagree, last);
         rig.leadership.applied(7 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(600));
         rig.is(Role::Leader, 2);

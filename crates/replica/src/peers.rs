@@ -120,10 +120,9 @@ pub trait Peers: Send + Sync + 'static {
         source: Box<dyn SnapshotSource>,
     ) -> BoxFuture<'static, Result<peer::SnapshotResult, PeerError>>;
 
-    /// Returns how far the wall clock of `node` is ahead of this node's, milliseconds,
-    /// as measured on its connection; `None` if it is not connected, or the offset
-    /// could not be measured well enough.
-    fn wall_offset_ms(&self, node: NodeId) -> Option<i64>;
+    /// Returns the wall time on which the nodes of the cluster agree; `None` while too few of their
+    /// clocks are known, or agree. Called for every entry.
+    fn agreed_wall(&self) -> Option<Duration>;
 }
 
 /// Permission to send a snapshot, one of few at a time; dropping it lets the next snapshot begin.

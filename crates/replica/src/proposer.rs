@@ -557,7 +557,12 @@ impl Packer {
     }
 
     async fn write_entry(&mut self, answers: Answers) {
-        let Some((stamp_ms, lag_ms)) = self.leadership.stamp() else {
+        let mut stamp = self.leadership.stamp();
+        if stamp.is_none() {
+            Box::pin(self.leadership.start_clock()).await;
+            stamp = self.leadership.stamp();
+        }
+        let Some((stamp_ms, lag_ms)) = stamp else {
             self.load.clear();
             let leader = self.leadership.leader();
             return answer_all(answers, &ProposeError::NotLeader { leader });

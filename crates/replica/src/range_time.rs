@@ -6,26 +6,26 @@
 //! ahead of what that leader promised. A new leader that has received none since its process began
 //! learns from the voters what they have received. If they have received none either, because most
 //! of the range's nodes were down together, it starts at the last entry of its log, or at the
-//! applied range clock plus the time since, if that is later. It starts later still, near wall
-//! time, if most nodes agree about that: as far behind wall time as range time was at that entry,
-//! which records the lag. After that the clock is slewed towards wall time by at most a thousandth
-//! of the time that passes.
+//! applied range clock plus the time since, if that is later. It adds the downtime only if that
+//! entry records how far range time was behind the wall time on which the nodes agreed, and they
+//! agree again now. A new range starts at the agreed wall time. After that the clock is slewed
+//! towards wall time by at most a thousandth of the time that passes.
 //!
 //! Invariants:
 //! * A leader's clock never goes back, and never starts before the range clock it has applied. Nor
 //!   does it start before the entries it has yet to apply: it would stand still until it is there.
 //! * Data that got a time to live under one leader does not expire early, by true time, because
 //!   another one leads. It may expire late: by as much as the first leader's clock lost meanwhile,
-//!   and by as long as the last message was under way, half a second at most. If most nodes were
-//!   down together and do not agree about wall time, it expires late by that time as well.
+//!   and by as long as the last message was in flight. If most nodes were down together and the
+//!   downtime cannot be measured, it expires late by that time as well.
 //!
 //! The second invariant breaks if a clock stands still and messages are delayed by more than half a
-//! second while it does. It also breaks if most nodes stop at once while range time is more than
-//! the greatest offset behind wall time, and no entry records by how much, because leaders of older
-//! versions wrote them or the nodes did not agree about wall time.
+//! second while it does. It also breaks if the agreed wall time jumps ahead while most nodes are
+//! down, or just before: that cannot be told from downtime.
 
 use std::time::Duration;
 
+use holdfast_env::defect;
 use holdfast_model::Term;
 
 /// The most that slewing adds to or takes from passing time: one part in this many.
@@ -63,9 +63,12 @@ impl LeaderTime {
     /// because the network or this process was stalled. So no message takes back more than
     /// [`FALL_MAX`], and the first one after a `silence` takes back nothing: if the clock is
     /// slow, the next message shows it again.
+    ///
+    /// The time of a newer leader replaces this one. That leader may have started far behind, after
+    /// an outage that this node was not part of, and its promises count from there.
     pub(crate) fn and_then(self, newer: Self, silence: Duration) -> Self {
-        if newer.term < self.term {
-            return self;
+        if newer.term != self.term {
+            return if newer.term > self.term { newer } else { self };
         }
         let passed = newer.at.saturating_sub(self.at);
         let fall = match passed < silence {
@@ -102,6 +105,25 @@ impl LeaderTime {
     }
 }
 
+/// The last range time that a replica's log shows, from which a leader that knows the time of no
+/// other has to start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    /// The range time, milliseconds; 0 in a new range.
+    pub(crate) clock_ms: u64,
+    /// A monotonic time by which it was reached.
+    pub(crate) reached_at: Duration,
+    /// Milliseconds by which it was behind the agreed wall time, if that is known.
+    pub(crate) lag_ms: Option<i64>,
+}
+
+impl Origin {
+    /// Whether the start depends on wall time.
+    pub(crate) fn needs_wall(&self) -> bool {
+        self.clock_ms == 0 || self.lag_ms.is_some()
+    }
+}
+
 /// The running clock of one leadership. Pure: callers pass in the times.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeTime {
@@ -122,28 +144,26 @@ impl RangeTime {
 
     /// Creates the clock of a new leader that knows the time of no other.
     ///
-    /// `clock_ms` is a range time that has been reached, and `since_reached` how long ago at least,
-    /// by its own monotonic clock. `wall` is its wall clock, given only while most of the range's
-    /// nodes agree with it within `offset_max`. `lag_ms` is how far range time was behind wall time
-    /// at the last promise, if known: as measured by the leader of that time, whose wall clock may
-    /// be twice `offset_max` from this one.
+    /// `wall` is the agreed wall time; for a new range any wall time will do. Two nodes' estimates
+    /// of the agreed time may differ by twice `offset_max`. Without a lag, the distance to wall
+    /// time says nothing about the downtime: the range's clock may have started anywhere.
     pub(crate) fn start(
-        clock_ms: u64,
-        since_reached: Duration,
+        origin: Origin,
         monotonic: Duration,
         wall: Option<Duration>,
         offset_max: Duration,
-        lag_ms: Option<i64>,
     ) -> Self {
-        let behind = match lag_ms {
+        let behind = match origin.lag_ms {
             Some(lag_ms) => {
-                Duration::from_millis(u64::try_from(lag_ms).unwrap_or(0)) + 2 * offset_max
+                Some(Duration::from_millis(u64::try_from(lag_ms).unwrap_or(0)) + 2 * offset_max)
             }
-            None => offset_max,
+            None if origin.clock_ms == 0 || defect!(RANGE_TIME_STARTS_AT_ZERO) => Some(offset_max),
+            None => None,
         };
-        let ran_on = i128::from(clock_ms) * 1_000_000 + nanos(since_reached);
-        let agreed = wall.map_or(0, |wall| nanos(wall.saturating_sub(behind)));
-        Self { nanos: ran_on.max(agreed), seen: monotonic }
+        let since = monotonic.saturating_sub(origin.reached_at);
+        let ran_on = i128::from(origin.clock_ms) * 1_000_000 + nanos(since);
+        let by_wall = wall.zip(behind).map(|(wall, behind)| nanos(wall.saturating_sub(behind)));
+        Self { nanos: ran_on.max(by_wall.unwrap_or(0)), seen: monotonic }
     }
 
     /// Range time now, milliseconds. Never goes back while `monotonic` does not.
@@ -172,14 +192,6 @@ fn nanos(duration: Duration) -> i128 {
     i128::try_from(duration.as_nanos()).unwrap_or(i128::MAX)
 }
 
-/// Whether most nodes (this one among them, with offset 0) have a wall clock within `offset_max` of
-/// this node's. `None` stands for a node whose clock is not known.
-pub(crate) fn most_agree(offsets_ms: &[Option<i64>], offset_max: Duration) -> bool {
-    let limit = u64::try_from(offset_max.as_millis()).unwrap_or(u64::MAX);
-    let agreeing = offsets_ms.iter().flatten().filter(|o| o.unsigned_abs() <= limit).count();
-    agreeing * 2 > offsets_ms.len()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -191,31 +203,36 @@ mod tests {
         Duration::from_secs(s)
     }
 
+    /// Returns a clock that starts at monotonic time `at` from a stamp that was reached just then.
+    fn started(clock_ms: u64, lag_ms: Option<i64>, at: u64, wall: Option<u64>) -> RangeTime {
+        let origin = Origin { clock_ms, reached_at: seconds(at), lag_ms };
+        RangeTime::start(origin, seconds(at), wall.map(seconds), OFFSET)
+    }
+
     #[test]
     fn a_new_leader_starts_as_far_behind_wall_time_as_the_range_was() {
         for (lag_ms, clock_ms) in [(4_000, 85_000), (0, 89_000), (-9_000, 89_000)] {
-            let wall = Some(seconds(90));
-            let mut time =
-                RangeTime::start(7_000, seconds(0), seconds(1), wall, OFFSET, Some(lag_ms));
-            assert_eq!(time.now_ms(seconds(1), wall), clock_ms);
+            assert_eq!(started(7_000, Some(lag_ms), 1, Some(90)).at_ms(seconds(1)), clock_ms);
         }
     }
 
     #[test]
     fn a_new_leader_goes_on_from_the_range_clock() {
-        let mut time = RangeTime::start(7_000, seconds(2), seconds(50), None, OFFSET, None);
+        let origin = Origin { clock_ms: 7_000, reached_at: seconds(48), lag_ms: Some(0) };
+        let mut time = RangeTime::start(origin, seconds(50), None, OFFSET);
         assert_eq!(time.now_ms(seconds(50), None), 9_000);
         assert_eq!(time.now_ms(seconds(51), None), 10_000);
     }
 
     #[test]
-    fn a_new_leader_starts_near_an_agreed_wall_clock_but_never_before_the_range_clock() {
-        let mut ahead =
-            RangeTime::start(7_000, seconds(0), seconds(1), Some(seconds(90)), OFFSET, None);
-        assert_eq!(ahead.now_ms(seconds(1), Some(seconds(90))), 89_500);
-        let mut behind =
-            RangeTime::start(95_000, seconds(0), seconds(1), Some(seconds(90)), OFFSET, None);
-        assert_eq!(behind.now_ms(seconds(1), Some(seconds(90))), 95_000);
+    fn a_new_leader_never_starts_before_the_range_clock() {
+        assert_eq!(started(95_000, Some(0), 1, Some(90)).at_ms(seconds(1)), 95_000);
+    }
+
+    #[test]
+    fn only_a_new_range_starts_near_wall_time_without_a_lag() {
+        assert_eq!(started(0, None, 1, Some(90)).at_ms(seconds(1)), 89_500);
+        assert_eq!(started(7_000, None, 1, Some(90)).at_ms(seconds(1)), 7_000);
     }
 
     fn millis(ms: u64) -> Duration {
@@ -289,7 +306,7 @@ mod tests {
 
     #[test]
     fn a_step_of_the_wall_clock_moves_range_time_by_a_thousandth_at_most() {
-        let mut time = RangeTime::start(1_000_000, seconds(0), seconds(0), None, OFFSET, None);
+        let mut time = started(1_000_000, None, 0, None);
         let forward = time.now_ms(seconds(10), Some(seconds(1_000_000)));
         assert_eq!(forward, 1_010_010);
         let back = time.now_ms(seconds(20), Some(seconds(1)));
@@ -298,7 +315,7 @@ mod tests {
 
     #[test]
     fn range_time_never_goes_back() {
-        let mut time = RangeTime::start(5_000, seconds(0), seconds(10), None, OFFSET, None);
+        let mut time = started(5_000, None, 10, None);
         let mut last = 0;
         for monotonic in [10, 11, 9, 11, 12] {
             let now = time.now_ms(seconds(monotonic), Some(seconds(0)));
@@ -308,11 +325,9 @@ mod tests {
     }
 
     #[test]
-    fn agreement_takes_more_than_half_of_the_nodes() {
-        assert!(most_agree(&[Some(0)], OFFSET));
-        assert!(most_agree(&[Some(0), Some(-500), None], OFFSET));
-        assert!(!most_agree(&[Some(0), Some(501), None], OFFSET));
-        assert!(!most_agree(&[Some(0), None], OFFSET));
-        assert!(!most_agree(&[], OFFSET));
+    fn the_time_of_a_newer_leader_counts_even_if_it_is_far_behind() {
+        let known = LeaderTime::new(Term(2), 3_600_000, millis(0));
+        let newer = LeaderTime::new(Term(3), 9_000, millis(60_000));
+        assert_eq!(known.and_then(newer, SILENCE), newer);
     }
 }

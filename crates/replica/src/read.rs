@@ -60,7 +60,7 @@ pub struct Bound {
     /// Everything acknowledged longer ago than this is in the answer.
     pub bound: Duration,
     /// Whether the bound rests on wall clocks that agree, not on a round: nothing
-    /// better is known yet.
+    /// better is known yet. Such a bound never satisfies a `max_staleness`.
     pub clock_based: bool,
 }
 
@@ -211,17 +211,23 @@ impl Replica {
         self.inner.follower_reads.note(self.inner.clock.monotonic());
         let bound = self.bound();
         let Some(max) = request.max_staleness else { return Ok(bound) };
-        if bound.bound <= max {
+        // Only a proof counts: no node can know that the clocks are right.
+        let suffices = |bound: Bound| {
+            bound.bound <= max && (!bound.clock_based || defect!(BOUND_FROM_WALL_CLOCK))
+        };
+        if suffices(bound) {
             return Ok(bound);
         }
         let deadline = Deadline::after(PROOF_MAX.min(request.deadline.remaining()));
         let probe = ReadRequest { deadline, ..*request };
         let probed = self.by_round(&self.inner.rounds, false, &probe).await;
         let bound = self.bound();
-        match (bound.bound <= max, probed) {
+        match (suffices(bound), probed) {
             (true, _) => Ok(bound),
             (false, Err(error @ (ReadError::Stopped | ReadError::Overloaded))) => Err(error),
-            (false, _) => Err(ReadError::TooStale { bound: Some(bound.bound) }),
+            (false, _) => {
+                Err(ReadError::TooStale { bound: Some(bound.bound).filter(|b| *b > max) })
+            }
         }
     }
 
@@ -233,8 +239,7 @@ impl Replica {
             let age = inner.clock.monotonic().saturating_sub(proven);
             return Bound { bound: enlarged(age), clock_based: false };
         }
-        let stamp = Duration::from_millis(inner.reader.point().clock_ms);
-        let age = inner.clock.wall().saturating_sub(stamp);
+        let age = inner.leadership.estimated_age();
         Bound { bound: age + inner.options.timings.clock_offset_max, clock_based: true }
     }
 }

@@ -169,12 +169,14 @@ impl RoundTask {
         // Data that expired while the range had no leader must not be shown: the range clock
         // only goes on with the first entry of this term. The same holds for data that expired
         // while this process stood still.
+        let mut obstacle = "the new leader has not applied its log yet";
         let caught_up = async {
             self.leadership.settled().await;
+            obstacle = "expired data cannot be removed yet";
             self.progress.nothing_shown_late().await;
         };
         if timeout(ROUND_MAX, caught_up).await.is_err() {
-            return Err(ReadError::NoQuorum("expired data cannot be removed yet".into()));
+            return Err(ReadError::NoQuorum(obstacle.into()));
         }
         if self.assurance == Assurance::Quorum && defect!(READ_INDEX_WITHOUT_QUORUM) {
             return self.unconfirmed();

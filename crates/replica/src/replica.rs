@@ -29,10 +29,9 @@ use crate::elections;
 use crate::error::{Error, ProposeError, Result};
 use crate::health::{Failure, Health};
 use crate::keeper;
-use crate::leadership::{LastStamp, LeaderInfo, Leadership, LookUpStamp, Role, WallClocks};
+use crate::leadership::{LeaderInfo, Leadership, Role};
 use crate::membership::votes;
 use crate::options::ReplicaOptions;
-use crate::peers::Peers;
 use crate::proposer::{Committed, Growth, NoGrowth, Packer, Proposer};
 use crate::raft::answers::Answers;
 use crate::raft::log_store::{self, LogStore};
@@ -101,15 +100,6 @@ pub(crate) struct Inner {
     pub(crate) sleep: Arc<Sleep>,
     /// Whether the range had a leader when `tend` was last called.
     led: watch::Sender<bool>,
-}
-
-/// Wall clocks as measured on the connections to other nodes.
-struct PeerWalls(Arc<dyn Peers>);
-
-impl WallClocks for PeerWalls {
-    fn offset_ms(&self, node: NodeId) -> Option<i64> {
-        self.0.wall_offset_ms(node)
-    }
 }
 
 /// The receiving ends of the callers' queues, for the tasks.
@@ -376,7 +366,7 @@ async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -
     let may_have_granted_lease =
         deps.journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE);
     let health = new_health(group, &deps, &reader);
-    let leadership = new_leadership(&options, &deps, &state, &reader, &health);
+    let leadership = new_leadership(&options, &deps, &state, &health);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership);
     let staging = new_staging(&options, &deps);
@@ -460,35 +450,21 @@ fn new_leadership(
     options: &ReplicaOptions,
     deps: &Deps,
     state: &StateMachine,
-    reader: &Reader,
     health: &Arc<Health>,
 ) -> Arc<Leadership> {
     let group = GroupId { range: options.range, replica: options.replica };
-    let walls = Arc::new(PeerWalls(deps.peers.clone()));
+    let peers = deps.peers.clone();
+    let wall = Box::new(move || peers.agreed_wall());
     let clock = deps.clock.clone();
     let timings = options.timings.clone();
-    let last_stamp = last_stamp(group, deps, reader, health);
-    let leadership = Leadership::new(clock, options.node, timings, walls, last_stamp);
+    let journal = deps.journal.clone();
+    let health = health.clone();
+    let last_stamp = Box::new(move || log_store::last_stamp(&journal, group, &health));
+    let leadership = Leadership::new(clock, options.node, timings, wall, last_stamp);
     // If it cannot be decoded, openraft refuses it as well.
     let applied = machine::membership_of(&state.applied()).unwrap_or_default();
     leadership.note_voter(votes(&applied, options.replica) == Some(true));
     Arc::new(leadership)
-}
-
-/// Looks up range time in the log, which holds everything that was promised. If the log does not
-/// show how far it was behind wall time, the applied state does.
-fn last_stamp(
-    group: GroupId,
-    deps: &Deps,
-    reader: &Reader,
-    health: &Arc<Health>,
-) -> Box<LookUpStamp> {
-    let (journal, reader, health) = (deps.journal.clone(), reader.clone(), health.clone());
-    Box::new(move || {
-        let last = log_store::last_stamp(&journal, group, &health);
-        let lag_ms = last.lag_ms.or_else(|| reader.lag_ms().ok().flatten());
-        LastStamp { lag_ms, ..last }
-    })
 }
 
 /// Creates the health of a replica; errors met by readers of its state are reported to it.

@@ -7,6 +7,7 @@
 mod authority;
 mod bad_input;
 mod borders;
+mod clocks;
 mod command_line;
 mod configuration;
 mod console;

@@ -25,12 +25,13 @@ const CONSTANT: [&str; 8] = [
     "process_threads",
 ];
 /// Metrics that change only if a fault meets a change of members halfway, if a replica has other
-/// data than it should, if connections are encrypted, or if the disk holds up the audit log. Tests
-/// of their own cover them.
-const RARE: [&str; 6] = [
+/// data than it should, if connections are encrypted, if a clock is wrong, or if the disk holds up
+/// the audit log. Tests of their own cover them.
+const RARE: [&str; 7] = [
     "holdfast_audit_lost_records",
     "holdfast_certificate_left_seconds",
     "holdfast_certificate_reload_failures",
+    "holdfast_clock_offset_seconds",
     "holdfast_divergent_ranges",
     "holdfast_joint_membership_seconds",
     "holdfast_refused_handshakes",

@@ -222,7 +222,7 @@ impl<'a> Applier<'a> {
         index: u64,
     ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
         self.index = index;
-        self.lag_ms = envelope.lag_ms.or(self.lag_ms);
+        self.lag_ms = envelope.lag_ms;
         if envelope.stamp_ms > self.work.clock_ms {
             self.work.clock_ms = envelope.stamp_ms;
             self.mark();

@@ -77,7 +77,7 @@ pub struct Envelope {
     #[prost(message, repeated, tag = "3")]
     pub commands: Vec<Command>,
     /// The lag of range time behind wall time then, milliseconds; negative if it was ahead, and
-    /// absent if the range's nodes did not agree about wall time.
+    /// absent if the nodes did not agree about wall time.
     #[prost(sint64, optional, tag = "4")]
     pub lag_ms: Option<i64>,
 }

@@ -220,8 +220,8 @@ impl Reader {
         }
     }
 
-    /// Returns the lag of range time behind wall time at the last applied entry that carried it,
-    /// milliseconds. May wait for the disk.
+    /// Returns the lag of range time behind wall time at the last applied entry with commands,
+    /// milliseconds, if that entry records it. May wait for the disk.
     ///
     /// # Errors
     /// Those of the engine.

@@ -57,6 +57,9 @@ pub(super) fn transport(prepared: &Prepared) -> Transport {
     let transport = Transport::new(transport_options(&prepared.config), deps);
     let main = &transport.description().client_address;
     transport.set_ports(ports::advertised(&prepared.config, main, &prepared.clients));
+    // Replicas open before any node is connected, and must not take this one for the only one.
+    let own = prepared.identity.membership().map(|(_, node)| node);
+    transport.clock().expect(prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own));
     transport
 }
 
@@ -75,7 +78,7 @@ pub(super) fn system(
         versions: versions.clone(),
     };
     System::new(SystemDeps {
-        clock: environment.clock.clone(),
+        clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         files: Arc::new(files),
         versions: versions.clone(),
@@ -176,7 +179,7 @@ pub(super) fn gateway(
         arriving_bytes_max: arriving_bytes_max(&prepared.config),
         pool: prepared.read_pool.clone(),
         password_pool: prepared.password_pool.clone(),
-        clock: environment.clock.clone(),
+        clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         http_names: prepared.config.listen.http_names.clone(),
     })

@@ -129,6 +129,7 @@ impl Collector for Sources {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Encoded {
         let mut page = Page(encoder);
         self.node(&mut page)?;
+        self.clock_offset(&mut page)?;
         self.certificates(&mut page)?;
         self.ranges(&mut page)?;
         self.moves(&mut page)?;
@@ -202,6 +203,12 @@ impl Sources {
             )?;
         }
         Ok(())
+    }
+
+    fn clock_offset(&self, page: &mut Page<'_>) -> Encoded {
+        let offset_ms = self.transport.clock().skew().map_or(0, |skew| skew.offset_ms);
+        let help = "Time by which the wall clock is ahead of those of the other nodes";
+        page.gauge_of("clock_offset_seconds", help, None, &(offset_ms as f64 / 1_000.0))
     }
 
     fn certificates(&self, page: &mut Page<'_>) -> Encoded {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use holdfast_cluster::{Asked, Digests, OtherNodes, Slots};
+use holdfast_cluster::{Asked, ClockSkew, Digests, OtherNodes, Slots};
 use holdfast_kv::LiveData;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
@@ -21,6 +21,10 @@ use super::transport::Transport;
 impl OtherNodes for Transport {
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         self.set_nodes(nodes);
+    }
+
+    fn clock_skew(&self) -> Option<ClockSkew> {
+        self.clock().skew()
     }
 
     fn connected(&self) -> Vec<NodeId> {

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_model::NodeId;
 use holdfast_replica::PeerError;
@@ -17,6 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
 use super::addresses::Addresses;
+use super::agreement::own_ahead_ms;
 use super::conn::Conn;
 use super::introduce::{Signed, shake};
 use super::transport::Inner;
@@ -249,12 +249,7 @@ fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
             "wall clocks of this node and the peer differ too much; synchronize both with NTP"
         );
     }
-}
-
-/// Returns how far this node's wall clock is ahead of its monotonic one, milliseconds.
-pub(super) fn own_ahead_ms(clock: &dyn Clock) -> i64 {
-    let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-    millis(clock.wall()).saturating_sub(millis(clock.monotonic()))
+    inner.compare_clocks();
 }
 
 pub(super) fn hello(inner: &Inner, to: NodeId, reactor: usize, class: Class) -> Hello {

@@ -15,6 +15,7 @@
 //! carries; with the same number of reactors on both sides that makes one stream per thread pair.
 
 mod addresses;
+mod agreement;
 mod cluster;
 mod conn;
 mod credits;
@@ -30,6 +31,7 @@ mod transport;
 mod walls;
 mod window;
 
+pub use agreement::ClusterClock;
 pub use inbound::{InboundHandler, InboundSession, Route, SnapshotSink, busy, unknown_replica};
 pub use introduce::PeerVerdict;
 pub use pace::SyncTotals;

@@ -30,6 +30,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tonic::transport::{Channel, Endpoint};
 
 use super::addresses::Addresses;
+use super::agreement::ClusterClock;
 use super::conn::{Conn, Urgency};
 use super::inbound::InboundHandler;
 use super::introduce::{self, PeerVerdict};
@@ -121,6 +122,7 @@ pub(super) struct Inner {
     pub(super) options: TransportOptions,
     pub(super) net: Arc<dyn Net>,
     pub(super) clock: Arc<dyn Clock>,
+    cluster_clock: Arc<ClusterClock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) identity: Arc<Identity>,
     pub(super) description: Node,
@@ -199,11 +201,20 @@ impl Inner {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
+    /// Updates the agreed wall time from the clocks of the nodes that answer now.
+    pub(super) fn compare_clocks(&self) {
+        let clock_of = |node: &Arc<PeerNode>| {
+            (node.id, node.wall.ahead_ms().filter(|_| node.is_present.load(Ordering::Acquire)))
+        };
+        self.cluster_clock.compare(|| self.nodes.load().values().map(clock_of).collect());
+    }
+
     pub(super) fn set_present(&self, node: &PeerNode, is_present: bool) {
         if node.is_present.swap(is_present, Ordering::AcqRel) == is_present {
             return;
         }
         node.changed_at_ms.store(self.now_ms(), Ordering::Relaxed);
+        self.compare_clocks();
         if !is_present {
             self.lost.notify_one();
         }
@@ -277,6 +288,7 @@ impl Transport {
             identity_pool,
         } = deps;
         let inner = Inner {
+            cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
             net,
             clock,
@@ -373,6 +385,7 @@ impl Transport {
         }
         self.inner.reports.lock().retain(|id, _| next.contains_key(id));
         self.inner.nodes.store(Arc::new(next));
+        self.inner.compare_clocks();
     }
 
     fn start(&self, id: NodeId, address: &str) -> Arc<PeerNode> {
@@ -405,6 +418,11 @@ impl Transport {
     /// Returns the cluster versions that this node supports, and the one it is at.
     pub fn versions(&self) -> &Versions {
         &self.inner.versions
+    }
+
+    /// Returns this node's clock, corrected by those of the other nodes.
+    pub fn clock(&self) -> &Arc<ClusterClock> {
+        &self.inner.cluster_clock
     }
 
     /// Returns the addresses, zone and weight that this node advertises, without its id.
@@ -843,9 +861,7 @@ impl Peers for Transport {
         Box::pin(async move { snapshot::send(&inner, &*node?, header, source).await })
     }
 
-    fn wall_offset_ms(&self, node: NodeId) -> Option<i64> {
-        let nodes = self.inner.nodes.load();
-        let node = nodes.get(&node).filter(|n| n.is_present.load(Ordering::Acquire))?;
-        Some(node.wall.ahead_ms()?.saturating_sub(link::own_ahead_ms(&*self.inner.clock)))
+    fn agreed_wall(&self) -> Option<Duration> {
+        self.clock().agreed()
     }
 }

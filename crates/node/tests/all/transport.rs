@@ -225,11 +225,12 @@ async fn reports_share_a_connection_as_long_as_it_answers() {
 async fn a_step_of_the_own_wall_clock_shows_before_clocks_are_compared_again() {
     let net = TestNet::new();
     let (one, _two) = pair(&net).await;
-    assert_eq!(one.transport.wall_offset_ms(NodeId(2)), Some(0));
+    let offset_ms = || one.transport.clock().skew().map(|skew| skew.offset_ms);
+    assert_eq!(offset_ms(), Some(0));
     one.wall_step_ms.store(60_000, Ordering::Relaxed);
-    assert_eq!(one.transport.wall_offset_ms(NodeId(2)), Some(-60_000));
+    assert_eq!(offset_ms(), Some(60_000));
     holdfast_runtime::sleep(3 * WHILE).await;
-    assert_eq!(one.transport.wall_offset_ms(NodeId(2)), Some(-60_000));
+    assert_eq!(offset_ms(), Some(60_000));
 }
 
 #[tokio::test(start_paused = true)]

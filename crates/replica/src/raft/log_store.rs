@@ -116,24 +116,19 @@ fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
     Ok(Entry { log_id: codec::from_journal(entry.position), payload })
 }
 
-/// Returns range time as the newest entries show it, back to the last one that records how far it
-/// was behind wall time. Waits for the disk if they are not in memory.
+/// Returns the stamp of the newest entry that has one. The lag of an older entry does not count:
+/// range time may have lost an outage since. Waits for the disk if they are not in memory.
 pub(crate) fn last_stamp(journal: &Journal, group: GroupId, health: &Health) -> LastStamp {
-    let mut found = LastStamp::default();
-    let Some(last) = journal.log_state(group).last else { return found };
+    let Some(last) = journal.log_state(group).last else { return LastStamp::default() };
     for index in (last.index.saturating_sub(STAMPED_ENTRIES_MAX) + 1..=last.index).rev() {
         let read = journal.read(group, index..index + 1, 1);
         let read = read.inspect_err(|error| health.judge_journal(error));
         let Some(entry) = read.ok().and_then(|mut entries| entries.pop()) else { break };
         let Ok(Payload::Normal(encoded)) = codec::decode_payload(entry.payload) else { continue };
         let Ok(envelope) = Envelope::decode(encoded.0) else { continue };
-        found.clock_ms = found.clock_ms.max(envelope.stamp_ms);
-        found.lag_ms = envelope.lag_ms;
-        if found.lag_ms.is_some() {
-            break;
-        }
+        return LastStamp { clock_ms: envelope.stamp_ms, lag_ms: envelope.lag_ms };
     }
-    found
+    LastStamp::default()
 }
 
 /// Returns the half-open interval of `range`.

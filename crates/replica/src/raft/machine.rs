@@ -140,6 +140,8 @@ impl Progress {
     /// Takes over the current state after it was opened, or after a snapshot was installed.
     pub(crate) fn reset(&self, reader: &Reader) {
         let point = reader.point();
+        // The reader reports an error to the replica's health; without a lag no downtime counts.
+        self.leadership.applied_lag(reader.lag_ms().ok().flatten());
         self.published(point);
         self.epoch
             .store(reader.range_config().map_or(0, |config| config.epoch.0), Ordering::Release);
@@ -371,6 +373,7 @@ impl Machine {
         if let Some(config) = config {
             self.progress.epoch.store(config.epoch.0, Ordering::Release);
         }
+        self.progress.leadership.applied_lag(result.lag_ms);
         self.progress.published(point);
         self.progress.note_due(result.due_ms, result.urgent_due_ms);
         self.progress.hub.publish(&events, grants, point);

@@ -33,7 +33,7 @@ use super::waiting::Waiting;
 use crate::deps::{ApplyPools, FatalHook};
 use crate::health::Health;
 use crate::landing::Landing;
-use crate::leadership::{LastStamp, Leadership, WallClocks};
+use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
 
@@ -41,14 +41,6 @@ const GROUP: GroupId = GroupId { range: RangeId(1), replica: ReplicaId(1000) };
 
 const WATCHES: WatchLimits =
     WatchLimits { watches_max: 1, buffer_bytes_max: 4096, total_bytes_max: 4096 };
-
-struct NoWalls;
-
-impl WallClocks for NoWalls {
-    fn offset_ms(&self, _: NodeId) -> Option<i64> {
-        None
-    }
-}
 
 /// Keeps a journal's writer thread running.
 pub(super) struct Guard {
@@ -125,7 +117,7 @@ impl Stores {
         let reader = state.reader();
         let timings = Timings::default();
         let last = Box::new(LastStamp::default);
-        let leadership = Leadership::new(clock, NodeId(1), timings, Arc::new(NoWalls), last);
+        let leadership = Leadership::new(clock, NodeId(1), timings, Box::new(|| None), last);
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(WATCHES, history, reader.point());
         let machine = Machine {

@@ -24,7 +24,7 @@ use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
 use holdfast_wire::peer::v1::SharedHeartbeat;
 use tokio::sync::{Notify, watch};
 
-use crate::net::{End, Net};
+use crate::net::{End, Net, Walls};
 
 pub const RANGE: RangeId = RangeId(5);
 /// Large enough for entries of more than a mebibyte.
@@ -211,7 +211,26 @@ impl Cluster {
         Self::start_with(u64::try_from(N).unwrap(), |_| {}, clocks, SEGMENT_BYTES).await
     }
 
+    /// Starts three nodes that agree on `walls`.
+    pub async fn start_with_walls(walls: Walls) -> Self {
+        let cluster = Self::unfounded(3, |_| {}, BTreeMap::new(), SEGMENT_BYTES).await;
+        *cluster.net.walls.lock() = walls;
+        cluster.found().await;
+        cluster
+    }
+
     pub async fn start_with(
+        count: u64,
+        tune: fn(&mut ReplicaOptions),
+        clocks: BTreeMap<NodeId, Arc<VirtualClock>>,
+        segment_bytes: u64,
+    ) -> Self {
+        let cluster = Self::unfounded(count, tune, clocks, segment_bytes).await;
+        cluster.found().await;
+        cluster
+    }
+
+    async fn unfounded(
         count: u64,
         tune: fn(&mut ReplicaOptions),
         clocks: BTreeMap<NodeId, Arc<VirtualClock>>,
@@ -230,7 +249,6 @@ impl Cluster {
         for id in 1..=count {
             cluster.boot(NodeId(id), ReplicaId(1_000 + id), SimDisk::new()).await.unwrap();
         }
-        cluster.found().await;
         cluster
     }
 
@@ -249,8 +267,8 @@ impl Cluster {
         replica: ReplicaId,
         disk: SimDisk,
     ) -> holdfast_replica::Result<()> {
-        let peers = Arc::new(End::of(&self.net, id));
         let clock = self.clocks.get(&id).unwrap_or(&self.clock).clone();
+        let peers = Arc::new(End::of(&self.net, id, clock.clone()));
         let entropy = self.entropy.clone();
         let mut options =
             ReplicaOptions::new(ClusterId(9), id, RANGE, replica, PathBuf::from("/node/replica"));
@@ -371,7 +389,8 @@ impl Cluster {
         let sent_at = self.clocks.get(&node.id()).unwrap_or(&self.clock).monotonic();
         for (to, shared) in node.replica.shared_heartbeats() {
             let request = SharedHeartbeat { ranges: vec![shared] };
-            let asked = End::of(&self.net, node.id()).shared_heartbeat(to, request);
+            let asked =
+                End::of(&self.net, node.id(), self.clock.clone()).shared_heartbeat(to, request);
             let replica = node.replica.clone();
             spawn(async move {
                 if let Ok(answer) = asked.await {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // Test helpers count as tests.
 
 mod captures;
+mod clocks;
 mod cluster;
 mod damage;
 mod elections;

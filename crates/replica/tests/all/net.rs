@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId};
 use holdfast_replica::{
@@ -35,6 +36,7 @@ pub struct Net {
     deaf: Mutex<BTreeSet<NodeId>>,
     /// Additional delay of every message.
     pub delay: Mutex<Duration>,
+    pub walls: Mutex<Walls>,
     /// Additional delay of entries to these nodes; all other messages are as quick as ever.
     pub slow_entries: Mutex<BTreeMap<NodeId, Duration>>,
     /// Requests of replication sessions.
@@ -65,6 +67,17 @@ pub struct Net {
     pub breaks_after: Mutex<Option<usize>>,
     /// Number of transfers that were broken this way.
     pub breaks: AtomicUsize,
+}
+
+/// The wall time on which the nodes agree.
+#[derive(Clone, Copy, Default)]
+pub enum Walls {
+    /// Each node's own.
+    #[default]
+    Agree,
+    /// So much earlier than that.
+    Behind(Duration),
+    Disagree,
 }
 
 impl Net {
@@ -133,11 +146,12 @@ impl Net {
 pub struct End {
     net: Weak<Net>,
     node: NodeId,
+    clock: Arc<dyn Clock>,
 }
 
 impl End {
-    pub fn of(net: &Arc<Net>, node: NodeId) -> Self {
-        Self { net: Arc::downgrade(net), node }
+    pub fn of(net: &Arc<Net>, node: NodeId, clock: Arc<dyn Clock>) -> Self {
+        Self { net: Arc::downgrade(net), node, clock }
     }
 
     fn net(&self) -> Result<Arc<Net>, PeerError> {
@@ -363,7 +377,11 @@ impl Peers for End {
         })
     }
 
-    fn wall_offset_ms(&self, node: NodeId) -> Option<i64> {
-        self.net().ok().filter(|net| net.is_up(self.node, node)).map(|_| 0)
+    fn agreed_wall(&self) -> Option<Duration> {
+        match self.net().map(|net| *net.walls.lock()).unwrap_or_default() {
+            Walls::Agree => Some(self.clock.wall()),
+            Walls::Behind(by) => Some(self.clock.wall() - by),
+            Walls::Disagree => None,
+        }
     }
 }

@@ -43,6 +43,8 @@ mod scenes;
 mod scheduled;
 #[cfg(test)]
 mod shrinking;
+#[cfg(test)]
+mod skew;
 mod steps;
 mod system;
 mod trace;

@@ -276,6 +276,18 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[replica("sleep", "no_key_expires_early_because_its_range_has_slept")],
     ),
     (
+        d::RANGE_TIME_STARTS_AT_ZERO,
+        &[replica("clocks", "a_range_whose_clock_is_near_1970_without_a_lag_expires_nothing_early")],
+    ),
+    (
+        d::TERM_SETTLED_BEFORE_APPLY,
+        &[replica("clocks", "a_new_leader_never_shows_what_expired_before_it_applied_it")],
+    ),
+    (
+        d::BOUND_FROM_WALL_CLOCK,
+        &[replica("clocks", "an_isolated_follower_claims_no_freshness_after_the_clocks_were_stepped_back")],
+    ),
+    (
         d::VOID_JOB_COMMITS,
         &[lsm("compaction", "tables_of_a_replaced_generation_do_not_move_into_the_next_one")],
     ),
