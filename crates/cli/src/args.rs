@@ -568,6 +568,10 @@ pub enum Keyspace {
         /// Confirm that the keyspace and all its data are to be deleted.
         #[arg(long, required = true)]
         yes: bool,
+        /// Free the name even if a range has lost its majority. Only for nodes that are permanently
+        /// lost: nodes that are merely cut off keep serving the old keyspace.
+        #[arg(long)]
+        force: bool,
     },
 }
 

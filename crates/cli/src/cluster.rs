@@ -603,8 +603,12 @@ pub async fn keyspace(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             let document = changed_json(&keyspace, "altered");
             say(cli, &format!("keyspace {name} altered"), &document)
         }
-        Keyspace::Drop { name, .. } => {
-            changes(cli, CREATE_LIMIT).await?.drop_keyspace(name).await?;
+        Keyspace::Drop { name, force, .. } => {
+            let cluster = changes(cli, CREATE_LIMIT).await?;
+            match force {
+                true => cluster.force_drop_keyspace(name).await?,
+                false => cluster.drop_keyspace(name).await?,
+            }
             let document = json!({"keyspace": name, "dropped": true});
             say(cli, &format!("keyspace {name} dropped"), &document)
         }

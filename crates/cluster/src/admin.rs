@@ -160,7 +160,7 @@ impl ClusterAdmin for Admin {
         request: v1::DropKeyspaceRequest,
     ) -> Reply<'a, v1::DropKeyspaceResponse> {
         Box::pin(async move {
-            self.0.drop_keyspace_now(&request.name, call.deadline).await?;
+            self.0.drop_keyspace_now(&request, call.deadline).await?;
             Ok(v1::DropKeyspaceResponse {})
         })
     }

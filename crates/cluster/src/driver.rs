@@ -198,7 +198,8 @@ fn orphans(records: &Records, picture: &Picture) -> Vec<Decision> {
     let replicas =
         records.replicas.iter().map(|(id, record)| (id, recorded::replica(&record.value)));
     let orphans = replicas.filter(|(_, replica)| {
-        let is_dropped = !picture.ranges.contains_key(&replica.range);
+        // Until the drop has finished, the record says that the replica may still serve.
+        let is_dropped = !records.ranges.contains_key(&replica.range);
         is_dropped && !replica.is_active() && is_removed(&replica.node)
     });
     orphans.map(|(id, _)| Decision::Forget(*id)).collect()
@@ -340,5 +341,7 @@ mod tests {
         }
         let picture = picture(&records, &NodeReports::default()).unwrap();
         assert_eq!(orphans(&records, &picture), [Decision::Forget(ReplicaId(1_001))]);
+        records.ranges.insert(RangeId(7), Versioned { value: Default::default(), revision: 1 });
+        assert_eq!(orphans(&records, &picture), [], "the drop waits for the range to close");
     }
 }

@@ -7,7 +7,7 @@
 //!   keyspace: ranges are written only while the keyspace's record is unchanged, and every node
 //!   asks range 0 before it creates replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,11 +18,9 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use holdfast_gateway::api::ApiError;
-use holdfast_kv::Operation;
-use holdfast_kv::command::{Condition, Delete};
+use holdfast_kv::command::Condition;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement as placement;
+use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord, ReplicaDescriptor};
@@ -33,8 +31,8 @@ use super::founding::descriptors;
 use super::keyspaces::decode;
 use super::layout::{self, Records, Versioned};
 use super::refound::is_led;
-use super::store::{ACCESS_TIMEOUT, SystemStore, at_revision, delete_if, put, put_step};
-use super::{State, System, plan, recorded};
+use super::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
+use super::{State, System, plan};
 
 /// The shortest pause between two passes.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -51,7 +49,7 @@ enum Step {
     Found,
     /// Open it for use: all of its ranges have a leader.
     Open,
-    /// Remove it.
+    /// Close its ranges and free its name.
     Drop,
 }
 
@@ -342,21 +340,6 @@ impl System {
         let record = decode::<KeyspaceRecord>(&entry.value)?;
         Ok(!record.dropping && record.keyspace.is_some_and(|keyspace| keyspace.id == id))
     }
-
-    /// Marks every replica as removed and deletes the ranges' records, then the keyspace's own.
-    async fn finish_drop(
-        &self,
-        records: &Records,
-        record: &Versioned<KeyspaceRecord>,
-    ) -> Result<(), ApiError> {
-        let store = self.store()?;
-        let keyspace = record.value.keyspace.clone().unwrap_or_default();
-        let writes = removal(records, &record.value);
-        store.write(writes, Deadline::after(ACCESS_TIMEOUT)).await?;
-        let key = layout::keyspace_key(&keyspace.name);
-        let gone = delete_if(key, record.revision);
-        store.write(vec![gone], Deadline::after(ACCESS_TIMEOUT)).await
-    }
 }
 
 /// Empties the plan of a keyspace that does not need it any more.
@@ -364,62 +347,6 @@ pub(super) fn forget_plan(record: &mut KeyspaceRecord) {
     if !record.creating && record.unconfirmed_replicas.is_empty() {
         record.planned.clear();
     }
-}
-
-/// Returns the writes that remove the ranges of a dropped keyspace.
-fn removal(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
-    let ranges = dropped_ranges(records, dropped);
-    let evidence = evidence(records, &ranges).into_iter().map(|(replica, removed)| {
-        let removed = recorded::replica_record(&removed).encode_to_vec();
-        put(layout::replica_key(replica), removed, None)
-    });
-    // The evidence comes first: a range whose record is gone is not looked at again.
-    let mut writes: Vec<Operation> = evidence.collect();
-    for range in ranges.keys() {
-        let keys = [layout::range_key(*range), layout::divergence_key(*range)];
-        writes.extend(keys.map(|key| Operation::Delete(Delete { key, ..Delete::default() })));
-        if let Some(planned_move) = records.moves.get(range) {
-            writes.push(delete_if(layout::move_key(*range), planned_move.revision));
-        }
-    }
-    writes
-}
-
-/// Returns the ranges of a dropped keyspace, each with the replicas that were published or planned.
-fn dropped_ranges(
-    records: &Records,
-    dropped: &KeyspaceRecord,
-) -> BTreeMap<RangeId, Vec<v1::Replica>> {
-    let id = dropped.keyspace.as_ref().map(|keyspace| keyspace.id);
-    let published = records.ranges.values().filter_map(|r| r.value.range.as_ref());
-    let published = published.filter(|range| Some(range.keyspace_id) == id);
-    let mut ranges: BTreeMap<RangeId, Vec<v1::Replica>> = BTreeMap::new();
-    for range in published.chain(&dropped.planned) {
-        ranges.entry(RangeId(range.id)).or_default().extend(range.replicas.iter().cloned());
-    }
-    ranges
-}
-
-/// Returns the evidence against all replicas of dropped ranges. Those that were to join them are in
-/// no copy, only in records of their own.
-fn evidence(
-    records: &Records,
-    ranges: &BTreeMap<RangeId, Vec<v1::Replica>>,
-) -> BTreeMap<ReplicaId, placement::ReplicaRecord> {
-    let of_copies = ranges.iter().flat_map(|(range, replicas)| {
-        let founder = |replica: &v1::Replica| placement::ReplicaRecord {
-            range: *range,
-            node: NodeId(replica.node_id),
-            planned_on: None,
-            removed_at: None,
-        };
-        replicas.iter().map(move |replica| (ReplicaId(replica.id), founder(replica)))
-    });
-    let known = records.replicas.iter().map(|(id, known)| (*id, recorded::replica(&known.value)));
-    let of_records = known.filter(|(_, replica)| ranges.contains_key(&replica.range));
-    let mut evidence: BTreeMap<_, _> = of_copies.chain(of_records).collect();
-    evidence.values_mut().for_each(|replica| replica.removed_at = Some(LogIndex(u64::MAX)));
-    evidence
 }
 
 /// Returns the number of planned ranges written in one transaction. Each takes a compare, its own
@@ -448,12 +375,13 @@ fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use holdfast_placement::{Decision, Reason};
+    use holdfast_model::LogIndex;
+    use holdfast_placement::{self as placement, Decision, Reason};
 
     use super::*;
     use crate::draft::tests::{apply, planned_move};
     use crate::draft::{Draft, draft};
-    use crate::led;
+    use crate::{led, recorded};
 
     fn records(led: &[u64]) -> Records {
         let mut records = Records::default();
@@ -527,51 +455,6 @@ mod tests {
             records.replicas.insert(late, Versioned { value, revision: 2 });
             assert_eq!(check_not_removed(&records, &wanted).is_ok(), removed_at.is_none());
         }
-    }
-
-    #[test]
-    fn a_replica_that_was_to_join_a_dropped_range_goes_as_well() {
-        let replica = |id| v1::Replica { id, node_id: id - 999, voter: true };
-        let range = |id, keyspace_id| v1::Range {
-            id,
-            keyspace_id,
-            replicas: vec![replica(1_000 + id)],
-            ..Default::default()
-        };
-        let mut records = Records::default();
-        for range in [range(1, 7), range(2, 8)] {
-            let id = RangeId(range.id);
-            let value = RangeRecord { range: Some(range) };
-            records.ranges.insert(id, Versioned { value, revision: 1 });
-        }
-        for (id, range) in [(1_005, 1), (1_006, 2)] {
-            let newcomer = placement::ReplicaRecord {
-                range: RangeId(range),
-                node: NodeId(5),
-                planned_on: Some(LogIndex(3)),
-                removed_at: None,
-            };
-            let value = recorded::replica_record(&newcomer);
-            records.replicas.insert(ReplicaId(id), Versioned { value, revision: 1 });
-        }
-        let keyspace = Some(v1::Keyspace { id: 7, ..Default::default() });
-        let dropped = KeyspaceRecord { keyspace, planned: vec![range(3, 7)], ..Default::default() };
-        let ranges = dropped_ranges(&records, &dropped);
-        assert_eq!(ranges.keys().copied().collect::<Vec<_>>(), [RangeId(1), RangeId(3)]);
-        let evidence = evidence(&records, &ranges);
-        assert_eq!(evidence.keys().map(|id| id.0).collect::<Vec<_>>(), [1_001, 1_003, 1_005]);
-        assert!(evidence.values().all(|replica| !replica.is_active()));
-        assert_eq!(evidence[&ReplicaId(1_005)].planned_on, Some(LogIndex(3)));
-    }
-
-    #[test]
-    fn a_dropped_range_leaves_no_record_of_a_difference() {
-        let planned = vec![v1::Range { id: 3, ..Default::default() }];
-        let dropped = KeyspaceRecord { planned, ..Default::default() };
-        let key = layout::divergence_key(RangeId(3));
-        let deletes =
-            |write: &Operation| matches!(write, Operation::Delete(delete) if delete.key == key);
-        assert!(removal(&Records::default(), &dropped).iter().any(deletes));
     }
 
     #[test]

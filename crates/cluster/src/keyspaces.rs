@@ -1,4 +1,4 @@
-//! Creation, change and removal of keyspaces, through records that any node can take up.
+//! Creation and change of keyspaces, through records that any node can take up.
 //!
 //! A creation takes these steps, each idempotent: one transaction allocates ids and writes the plan
 //! into the keyspace's record; the range and replica records follow; the nodes create their
@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
+use holdfast_model::History;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
-use holdfast_model::{History, SYSTEM_KEYSPACE};
 use holdfast_placement::{Picture, homes};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
@@ -19,6 +19,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::draft::Draft;
+use super::dropping::still_dropping;
 use super::layout::{self, CLUSTER, Records, Versioned};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
 use super::picture::{NodeReports, picture};
@@ -58,7 +59,7 @@ impl System {
 
     /// Refuses changes that this node could begin but not see the end of: while its disk hangs, its
     /// copy of range 0 does not advance. Another node can make them.
-    fn can_see_changes(&self) -> Result<(), ApiError> {
+    pub(super) fn can_see_changes(&self) -> Result<(), ApiError> {
         match self.registry.space().does_disk_hang {
             true => Err(ApiError::NotReady("the disk of this node does not answer".into())),
             false => Ok(()),
@@ -81,8 +82,14 @@ impl System {
         }
         for attempt in 0..ATTEMPTS_MAX {
             let key = layout::keyspace_key(&request.name);
-            if store.get(key.clone(), deadline).await?.is_some() {
-                return Err(ApiError::AlreadyExists(format!("keyspace {:?}", request.name)));
+            if let Some(entry) = store.get(key.clone(), deadline).await? {
+                let name = &request.name;
+                return Err(match decode::<KeyspaceRecord>(&entry.value)?.dropping {
+                    true => {
+                        ApiError::FailedPrecondition(still_dropping(&self.records.load(), name))
+                    }
+                    false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
+                });
             }
             let records = self.current_records(attempt > 0, deadline).await?;
             let mut draft = Draft::new(&records);
@@ -237,35 +244,6 @@ impl System {
         Ok(record.keyspace.unwrap_or_default())
     }
 
-    /// Marks a keyspace as dropped; waits until its name is free and other nodes do not show it.
-    pub(super) async fn drop_keyspace_now(
-        &self,
-        name: &str,
-        deadline: Deadline,
-    ) -> Result<(), ApiError> {
-        if name == SYSTEM_KEYSPACE {
-            return Err(ApiError::FailedPrecondition("range 0 cannot be dropped".into()));
-        }
-        self.can_see_changes()?;
-        let id = self.mark_dropped(name, deadline).await?;
-        until_gone(name, deadline, || self.is_known(name, id, deadline)).await?;
-        self.await_others(deadline).await;
-        Ok(())
-    }
-
-    /// Whether range 0, or this node's copy of it, still has keyspace `id`. Another keyspace may
-    /// have taken the name by now.
-    async fn is_known(&self, name: &str, id: u64, deadline: Deadline) -> Result<bool, ApiError> {
-        if self.map.peek().keyspaces.get(name).is_some_and(|keyspace| keyspace.id.0 == id) {
-            return Ok(true);
-        }
-        let Some(entry) = self.store()?.get(layout::keyspace_key(name), deadline).await? else {
-            return Ok(false);
-        };
-        let record = decode::<KeyspaceRecord>(&entry.value)?;
-        Ok(record.keyspace.is_some_and(|keyspace| keyspace.id == id))
-    }
-
     /// Waits until the map of every connected node is as new as this node's: a client that was told
     /// that a keyspace exists must not hear the opposite from the next node. Slow nodes are waited
     /// for at most [`OTHERS_MAX`].
@@ -284,24 +262,6 @@ impl System {
         });
         // A node that takes longer learns of the change later; that is not an error.
         let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(join_all(seen)).await;
-    }
-
-    /// Decides that a keyspace is dropped, and returns its id. From then on its ranges get no more
-    /// replicas.
-    async fn mark_dropped(&self, name: &str, deadline: Deadline) -> Result<u64, ApiError> {
-        let store = self.store()?;
-        for _ in 0..ATTEMPTS_MAX {
-            let (cluster, revision) = read_cluster(&store, deadline).await?;
-            let known = read_keyspace(&store, name, deadline).await?;
-            let next = KeyspaceRecord { dropping: true, ..known.value };
-            let key = layout::keyspace_key(name);
-            let compares = vec![at_revision(key.clone(), known.revision)];
-            let steps = vec![put_step(key, next.encode_to_vec())];
-            if store.decide((&cluster, revision), compares, steps, deadline).await? {
-                return Ok(next.keyspace.unwrap_or_default().id);
-            }
-        }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
     }
 
     async fn update_keyspace(
@@ -369,28 +329,6 @@ async fn read_keyspace(
     Ok(Versioned { value, revision: entry.revision.0 })
 }
 
-/// Waits until a keyspace that is marked as dropped is no longer known. The mark cannot be taken
-/// back, so a failed check says nothing about the drop: its outcome is then unknown.
-async fn until_gone<F: Future<Output = Result<bool, ApiError>>>(
-    name: &str,
-    deadline: Deadline,
-    is_known: impl Fn() -> F,
-) -> Result<(), ApiError> {
-    loop {
-        let (last, is_late) = match is_known().await {
-            Ok(false) => return Ok(()),
-            Ok(true) if !deadline.has_passed() => {
-                holdfast_runtime::sleep(LOOK).await;
-                continue;
-            }
-            Ok(true) => (String::new(), true),
-            Err(error) => (format!(": {error}"), error.is_late()),
-        };
-        let reason = format!("keyspace {name:?} is still being dropped{last}");
-        return Err(ApiError::OutcomeUnknown { reason, deadline: is_late });
-    }
-}
-
 /// Reads the cluster's own record. A founding writes it last, so this waits until it exists.
 pub(super) async fn read_cluster(
     store: &SystemStore,
@@ -413,8 +351,6 @@ pub(super) fn decode<M: Message + Default>(value: &[u8]) -> Result<M, ApiError> 
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use super::*;
 
     #[test]
@@ -445,27 +381,5 @@ mod tests {
             assert_eq!(with_limits(Some(old), change), expected);
         }
         assert_eq!(with_limits(None, Some(limits(Some(0), Some(0)))), None);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_drop_whose_end_cannot_be_seen_is_not_said_to_have_failed() {
-        let deadline = Deadline::after(Duration::from_secs(5));
-        for error in [
-            ApiError::NotReady("this node is draining".into()),
-            ApiError::NoQuorum("range 0".into()),
-            ApiError::Deadline("range 0".into()),
-        ] {
-            let looks = Cell::new(0);
-            let ended = until_gone("orders", deadline, || async {
-                looks.set(looks.get() + 1);
-                if looks.get() < 3 { Ok(true) } else { Err(error.clone()) }
-            });
-            let ended = ended.await.unwrap_err();
-            assert!(ended.is_unknown(), "{ended}");
-            assert!(ended.to_string().contains("orders"), "{ended}");
-        }
-        assert_eq!(until_gone("orders", deadline, || async { Ok(false) }).await, Ok(()));
-        let ended = until_gone("orders", deadline, || async { Ok(true) }).await;
-        assert!(ended.is_err_and(|error| error.is_unknown()));
     }
 }

@@ -14,7 +14,7 @@
 //! ```
 //! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -224,7 +224,7 @@ impl Records {
     }
 
     /// Builds the map from these records. It has the nodes that were not removed, and the keyspaces
-    /// that serve and are not dropped.
+    /// that serve and are not dropped. The ranges of dropped keyspaces are left out.
     pub(super) fn map(&self) -> Result<ClusterMap, Unreadable> {
         let unreadable = |e: holdfast_wire::WireError| Unreadable(e.to_string());
         let cluster = self.cluster.as_ref().map(|c| c.value.cluster_id.clone());
@@ -252,9 +252,13 @@ impl Records {
             let keyspace = KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)?;
             map.keyspaces.insert(keyspace.name.clone(), keyspace);
         }
+        let dropped = self.keyspaces.values().map(|r| &r.value).filter(|record| record.dropping);
+        let dropped: BTreeSet<_> = dropped.filter_map(|r| Some(r.keyspace.as_ref()?.id)).collect();
         for record in self.ranges.values() {
             let range = record.value.range.clone().unwrap_or_default();
-            map.put_range(RangeDescriptor::try_from(range).map_err(unreadable)?);
+            if !dropped.contains(&range.keyspace_id) {
+                map.put_range(RangeDescriptor::try_from(range).map_err(unreadable)?);
+            }
         }
         Ok(map)
     }

@@ -19,6 +19,7 @@ mod digest;
 mod divergence;
 mod draft;
 mod driver;
+mod dropping;
 mod figures;
 mod finish;
 mod follow;
@@ -141,6 +142,8 @@ pub struct SystemDeps {
     pub balance_leaders: bool,
     /// Silence after which the replicas of a node are re-created elsewhere.
     pub dead_after: Duration,
+    /// Time after which every lease of a leader has expired, with a margin for clock drift.
+    pub lease_max: Duration,
     /// Peer addresses that are asked whether there is a cluster already.
     pub seeds: Vec<String>,
     /// Settings of the comparisons of replicas.
@@ -165,6 +168,7 @@ pub struct System {
     pool: Pool,
     balance_leaders: bool,
     dead_after: Duration,
+    lease_max: Duration,
     seeds: Vec<String>,
     started: Duration,
     state: AtomicU8,
@@ -214,6 +218,7 @@ impl System {
             pool: deps.pool,
             balance_leaders: deps.balance_leaders,
             dead_after: deps.dead_after,
+            lease_max: deps.lease_max,
             seeds: deps.seeds,
             started,
             state: AtomicU8::new(State::Starting as u8),

@@ -349,12 +349,25 @@ impl Cluster {
         descriptor(answer.keyspace)
     }
 
-    /// Drops a keyspace and everything in it.
+    /// Drops a keyspace and everything in it. Returns when none of its ranges can serve any more,
+    /// which needs a majority of the replicas of each.
     ///
     /// # Errors
-    /// [`Error::UnknownKeyspace`]; [`Error::Unknown`]: it may have been dropped.
+    /// [`Error::UnknownKeyspace`]; [`Error::Unknown`]: the drop may have begun. It then continues
+    /// by itself, and calling again waits for it.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
-        let request = v1::DropKeyspaceRequest { name: name.to_owned() };
+        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false };
+        self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
+    }
+
+    /// Drops a keyspace even if a range has lost its majority. Use it only if the nodes of that
+    /// range are permanently lost: nodes that are merely cut off keep serving the old keyspace, and
+    /// acknowledge writes that are lost later.
+    ///
+    /// # Errors
+    /// As [`Cluster::drop_keyspace`].
+    pub async fn force_drop_keyspace(&self, name: &str) -> Result<(), Error> {
+        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: true };
         self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
     }
 

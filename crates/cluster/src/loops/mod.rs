@@ -34,6 +34,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         pool: Pool::inline(),
         balance_leaders: false,
         dead_after: PATIENCE,
+        lease_max: Duration::ZERO,
         seeds: SEEDS.map(String::from).to_vec(),
         checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
         auth_staleness_max: None,

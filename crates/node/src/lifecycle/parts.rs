@@ -87,6 +87,7 @@ pub(super) fn system(
         pool: prepared.pool.clone(),
         balance_leaders: prepared.config.cluster.balance_leaders,
         dead_after: Duration::from_millis(prepared.config.cluster.dead_after_ms),
+        lease_max: super::options::timings(&prepared.config).boot_delay(),
         seeds: prepared.config.cluster.seeds.clone(),
         checks: CheckOptions {
             bytes_per_second: prepared.config.engine.check_bytes_per_second,

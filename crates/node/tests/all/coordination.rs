@@ -232,7 +232,10 @@ async fn a_waiter_for_a_lock_is_told_that_its_keyspace_was_dropped() {
         lock.clone().inspect(look).await.unwrap().into_inner().state.unwrap().waiters == 1
     })
     .await;
-    cluster.drop_keyspace(v1::DropKeyspaceRequest { name: "gone".into() }).await.unwrap();
+    cluster
+        .drop_keyspace(v1::DropKeyspaceRequest { name: "gone".into(), force: false })
+        .await
+        .unwrap();
     let info = holdfast_wire::error_info(&waiting.await.unwrap().unwrap_err()).unwrap();
     assert_eq!(info.code(), ErrorCode::UnknownKeyspace, "{info:?}");
     running.stop().await;

@@ -34,7 +34,10 @@ async fn counters_of_engines_do_not_fall_when_a_keyspace_is_dropped() {
     let is_flushed = || async { engine().is_some_and(|engine| engine.stats().flushes > 0) };
     eventually("its engine is flushed", is_flushed).await;
     let before = registry.engine_totals().stats.flushes;
-    cluster.drop_keyspace(patient(v1::DropKeyspaceRequest { name: name() })).await.unwrap();
+    cluster
+        .drop_keyspace(patient(v1::DropKeyspaceRequest { name: name(), force: false }))
+        .await
+        .unwrap();
     eventually("its replica is gone", || async { engine().is_none() }).await;
     let after = registry.engine_totals().stats.flushes;
     assert!(after >= before, "{before} flushes became {after}");

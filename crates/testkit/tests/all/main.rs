@@ -6,6 +6,7 @@ mod halfway;
 mod histories;
 mod invariants;
 mod mutations;
+mod names;
 mod public_histories;
 mod reference;
 mod scheduled;

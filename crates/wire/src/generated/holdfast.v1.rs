@@ -4047,6 +4047,10 @@ pub struct AlterKeyspaceResponse {
 pub struct DropKeyspaceRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
+    /// Frees the name even if unreachable replicas may form a quorum of a range. If their nodes still
+    /// run, they serve the old keyspace under that name until they reach the cluster again.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DropKeyspaceResponse {}
@@ -4598,6 +4602,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "AlterKeyspace"));
             self.inner.unary(req, path, codec).await
         }
+        /// Succeeds once no range of the keyspace can serve any more. Until then the name stays reserved,
+        /// and the drop continues after the deadline.
         pub async fn drop_keyspace(
             &mut self,
             request: impl tonic::IntoRequest<super::DropKeyspaceRequest>,
@@ -4892,6 +4898,8 @@ pub mod cluster_server {
             tonic::Response<super::AlterKeyspaceResponse>,
             tonic::Status,
         >;
+        /// Succeeds once no range of the keyspace can serve any more. Until then the name stays reserved,
+        /// and the drop continues after the deadline.
         async fn drop_keyspace(
             &self,
             request: tonic::Request<super::DropKeyspaceRequest>,
