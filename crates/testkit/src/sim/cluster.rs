@@ -190,6 +190,7 @@ impl Cluster {
             entropy: Arc::new(SimEntropy::new(self.random.u64())),
             net: Arc::new(SimNet {
                 brakes: Arc::new(Brakes::new(self.time.clone())),
+                firewall: Arc::default(),
                 trace: self.trace.clone(),
                 writes: Arc::default(),
             }),
@@ -463,6 +464,19 @@ impl Cluster {
                 self.set_link(a, b, state);
             }
         }
+    }
+
+    /// Makes the connections that machine `from` opens to machine `to` hang, the existing ones
+    /// included. Those that `to` opens to `from` work in both directions.
+    pub fn block_dialing(&mut self, from: usize, to: usize) {
+        self.say(format_args!("n{} cannot connect to n{}", from + 1, to + 1));
+        self.machines[from].firewall.block(self.sim.lookup(self.end_name(to)));
+    }
+
+    /// Ends [`Cluster::block_dialing`].
+    pub fn unblock_dialing(&mut self, from: usize, to: usize) {
+        self.say(format_args!("n{} can connect to n{} again", from + 1, to + 1));
+        self.machines[from].firewall.unblock(self.sim.lookup(self.end_name(to)));
     }
 
     /// Repairs all links; held segments arrive.

@@ -86,13 +86,16 @@ kinds! {
     TornWrite,
     /// A follower is down until it needs a snapshot, whose transfer then breaks off.
     SnapshotCut,
+    /// Connections hang in one direction: those to a machine, those from it, or those from one
+    /// machine to another.
+    Firewall,
 }
 
 impl FaultKind {
     /// Whether the fault has little effect except in runs that are [configured for
     /// it](super::Options::of).
     pub fn is_aimed(self) -> bool {
-        matches!(self, Self::TornWrite | Self::SnapshotCut)
+        matches!(self, Self::TornWrite | Self::SnapshotCut | Self::Firewall)
     }
 
     /// Whether the fault destroys data. All such faults of a run strike the same machine, so that a

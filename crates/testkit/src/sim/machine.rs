@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use super::brakes::Brakes;
 use super::clock::HostClock;
 use super::disks::DATA;
+use super::firewall::Firewall;
 use super::net::SimNet;
 use super::options::Options;
 use super::trace::Trace;
@@ -106,6 +107,7 @@ pub(super) struct Machine {
     stop: Notify,
     hand_over: Notify,
     pub(super) brakes: Arc<Brakes>,
+    pub(super) firewall: Arc<Firewall>,
     writes: Arc<AtomicU64>,
     // Shared between the machine's tasks and the nemesis, which never run at the same time.
     state: Mutex<State>,
@@ -145,6 +147,7 @@ impl Machine {
             time: time.clone(),
             trace: trace.clone(),
             brakes: Arc::new(Brakes::new(time.clone())),
+            firewall: Arc::default(),
             writes: Arc::default(),
             stop: Notify::new(),
             hand_over: Notify::new(),
@@ -289,6 +292,7 @@ impl Machine {
             },
             net: Arc::new(SimNet {
                 brakes: self.brakes.clone(),
+                firewall: self.firewall.clone(),
                 trace: self.trace.clone(),
                 writes: self.writes.clone(),
             }),

@@ -22,6 +22,7 @@ mod destroyed;
 mod disks;
 mod etcd;
 mod faults;
+mod firewall;
 mod idle;
 mod invariants;
 mod joint;

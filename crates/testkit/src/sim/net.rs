@@ -1,7 +1,8 @@
 //! Adapts turmoil's network to the trait of `runtime`, and subjects it to the machine's brakes.
 
+use std::future::poll_fn;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::brakes::Brakes;
+use super::firewall::Firewall;
 use super::trace::Trace;
 
 /// The network of the simulation that the caller runs in. Listeners accept connections on all
@@ -19,6 +21,7 @@ use super::trace::Trace;
 #[derive(Clone, Debug)]
 pub(super) struct SimNet {
     pub(super) brakes: Arc<Brakes>,
+    pub(super) firewall: Arc<Firewall>,
     pub(super) trace: Trace,
     /// The number of writes to its connections.
     pub(super) writes: Arc<AtomicU64>,
@@ -40,6 +43,16 @@ impl std::fmt::Debug for SimListener {
 struct Braked {
     stream: TcpStream,
     net: SimNet,
+    /// The other machine, if this one has opened the connection.
+    dialed: Option<IpAddr>,
+}
+
+impl Braked {
+    /// Is ready unless the process is paused or the connection is blocked.
+    fn poll_open(&self, context: &mut Context<'_>) -> Poll<()> {
+        ready!(self.net.brakes.poll(context));
+        self.dialed.map_or(Poll::Ready(()), |to| self.net.firewall.poll(to, context))
+    }
 }
 
 impl std::fmt::Debug for Braked {
@@ -54,7 +67,7 @@ impl AsyncRead for Braked {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.net.brakes.poll(context));
+        ready!(self.poll_open(context));
         let before = buffer.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         self.net.trace.hear(&buffer.filled()[before..]);
@@ -68,26 +81,26 @@ impl AsyncWrite for Braked {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.net.brakes.poll(context));
+        ready!(self.poll_open(context));
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.net.writes.fetch_add(u64::from(polled.is_ready()), Ordering::Relaxed);
         polled
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.net.brakes.poll(context));
+        ready!(self.poll_open(context));
         Pin::new(&mut self.stream).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.net.brakes.poll(context));
+        ready!(self.poll_open(context));
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
 
-fn stream(stream: TcpStream, net: SimNet) -> io::Result<Stream> {
+fn stream(stream: TcpStream, net: SimNet, dialed: Option<IpAddr>) -> io::Result<Stream> {
     let ends = Ends::plain(stream.local_addr()?, stream.peer_addr()?);
-    Ok(Stream::other(Braked { stream, net }, ends))
+    Ok(Stream::other(Braked { stream, net, dialed }, ends))
 }
 
 impl Net for SimNet {
@@ -106,9 +119,10 @@ impl Net for SimNet {
             let address: SocketAddr =
                 address.parse().map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
             self.brakes.pass().await;
+            poll_fn(|context| self.firewall.poll(address.ip(), context)).await;
             let connected = TcpStream::connect(address).await?;
             self.brakes.pass().await;
-            stream(connected, self.clone())
+            stream(connected, self.clone(), Some(address.ip()))
         })
     }
 }
@@ -119,7 +133,7 @@ impl Listener for SimListener {
             self.net.brakes.pass().await;
             let (accepted, _) = self.listener.accept().await?;
             self.net.brakes.pass().await;
-            stream(accepted, self.net.clone())
+            stream(accepted, self.net.clone(), None)
         })
     }
 

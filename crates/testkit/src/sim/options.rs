@@ -274,10 +274,10 @@ impl Options {
     /// Makes faults last for minutes, so that a client stuck at a bad node is not rescued by their
     /// end.
     fn with_enduring_faults(self) -> Self {
-        use FaultKind::{ClientCut, DiskFull, HungDisk, Isolate, Pause};
+        use FaultKind::{ClientCut, DiskFull, Firewall, HungDisk, Isolate, Pause};
         Self {
             nodes: 3,
-            faults: vec![Isolate, ClientCut, HungDisk, DiskFull, Pause],
+            faults: vec![Isolate, ClientCut, HungDisk, DiskFull, Pause, Firewall],
             storm: ENDURING_STORM,
             calm_max: Duration::from_secs(10),
             overlap_max: 1,

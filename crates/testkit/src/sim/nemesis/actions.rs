@@ -36,6 +36,9 @@ impl Nemesis {
                 self.links.insert(fault, vec![(a, b, state)]);
                 self.apply_links(cluster);
             }
+            Action::Unblock(pairs) => {
+                pairs.into_iter().for_each(|(from, to)| cluster.unblock_dialing(from, to));
+            }
             Action::EndLatency(a, b) => {
                 let usual = cluster.set_latency(a, b, Duration::from_millis(1));
                 cluster.set_latency(a, b, usual);

@@ -40,6 +40,8 @@ enum Action {
     EndLinks,
     /// Sets the state of one link.
     CutLink(usize, usize, LinkState),
+    /// Lets the first machine of each pair connect to the second again.
+    Unblock(Vec<(usize, usize)>),
     /// Restores the latency of a link.
     EndLatency(usize, usize),
     /// Starts a machine.

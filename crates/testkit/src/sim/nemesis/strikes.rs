@@ -45,6 +45,7 @@ impl Nemesis {
             | FaultKind::OneWay
             | FaultKind::Hold
             | FaultKind::ClientCut => self.part(cluster, fault, kind),
+            FaultKind::Firewall => self.block(cluster, fault),
             FaultKind::Flap => self.flap(cluster, fault),
             FaultKind::Latency => self.slow_link(cluster, fault),
             FaultKind::PowerCutAll => self.fell_all(cluster, fault),
@@ -138,6 +139,23 @@ impl Nemesis {
         self.apply_links(cluster);
         let later = self.lasting(cluster, FAULT_MAX_MS);
         self.plan(cluster, fault, later, Action::EndLinks);
+        is_installed
+    }
+
+    /// Blocks connections in one direction for a while.
+    fn block(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
+        let order = self.shuffled(cluster);
+        let Some((&victim, others)) = order.split_first() else { return false };
+        let others = others.iter().copied();
+        let pairs: Vec<_> = match self.random.below(4) {
+            0 => others.take(1).map(|other| (other, victim)).collect(),
+            1 => others.map(|other| (victim, other)).collect(),
+            _ => others.map(|other| (other, victim)).collect(),
+        };
+        pairs.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
+        let is_installed = !pairs.is_empty();
+        let later = self.lasting(cluster, FAULT_MAX_MS);
+        self.plan(cluster, fault, later, Action::Unblock(pairs));
         is_installed
     }
 
