@@ -291,8 +291,8 @@ pub struct ReplacementRecord {
     #[prost(uint64, tag = "1")]
     pub replaced_at_ms: u64,
 }
-/// `sys/auth`: the users of the cluster, in one record, so that each change is made of one state.
-/// From cluster version 4 on.
+/// `sys/auth`: the users of the cluster, from cluster version 4 on. Every change compares and
+/// rewrites this record. It contains all users and roles, or from version 5 on is only their head.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AuthRecord {
@@ -317,6 +317,13 @@ pub struct AuthRecord {
     /// Time `token_key` was drawn, milliseconds since the Unix epoch.
     #[prost(uint64, tag = "7")]
     pub token_key_since_ms: u64,
+    /// Whether `users` and `roles` are empty here, and stored as `sys/auth/users/<name>` and
+    /// `sys/auth/roles/<name>` instead. While this is false, those keys are ignored.
+    #[prost(bool, tag = "8")]
+    pub is_head: bool,
+    /// Only in a head: a lower bound for `tokens_from` of all users.
+    #[prost(uint64, tag = "9")]
+    pub tokens_from: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
