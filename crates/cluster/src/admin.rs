@@ -178,7 +178,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord> {
-        Box::pin(async move { Ok(self.0.users(call.deadline).await?.value) })
+        Box::pin(async move { Ok(self.0.current_users(call.deadline).await?.users()) })
     }
 
     fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {

@@ -12,9 +12,10 @@ use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::draft::Draft;
-use super::layout::{Records, Versioned};
+use super::draft::{Draft, revision_of};
+use super::layout::{Records, VERSION, Versioned};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
+use super::store::at_revision;
 use super::{System, recorded, versions};
 
 /// Longest time to take in a node. It asks again if it gets no answer.
@@ -87,6 +88,9 @@ impl System {
                     let mut draft = Draft::new(&records);
                     draft.cluster.next_node_id = id + 1;
                     draft.put_node(&records, id, &record);
+                    // Releases up to cluster version 4 finalize an upgrade without a decision.
+                    let version = revision_of(records.version.as_ref());
+                    draft.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.
                     if self.write_draft(&records, draft, deadline).await? {
                         tracing::info!(node = id, record = ?record.node, "admitted a node");

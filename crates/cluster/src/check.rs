@@ -26,8 +26,9 @@ use holdfast_wire::peer::v1::digest_response::State as Answered;
 use holdfast_wire::v1;
 
 use super::deps::Digests;
-use super::divergence::Found;
+use super::divergence::{Baseline, Found};
 use super::orders::OLD_VERSION;
+use super::store::ACCESS_TIMEOUT;
 use super::{State, System, VERSION};
 
 /// Pause between two looks for ranges that are due.
@@ -48,6 +49,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(32);
 const ENTRIES_MAX: usize = 16;
 /// Distance of the entry from the last one in the log, if others follow too fast: the greatest.
 const AHEAD_MAX: u64 = 4_096;
+/// Maximum number of comparisons in one check, if other verdicts are recorded during each.
+const COMPARISONS_MAX: usize = 3;
 /// Interval at which the caller of a check hears of its progress.
 const PROGRESS: Duration = Duration::from_millis(500);
 
@@ -242,6 +245,34 @@ impl System {
         is_ordered: bool,
         progress: &Progress,
     ) -> Result<v1::CheckResult, ApiError> {
+        for attempt in 0..COMPARISONS_MAX {
+            // The copy of this node may lack the verdict that superseded the last attempt.
+            let records = match attempt {
+                0 => self.records.load_full(),
+                _ => self.current_records(true, Deadline::after(ACCESS_TIMEOUT)).await?,
+            };
+            let baseline = Baseline::of(&records, range);
+            drop(records);
+            if let Some(result) = self.check_once(range, baseline, is_ordered, progress).await? {
+                return Ok(result);
+            }
+        }
+        Err(ApiError::NotReady(format!(
+            "other checks of range {} recorded their results during each of {COMPARISONS_MAX} \
+             comparisons; try again",
+            range.0
+        )))
+    }
+
+    /// Compares the replicas once and records the verdict. Returns `None`, and records nothing, if
+    /// another verdict was recorded since `baseline`.
+    async fn check_once(
+        self: &Arc<Self>,
+        range: RangeId,
+        baseline: Baseline,
+        is_ordered: bool,
+        progress: &Progress,
+    ) -> Result<Option<v1::CheckResult>, ApiError> {
         let hosted = self.registry.hosted().get(&range).cloned();
         let not_led = || ApiError::NotHere(format!("range {} is not led by this node", range.0));
         let hosted = hosted.filter(|hosted| hosted.leads()).ok_or_else(not_led)?;
@@ -249,8 +280,8 @@ impl System {
         let compared = match members.len() {
             // Nothing to compare with, and nothing that could differ.
             0 | 1 => {
-                self.forget_difference(range).await;
-                return Ok(v1::CheckResult { replicas: 1, ..v1::CheckResult::default() });
+                let result = v1::CheckResult { replicas: 1, ..v1::CheckResult::default() };
+                return Ok(self.forget_difference(&baseline).await.ok().map(|()| result));
             }
             _ => self.compare(&hosted, members, is_ordered, progress).await?,
         };
@@ -265,14 +296,13 @@ impl System {
                 holdfast_env::sometimes!(REPLICAS_COMPARED);
                 let lineages = compared.contents.iter().map(|(id, found)| (*id, found.lineage));
                 self.checks.agreed.lock().insert(range, lineages.collect());
-                self.forget_difference(range).await;
                 tracing::debug!(%range, replicas = result.replicas, "replicas are equal");
-                Ok(result)
+                Ok(self.forget_difference(&baseline).await.ok().map(|()| result))
             }
-            Judgement::Incomplete => Ok(result),
+            Judgement::Incomplete => Ok(Some(result)),
             Judgement::Incomparable => {
                 let obstacle = "the nodes run different versions: finish the upgrade first".into();
-                Ok(v1::CheckResult { obstacle, ..result })
+                Ok(Some(v1::CheckResult { obstacle, ..result }))
             }
             Judgement::Different { replicas, model, remedy } => {
                 let differences = differences(&compared, &replicas, model);
@@ -284,8 +314,13 @@ impl System {
                 let agreeing = &all - &replicas;
                 let found =
                     Found { range, replicas, agreeing, differences, remedy, last_replacement };
-                let consequence = self.report_difference(found.clone()).await;
-                Ok(v1::CheckResult { differences: found.differences, consequence, ..result })
+                let differences = found.differences.clone();
+                let reported = self.report_difference(found, baseline).await.ok();
+                Ok(reported.map(|consequence| v1::CheckResult {
+                    differences,
+                    consequence,
+                    ..result
+                }))
             }
         }
     }

@@ -4,6 +4,9 @@
 //! The records outlive the leader that found the difference. Each later leader shows them,
 //! until a comparison finds its replicas equal or the replica is gone. The driver finds in them
 //! which replica to replace.
+//!
+//! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
+//! verdict on the range was recorded since before the comparison began: see [`Baseline`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +23,48 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::System;
-use super::layout::{self, Records};
-use super::store::{ACCESS_TIMEOUT, at_revision, delete_if, put_step};
+use super::draft::revision_of;
+use super::layout::{self, Records, Versioned};
+use super::store::{ACCESS_TIMEOUT, at_revision, delete_step, exists, not_after, put_step};
+use super::versions::AGREEMENTS;
 
 /// Time in which one replica may be replaced without a command.
 const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
+
+/// The verdict on a range that was recorded before a comparison began. It is about an earlier log
+/// entry, so it is the only one that the comparison may replace or delete.
+#[derive(Debug)]
+pub(super) struct Baseline {
+    range: RangeId,
+    /// Absent if no difference was recorded.
+    record: Option<Versioned<DivergenceRecord>>,
+    /// The revision of range 0 at which that was so.
+    as_of: u64,
+}
+
+/// Another verdict was recorded during a comparison. It may be the newer one, so nothing was
+/// written: compare again.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Superseded;
+
+impl Baseline {
+    /// Returns the baseline of a comparison that has not begun yet. If `records` lag, the verdict
+    /// may be [`Superseded`] needlessly.
+    pub(super) fn of(records: &Records, range: RangeId) -> Self {
+        Self { range, record: records.divergences.get(&range).cloned(), as_of: records.revision }
+    }
+
+    /// Returns the comparisons that hold while no other verdict was recorded.
+    fn compares(&self) -> Vec<Compare> {
+        let key = layout::divergence_key(self.range);
+        let mut compares = vec![at_revision(key, revision_of(self.record.as_ref()))];
+        if self.record.is_none() {
+            // A record that was written and deleted meanwhile is absent, too.
+            compares.push(not_after(Bytes::from_static(layout::AGREEMENT), self.as_of));
+        }
+        compares
+    }
+}
 
 /// Replicas of a range that were found to differ.
 #[derive(Clone, Debug)]
@@ -63,14 +103,10 @@ impl Found {
         format!("the replica on node {node} is being replaced")
     }
 
-    /// Returns the writes of the range's record, which is `known` and at `revision`, with their
-    /// comparisons, and what happens because of them.
-    fn writes(
-        &self,
-        revision: u64,
-        known: &DivergenceRecord,
-        now_ms: u64,
-    ) -> (Vec<Compare>, Vec<TxnStep>, String) {
+    /// Returns the writes of the range's record with their comparisons, and what happens because of
+    /// them.
+    fn writes(&self, baseline: &Baseline, now_ms: u64) -> (Vec<Compare>, Vec<TxnStep>, String) {
+        let known = &baseline.record.clone().map(|record| record.value).unwrap_or_default();
         let distrusted = self.distrusted(known);
         let consequence = self.consequence(distrusted);
         let record = DivergenceRecord {
@@ -79,9 +115,10 @@ impl Found {
             distrusted_replica_id: distrusted.map_or(0, |replica| replica.0),
             agreeing_replica_ids: self.agreeing.iter().map(|replica| replica.0).collect(),
         };
-        let key = layout::divergence_key(self.range);
-        let mut compares = vec![at_revision(key.clone(), revision)];
-        let mut steps = vec![put_step(key, record.encode_to_vec())];
+        let mut compares = baseline.compares();
+        // Nothing would ever delete the record of a range that was dropped meanwhile.
+        compares.push(exists(layout::range_key(self.range)));
+        let mut steps = vec![put_step(layout::divergence_key(self.range), record.encode_to_vec())];
         let is_new = record.distrusted_replica_id != known.distrusted_replica_id;
         if is_new && distrusted.is_ok() {
             // Two leaders that find a difference at the same time do not both replace a replica.
@@ -116,67 +153,79 @@ impl System {
 
     /// Records a difference for `cluster status`, and for the driver if a replica is to be
     /// replaced. This goes on if the caller leaves. Returns what happens, in a sentence for people.
-    pub(super) async fn report_difference(self: &Arc<Self>, found: Found) -> String {
+    pub(super) async fn report_difference(
+        self: &Arc<Self>,
+        found: Found,
+        baseline: Baseline,
+    ) -> Result<String, Superseded> {
         let system = self.clone();
-        let work = holdfast_runtime::spawn(async move { system.record_difference(found).await });
-        let unknown = |_| "the consequence is unknown: the node is stopping".to_owned();
-        work.await.unwrap_or_else(unknown)
+        let work = async move { system.record_difference(found, &baseline).await };
+        let unknown = |_| Ok("the consequence is unknown: the node is stopping".to_owned());
+        holdfast_runtime::spawn(work).await.unwrap_or_else(unknown)
     }
 
-    async fn record_difference(&self, mut found: Found) -> String {
-        let mut written = self.write_difference(&found).await;
+    async fn record_difference(
+        &self,
+        mut found: Found,
+        baseline: &Baseline,
+    ) -> Result<String, Superseded> {
+        let mut written = self.write_difference(&found, baseline).await;
         if matches!(written, Ok(None)) {
-            // Most likely another leader has found a difference at the same time.
+            // The leader of another range may have found a difference at the same time.
             found.remedy = Err(Doubt::Spent.to_string());
-            written = self.write_difference(&found).await;
+            written = self.write_difference(&found, baseline).await;
         }
         let consequence = match written {
-            Ok(Some(consequence)) => consequence,
-            Ok(None) => "no replica is replaced: other leaders write the same records".to_owned(),
+            Ok(consequence) => consequence,
             Err(error) if error.is_unknown() => {
-                format!("it is unknown whether a replica is replaced: {error}")
+                Some(format!("it is unknown whether a replica is replaced: {error}"))
             }
-            Err(error) => format!("no replica is replaced: {error}"),
+            Err(error) => Some(format!("no replica is replaced: {error}")),
         };
-        let sentence = sentence(&found.differences, &consequence);
+        let superseded = "this result is not recorded: the range's records changed meanwhile";
+        let sentence = sentence(&found.differences, consequence.as_deref().unwrap_or(superseded));
         tracing::error!(range = %found.range, sentence, "replicas of a range differ");
-        consequence
+        consequence.ok_or(Superseded)
     }
 
     /// Returns what happens, in a sentence; `None` if nothing was written because a record has
     /// changed.
-    async fn write_difference(&self, found: &Found) -> Result<Option<String>, ApiError> {
-        let store = self.store()?;
-        let deadline = Deadline::after(2 * ACCESS_TIMEOUT);
-        let key = layout::divergence_key(found.range);
-        let entry = store.get(key, deadline).await?;
-        let revision = entry.as_ref().map_or(0, |entry| entry.revision.0);
-        let known = entry.map(|entry| DivergenceRecord::decode(entry.value)).transpose();
-        let known = known.map_err(|error| ApiError::Internal(error.to_string()))?;
-        let known = known.unwrap_or_default();
+    async fn write_difference(
+        &self,
+        found: &Found,
+        baseline: &Baseline,
+    ) -> Result<Option<String>, ApiError> {
         let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
-        let (compares, steps, consequence) = found.writes(revision, &known, now_ms);
-        let is_written = store.transact(compares, steps, deadline).await?;
+        let (compares, steps, consequence) = found.writes(baseline, now_ms);
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let is_written = self.store()?.transact(compares, steps, deadline).await?;
         Ok(is_written.then_some(consequence))
     }
 
     /// Deletes the record of a difference that has gone.
-    pub(super) async fn forget_difference(&self, range: RangeId) {
-        let known = self.records.load().divergences.get(&range).map(|record| record.revision);
-        let Some(revision) = known else { return };
-        let deleted = vec![delete_if(layout::divergence_key(range), revision)];
-        let written = match self.store() {
-            Ok(store) => store.write(deleted, Deadline::after(ACCESS_TIMEOUT)).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = written {
-            tracing::warn!(
+    pub(super) async fn forget_difference(&self, baseline: &Baseline) -> Result<(), Superseded> {
+        let range = baseline.range;
+        if baseline.record.is_none() {
+            let is_recorded = self.records.load().divergences.contains_key(&range);
+            return if is_recorded { Err(Superseded) } else { Ok(()) };
+        }
+        let mut steps = vec![delete_step(layout::divergence_key(range))];
+        if self.versions().common() >= AGREEMENTS {
+            steps.push(put_step(Bytes::from_static(layout::AGREEMENT), Vec::new()));
+        }
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let deleted = async { self.store()?.transact(baseline.compares(), steps, deadline).await };
+        match deleted.await {
+            Ok(true) => {}
+            Ok(false) => return Err(Superseded),
+            Err(error) => tracing::warn!(
                 %range,
                 %error,
                 "the replicas of the range are equal again, but are still reported as different; \
                  the next comparison corrects it"
-            );
+            ),
         }
+        Ok(())
     }
 
     /// Returns a sentence for each range led here whose replicas differ.
@@ -273,15 +322,20 @@ mod tests {
         }
     }
 
+    fn baseline(value: &DivergenceRecord) -> Baseline {
+        let record = Some(Versioned { value: value.clone(), revision: 5 });
+        Baseline { range: RangeId(4), record, as_of: 9 }
+    }
+
     #[test]
     fn a_replica_stays_distrusted_until_it_is_found_equal() {
         let new = DivergenceRecord::default();
         assert_eq!(found(3, Ok(1_003)).distrusted(&new), Ok(ReplicaId(1_003)));
         assert_eq!(found(3, Err("it moves")).distrusted(&new), Err("it moves"));
         let known = DivergenceRecord { distrusted_replica_id: 1_003, ..new };
-        let (_, _, consequence) = found(3, Err("it moves")).writes(5, &known, 0);
+        let (_, _, consequence) = found(3, Err("it moves")).writes(&baseline(&known), 0);
         assert_eq!(consequence, "the replica on node 3 is being replaced");
-        let (_, _, consequence) = found(2, Err("it moves")).writes(5, &known, 0);
+        let (_, _, consequence) = found(2, Err("it moves")).writes(&baseline(&known), 0);
         assert_eq!(consequence, "no replica is replaced: it moves");
     }
 
@@ -289,9 +343,9 @@ mod tests {
     fn a_replica_is_replaced_only_if_no_other_was_since_the_verdict() {
         let known = DivergenceRecord::default();
         let last = at_revision(Bytes::from_static(layout::REPLACEMENT), 7);
-        let (compares, steps, _) = found(3, Ok(1_003)).writes(5, &known, 0);
+        let (compares, steps, _) = found(3, Ok(1_003)).writes(&baseline(&known), 0);
         assert!(compares.contains(&last) && steps.len() == 2, "{compares:?}");
-        let (compares, steps, _) = found(3, Err("it moves")).writes(5, &known, 0);
+        let (compares, steps, _) = found(3, Err("it moves")).writes(&baseline(&known), 0);
         assert!(!compares.contains(&last) && steps.len() == 1, "{compares:?}");
     }
 

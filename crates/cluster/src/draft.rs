@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use holdfast_gateway::api::ApiError;
-use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
+use holdfast_kv::command::{Compare, TxnStep};
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_placement::{Decision, PlannedMove, ReplicaRecord};
@@ -12,7 +12,7 @@ use holdfast_wire::system::v1::{Cluster, NodeRecord};
 use prost::Message;
 
 use super::layout::{self, Records, Versioned};
-use super::store::{at_revision, put_step};
+use super::store::{at_revision, delete_step, put_step};
 use super::{System, recorded};
 
 /// Maximum number of compares and steps of a draft. The cluster's own record takes one of each.
@@ -23,13 +23,14 @@ const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 pub(super) struct Draft {
     /// The next value of the cluster's own record, which every decision rewrites.
     pub(super) cluster: Cluster,
-    /// One comparison for each record that is written or deleted.
+    /// One comparison for each record that is written or deleted, or must not have changed.
     pub(super) compares: Vec<Compare>,
     /// The puts and deletes.
     pub(super) steps: Vec<TxnStep>,
 }
 
-fn revision_of<T>(record: Option<&Versioned<T>>) -> u64 {
+/// Returns the revision of a record; 0 if there is none.
+pub(super) fn revision_of<T>(record: Option<&Versioned<T>>) -> u64 {
     record.map_or(0, |record| record.revision)
 }
 
@@ -48,8 +49,7 @@ impl Draft {
 
     fn delete(&mut self, key: Bytes, revision: u64) {
         self.compares.push(at_revision(key.clone(), revision));
-        let delete = Delete { key, ..Delete::default() };
-        self.steps.push(TxnStep { operation: Some(TxnOperation::Delete(delete)) });
+        self.steps.push(delete_step(key));
     }
 
     /// Writes the record of a node.
@@ -140,6 +140,7 @@ impl System {
 pub(super) mod tests {
     use std::time::Duration;
 
+    use holdfast_kv::command::TxnOperation;
     use holdfast_model::{LogIndex, NodeId};
     use holdfast_placement::{Cause, Reason};
 

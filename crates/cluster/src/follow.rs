@@ -94,8 +94,7 @@ impl System {
         match records.map() {
             Ok(map) if self.files.membership().is_some_and(|(c, _)| c == map.cluster) => {
                 // Before the map: a node that shows it acts by the users of the same revision.
-                let users = records.auth.as_ref().map(|auth| &*auth.value);
-                self.roles.publish(users, records.revision);
+                self.publish_users(records);
                 self.map.publish(map);
                 self.records.store(Arc::new(records.clone()));
                 self.connect();

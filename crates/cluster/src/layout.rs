@@ -3,7 +3,9 @@
 //! ```text
 //!  sys/cluster            Cluster: id, next ids, replication factor
 //!  sys/version            ClusterVersion: what every node may write; absent = 1
-//!  sys/auth               AuthRecord: users and roles; absent = no caller has to be a user
+//!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
+//!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
+//!  sys/auth/roles/<name>  Role, likewise
 //!  sys/nodes/<id>         NodeRecord: state, addresses, zone, weight, version, store id
 //!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan while it is being created
 //!  sys/ranges/<id>        RangeRecord: the published copy of a range
@@ -11,6 +13,7 @@
 //!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range
 //!  sys/divergences/<id>   DivergenceRecord: a range whose replicas differ
 //!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
+//!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
 //! ```
 //! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
 
@@ -32,6 +35,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::recorded;
+use super::user_records::{ROLES, USERS, UserRecords};
 
 /// Prefix of every key of the layout.
 pub(super) const PREFIX: &[u8] = b"sys/";
@@ -39,11 +43,13 @@ pub(super) const PREFIX: &[u8] = b"sys/";
 pub(super) const CLUSTER: &[u8] = b"sys/cluster";
 /// The record that says which version the cluster is at.
 pub(super) const VERSION: &[u8] = b"sys/version";
-/// The record with the users and roles of the cluster.
+/// The record with the users and roles of the cluster, or their head.
 pub(super) const AUTH: &[u8] = b"sys/auth";
 /// The record of the last replica that was replaced because it differed from the others. Only who
 /// decides about the next one reads it.
 pub(super) const REPLACEMENT: &[u8] = b"sys/replacement";
+/// The record whose revision is that of the last deletion of a divergence record by a check.
+pub(super) const AGREEMENT: &[u8] = b"sys/agreement";
 const NODES: &str = "sys/nodes/";
 const KEYSPACES: &str = "sys/keyspaces/";
 const RANGES: &str = "sys/ranges/";
@@ -96,6 +102,7 @@ pub(super) struct Records {
     pub(super) cluster: Option<Versioned<Cluster>>,
     pub(super) version: Option<Versioned<ClusterVersion>>,
     pub(super) auth: Option<Versioned<Arc<AuthRecord>>>,
+    pub(super) user_records: UserRecords,
     pub(super) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
     pub(super) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
     pub(super) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
@@ -113,6 +120,8 @@ enum Name<'a> {
     Cluster,
     Version,
     Auth,
+    User(&'a str),
+    Role(&'a str),
     Node(u64),
     Keyspace(&'a str),
     Range(RangeId),
@@ -133,6 +142,12 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if key.as_bytes() == AUTH {
         return Some(Name::Auth);
+    }
+    if let Some(name) = key.strip_prefix(USERS) {
+        return Some(Name::User(name));
+    }
+    if let Some(name) = key.strip_prefix(ROLES) {
+        return Some(Name::Role(name));
     }
     let number = |text: &str| text.parse::<u64>().ok();
     if let Some(id) = key.strip_prefix(NODES) {
@@ -184,6 +199,8 @@ impl Records {
             Name::Auth => {
                 self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
             }
+            Name::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
+            Name::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
             Name::Node(id) => {
                 self.nodes.insert(id, Versioned { value: decode(key, value)?, revision });
             }
@@ -213,6 +230,8 @@ impl Records {
             Name::Cluster => self.cluster = None,
             Name::Version => self.version = None,
             Name::Auth => self.auth = None,
+            Name::User(name) => self.user_records.set_user(name, None),
+            Name::Role(name) => self.user_records.set_role(name, None),
             Name::Node(id) => drop(self.nodes.remove(id)),
             Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
             Name::Range(id) => drop(self.ranges.remove(id)),

@@ -54,6 +54,7 @@ mod steward;
 mod store;
 mod tally;
 mod upgrade;
+mod user_records;
 mod users;
 pub mod versions;
 mod waits;
@@ -249,6 +250,7 @@ impl System {
         tasks.spawn(self.clone().time_rounds(tasks.stop_signal()));
         tasks.spawn(self.clone().follow(tasks.stop_signal()));
         tasks.spawn(self.clone().confirm_users(tasks.stop_signal()));
+        tasks.spawn(self.clone().migrate_users(tasks.stop_signal()));
         tasks.spawn(self.clone().look_for_map(tasks.stop_signal()));
         tasks.spawn(self.clone().save_map(tasks.stop_signal()));
         tasks.spawn(self.clone().follow_version(tasks.stop_signal()));

@@ -55,10 +55,25 @@ pub(super) fn at_revision(key: Bytes, revision: u64) -> Compare {
     }
 }
 
+/// A comparison that holds if a key exists.
+pub(super) fn exists(key: Bytes) -> Compare {
+    Compare { comparison: Comparison::Greater.into(), ..at_revision(key, 0) }
+}
+
+/// A comparison that holds unless a key was written after `revision`.
+pub(super) fn not_after(key: Bytes, revision: u64) -> Compare {
+    Compare { comparison: Comparison::Less.into(), ..at_revision(key, revision + 1) }
+}
+
 /// A step of a transaction that stores a value.
 pub(super) fn put_step(key: Bytes, value: Vec<u8>) -> TxnStep {
     let put = Put { key, value: value.into(), ..Put::default() };
     TxnStep { operation: Some(TxnOperation::Put(put)) }
+}
+
+/// A step of a transaction that deletes a key.
+pub(super) fn delete_step(key: Bytes) -> TxnStep {
+    TxnStep { operation: Some(TxnOperation::Delete(Delete { key, ..Delete::default() })) }
 }
 
 /// Adds those comparisons and steps to a decision by which only one decision can follow from each

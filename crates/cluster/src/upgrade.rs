@@ -4,10 +4,12 @@
 //! until an administrator finalizes the upgrade; until then the older release can come back.
 //!
 //! Invariants:
-//! * The version is raised only once every node has reported that it supports it.
+//! * The version is raised only once every node has reported that it supports it. Raising it
+//!   and admitting a node are both decisions, so each fails if the other was made meanwhile.
 //! * A node's data directory is marked with the version before the node writes by it, and every
 //!   other node's before anything is written that those nodes have to read.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +20,10 @@ use holdfast_model::{NodeDescriptor, NodeId};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::ClusterVersion;
 use holdfast_wire::v1;
-use prost::Message;
 
-use super::keyspaces::decode;
-use super::layout::{VERSION, Versioned};
-use super::store::{at_revision, put_step};
+use super::draft::{Draft, revision_of};
+use super::layout::VERSION;
+use super::orders::{ATTEMPTS_MAX, BUSY};
 use super::{Records, System};
 use crate::versions::{AnnouncedVersions, MOVES, OLDEST};
 
@@ -108,31 +109,31 @@ impl System {
         without: &[u64],
         deadline: Deadline,
     ) -> Result<u32, ApiError> {
-        let store = self.store()?;
-        let key = Bytes::from_static(VERSION);
-        let known = match store.get(key.clone(), deadline).await? {
-            Some(entry) => Versioned { value: decode(&entry.value)?, revision: entry.revision.0 },
-            None => Versioned { value: ClusterVersion { version: OLDEST }, revision: 0 },
-        };
-        let version = self.common_version(without).await?;
-        if version <= known.value.version {
-            return Ok(known.value.version);
+        // Each node is asked once. Waiting for an unreachable one in every attempt would let other
+        // decisions win each time.
+        let mut answers = BTreeMap::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.current_records(true, deadline).await?;
+            let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
+            answers.retain(|node, _| map.nodes.contains_key(node));
+            let unasked = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
+            let asked = unasked.map(|node| async {
+                (node.id, self.versions_of(node).await.map(|announced| announced.newest))
+            });
+            let asked = join_all(asked).await;
+            answers.extend(asked);
+            let version = supported_by_all(&Vec::from_iter(answers.clone()), without)?;
+            if records.cluster.is_some() && version <= records.cluster_version() {
+                return Ok(records.cluster_version());
+            }
+            let mut draft = Draft::new(&records);
+            let known = revision_of(records.version.as_ref());
+            draft.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
+            if self.write_draft(&records, draft, deadline).await? {
+                return Ok(version);
+            }
         }
-        let record = ClusterVersion { version }.encode_to_vec();
-        let compares = vec![at_revision(key.clone(), known.revision)];
-        match store.transact(compares, vec![put_step(key, record)], deadline).await? {
-            true => Ok(version),
-            false => Err(ApiError::FailedPrecondition("another request is finalizing it".into())),
-        }
-    }
-
-    async fn common_version(&self, without: &[u64]) -> Result<u32, ApiError> {
-        let map = self.map.load();
-        let asked = map.nodes.values().map(|node| async {
-            let announced = self.versions_of(node).await;
-            (node.id, announced.map(|announced| announced.newest))
-        });
-        supported_by_all(&join_all(asked).await, without)
+        Err(ApiError::FailedPrecondition(BUSY.into()))
     }
 
     async fn versions_of(&self, node: &NodeDescriptor) -> Result<AnnouncedVersions, String> {

@@ -1,4 +1,5 @@
-//! The users of the cluster, one record of range 0. Every change is made of one state of it.
+//! Reads, changes and migrates the users of the cluster. Every change is made of one state of them.
+//! `user_records.rs` describes how range 0 stores them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,16 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_gateway::roles::UserChange;
+use holdfast_kv::command::TxnStep;
+use holdfast_model::RangeId;
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_runtime::{Deadline, Stop};
-use holdfast_wire::system::v1::AuthRecord;
 use prost::Message;
 
 use super::System;
-use super::keyspaces::{LOOK, OTHERS_MAX, decode};
-use super::layout::{AUTH, Versioned};
+use super::draft::revision_of;
+use super::keyspaces::{LOOK, OTHERS_MAX};
+use super::layout::{AUTH, Records};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
 use super::store::{at_revision, put_step};
-use crate::versions::USERS;
+use crate::versions::{USER_RECORDS, USERS};
 
 /// Longest time for which a starting node serves no clients because it may not know the users.
 const KNOWN_MAX: Duration = Duration::from_secs(5);
@@ -23,6 +27,12 @@ const KNOWN_MAX: Duration = Duration::from_secs(5);
 const CONFIRMATIONS: u32 = 4;
 /// Pause after an attempt that failed.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
+/// Longest wait for the watch of range 0 to deliver a change of the users, before all are read.
+const DELIVERY_MAX: Duration = Duration::from_millis(500);
+/// Longest time for one attempt to migrate the users. The next attempt continues it.
+const MIGRATION_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of writes in a transaction that also compares one record.
+const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
 
 impl System {
     /// Waits until this node knows the users as well as the nodes that it has met, for some seconds
@@ -68,30 +78,41 @@ impl System {
     }
 
     async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
-        let store = self.store()?;
         let asked = self.clock.monotonic();
-        let newest = store.revision(Bytes::from_static(AUTH), deadline).await?;
-        let known = || self.records.load().auth.as_ref().map_or(0, |auth| auth.revision);
-        if !self.roles.are_known() || known() < newest {
-            let records = store.records(ReadLevel::Linearizable, deadline).await?;
-            self.publish(&records);
-        }
-        if self.roles.are_known() && known() >= newest {
+        let newest = revision_of(self.current_users(deadline).await?.auth.as_ref());
+        if self.roles.are_known() && revision_of(self.records.load().auth.as_ref()) >= newest {
             self.roles.confirm(asked);
         }
         Ok(())
     }
 
-    /// Returns the users with the revision of their record; both are empty if there never were any.
-    pub(super) async fn users(
-        &self,
-        deadline: Deadline,
-    ) -> Result<Versioned<AuthRecord>, ApiError> {
-        let entry = self.store()?.get(Bytes::from_static(AUTH), deadline).await?;
-        Ok(match entry {
-            Some(entry) => Versioned { value: decode(&entry.value)?, revision: entry.revision.0 },
-            None => Versioned { value: AuthRecord::default(), revision: 0 },
-        })
+    /// Has this node judge callers by the users in `records`, unless it knows newer ones.
+    pub(super) fn publish_users(&self, records: &Records) {
+        // Most changes of range 0 are not about users, and must not cost a copy of them.
+        let changes = records.auth.as_ref().map_or(0, |auth| auth.value.revision);
+        let is_newer = !self.roles.are_known() || self.roles.revision() < changes;
+        self.roles.publish(is_newer.then(|| records.users()).as_ref(), records.revision);
+    }
+
+    /// Returns a copy of range 0 with every change of the users that was complete before this call.
+    /// Cost: a linearizable read of one revision; of all of range 0 only if this node's copy lags.
+    pub(super) async fn current_users(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
+        let store = self.store()?;
+        let newest = store.revision(Bytes::from_static(AUTH), deadline).await?;
+        let delivered = Deadline::after(DELIVERY_MAX.min(deadline.remaining() / 2));
+        loop {
+            let own = self.records.load_full();
+            if own.cluster.is_some() && revision_of(own.auth.as_ref()) >= newest {
+                return Ok(own);
+            }
+            if delivered.has_passed() {
+                break;
+            }
+            holdfast_runtime::sleep(LOOK.min(delivered.remaining())).await;
+        }
+        let records = store.records(ReadLevel::Linearizable, deadline).await?;
+        self.publish(&records);
+        Ok(Arc::new(records))
     }
 
     /// Changes the users. Nodes that answer act by the change when this returns, or some seconds
@@ -115,19 +136,78 @@ impl System {
                 "the cluster is at version {version}, users need version {USERS}: {OLD_VERSION}"
             )));
         }
-        let store = self.store()?;
         for _ in 0..ATTEMPTS_MAX {
-            let Versioned { value: mut users, revision } = self.users(deadline).await?;
+            let records = self.current_users(deadline).await?;
+            let mut users = records.users();
             change(&mut users)?;
-            let key = Bytes::from_static(AUTH);
-            let compares = vec![at_revision(key.clone(), revision)];
-            let steps = vec![put_step(key, users.encode_to_vec())];
-            if store.transact(compares, steps, deadline).await? {
-                self.await_users(users.revision, deadline).await;
+            let changes = users.revision;
+            let steps = if records.has_separate_users() {
+                records.writes_of_users(users)
+            } else if self.allows_separate_users() {
+                self.separate_users(&records, deadline).await?;
+                continue;
+            } else {
+                vec![put_step(Bytes::from_static(AUTH), users.encode_to_vec())]
+            };
+            if self.write_users(&records, steps, deadline).await? {
+                self.await_users(changes, deadline).await;
                 return Ok(());
             }
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    /// Migrates the users to separate records once all nodes can read them. The leader of range 0
+    /// does it, so that not every node writes the same copies.
+    pub(super) async fn migrate_users(self: Arc<Self>, stop: Stop) {
+        let mut rounds = self.rounds.follow();
+        while stop.or(rounds.due()).await.is_some() {
+            let records = self.records.load_full();
+            if records.has_separate_users() {
+                return;
+            }
+            let leads = || self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
+            if records.auth.is_some() && self.allows_separate_users() && leads() {
+                let migrated = self.separate_users(&records, Deadline::after(MIGRATION_MAX));
+                if let Some(Err(error)) = stop.or(migrated).await {
+                    tracing::warn!(%error, "cannot migrate the users yet; will retry");
+                }
+            }
+        }
+    }
+
+    /// Whether all nodes have reached the version in which each user has its own record.
+    fn allows_separate_users(&self) -> bool {
+        self.versions().common() >= USER_RECORDS
+    }
+
+    /// Replaces the single record of users in `records` by separate ones. Stops without an error if
+    /// that record has changed. The users are the same whether or not this finishes.
+    pub(super) async fn separate_users(
+        &self,
+        records: &Records,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let users = records.users();
+        let count = users.users.len();
+        for steps in records.writes_of_users(users).chunks(STEPS_MAX) {
+            if !self.write_users(records, steps.to_vec(), deadline).await? {
+                return Ok(());
+            }
+        }
+        tracing::info!(users = count, "each user and role has its own record now");
+        Ok(())
+    }
+
+    /// Runs `steps` if the users are still as in `records`; returns whether they were.
+    async fn write_users(
+        &self,
+        records: &Records,
+        steps: Vec<TxnStep>,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let unchanged = at_revision(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
+        self.store()?.transact(vec![unchanged], steps, deadline).await
     }
 
     /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are

@@ -35,6 +35,10 @@ pub(crate) const MOVES: u32 = 3;
 pub(crate) const USERS: u32 = 4;
 /// The first version in which keyspaces have limits besides their quota.
 pub(crate) const LIMITS: u32 = 4;
+/// The first version in which each user and role has its own record.
+pub(crate) const USER_RECORDS: u32 = 5;
+/// The first version in which range 0 shows that a record of differing replicas was deleted.
+pub(crate) const AGREEMENTS: u32 = 5;
 
 /// The versions of one node. Clones share their state.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ pub const SECRET: &str = "(secret)";
 /// Path of protobuf fields to a change of users in a log entry: the entry's commands,
 /// their items, the operation.
 const USERS: [u64; 3] = [3, 2, 21];
-/// The key of the users of the cluster, in range 0.
+/// The prefix of all keys of the users of the cluster, in range 0.
 const USERS_OF_CLUSTER: &[u8] = b"sys/auth";
 
 /// Whether a record of an engine contains a secret.
@@ -94,6 +94,7 @@ mod tests {
         assert_eq!(secret.collect::<Vec<_>>(), expected);
         assert!(!is_secret_record(Family::Data, b"etcd/auth"));
         assert!(is_secret_record(Family::Data, b"sys/auth\x00\x01"));
+        assert!(is_secret_record(Family::Data, b"sys/auth/users/anna\x00\x01"));
         assert!(is_secret_payload(b"a put of sys/auth") && !is_secret_payload(b"sys/nodes/1"));
     }
 }

@@ -1,6 +1,6 @@
 //! Changes of users and roles: their effects and refusals.
 //!
-//! A change is made of one state of the record in range 0 and written only if the record is still
+//! A change is made of one state of the users in range 0 and written only if they are still
 //! the same, so two changes at the same time cannot break a rule together.
 
 use bytes::Bytes;
@@ -23,8 +23,8 @@ const USERS_MAX: usize = 10_000;
 const ROLES_MAX: usize = 1_000;
 /// Maximum number of roles of a user, permissions of a role, and API keys of a user.
 const ITEMS_MAX: usize = 100;
-/// Maximum size of all users and roles in bytes (4 MiB): every node has them in memory, and every
-/// change writes all of them.
+/// Maximum size of all users and roles in bytes (4 MiB): every node has them in memory, and up to
+/// cluster version 4 they are stored as one value.
 const RECORD_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < VALUE_BYTES_MAX, "range 0 can store the record");
 

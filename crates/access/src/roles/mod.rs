@@ -1,9 +1,9 @@
 //! Users of the cluster: what each of them may do, and the proof of who a caller is.
 //!
-//! Range 0 has all of them in one record, which every node follows as it follows the map. So every
+//! Range 0 stores all of them, and every node follows their changes as it follows the map. So every
 //! node judges calls from memory, and checks passwords and keys without asking another one.
 //!
-//! Owns: the rules as of one revision of that record, API keys and tokens, the effects of changes,
+//! Owns: the rules as of one revision of the users, API keys and tokens, the effects of changes,
 //! the table of all methods.
 //! Must never know: how range 0 is read and written.
 //! Invariants:

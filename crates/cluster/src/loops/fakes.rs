@@ -20,6 +20,9 @@ pub(super) const CLUSTER: ClusterId = ClusterId(7);
 /// The addresses of the other nodes. The first has revision 9 of the map, the second revision 8.
 pub(super) const SEEDS: [&str; 2] = ["a:1", "b:1"];
 
+/// The store id with which every address answers.
+pub(super) const STORE: [u8; 16] = [9; 16];
+
 /// Implements methods that the loops under test must not call.
 macro_rules! never_called {
     ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
@@ -82,6 +85,8 @@ pub(super) struct Network {
     pub(super) asked: Mutex<Vec<String>>,
     /// The nodes to which connections are kept.
     pub(super) nodes: Mutex<Vec<NodeId>>,
+    /// The newest version of each member that answers.
+    pub(super) newest: Mutex<BTreeMap<NodeId, u32>>,
 }
 
 impl OtherNodes for Network {
@@ -98,9 +103,24 @@ impl OtherNodes for Network {
             cluster_id: map.cluster_id,
             map_revision: map.revision,
             cluster_version: 3,
+            store_id: STORE.to_vec().into(),
             ..wire::HandshakeResponse::default()
         };
         ready(Ok(answer)).boxed()
+    }
+
+    fn probe_member<'a>(
+        &'a self,
+        node: NodeId,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<wire::HandshakeResponse, String>> {
+        let answer = |newest_version| wire::HandshakeResponse { newest_version, ..<_>::default() };
+        let newest = self.newest.lock().get(&node).copied();
+        ready(newest.map(answer).ok_or_else(|| "connection refused".to_owned())).boxed()
+    }
+
+    fn connected(&self) -> Vec<NodeId> {
+        Vec::new()
     }
 
     fn note_address(&self, _: NodeId, _: &str) {}
@@ -130,7 +150,6 @@ impl OtherNodes for Network {
     }
 
     never_called! {
-        connected() -> Vec<NodeId>;
         is_connected(NodeId) -> bool;
         is_away(NodeId) -> bool;
         silence(NodeId) -> Option<Duration>;
@@ -142,7 +161,6 @@ impl OtherNodes for Network {
         does_disk_hang(NodeId) -> bool;
         sizes() -> BTreeMap<RangeId, LiveData>;
         tell_sizes(Vec<wire::RangeSize>);
-        probe_member(NodeId, &str) -> BoxFuture<'_, Result<wire::HandshakeResponse, String>>;
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;
         end_reports();

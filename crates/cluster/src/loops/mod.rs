@@ -1,6 +1,10 @@
 //! The loops of [`System`] on fakes of its traits: without sockets and disks, in paused time.
 
 mod fakes;
+mod range_zero;
+mod upgrades;
+mod users;
+mod verdicts;
 
 use std::sync::Arc;
 use std::time::Duration;

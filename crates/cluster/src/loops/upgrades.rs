@@ -1,0 +1,86 @@
+//! Finalizing an upgrade while a node of the older release is admitted.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use holdfast_model::NodeId;
+use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
+use holdfast_wire::system::v1::{Cluster, ClusterVersion};
+use holdfast_wire::v1::Node;
+
+use super::PATIENCE;
+use super::fakes::STORE;
+use super::range_zero::RangeZero;
+use crate::versions::NEWEST;
+use crate::{System, layout};
+
+/// The version of the cluster, and the newest one of the node that joins.
+const OLD: u32 = NEWEST - 1;
+
+async fn cluster() -> (Arc<RangeZero>, Arc<System>) {
+    let range = RangeZero::at(OLD);
+    range.network.newest.lock().insert(NodeId(2), OLD);
+    let system = range.follower(OLD).await;
+    (range, system)
+}
+
+async fn admit_old_node(system: &System) -> JoinResponse {
+    let node = Some(Node { peer_address: "10.0.0.2:7411".into(), ..Node::default() });
+    system.on_join(JoinRequest { store_id: STORE.to_vec().into(), node, newest_version: OLD }).await
+}
+
+async fn finalize(system: &System) -> Result<u32, String> {
+    let finalized = system.finalize_upgrade(&[], Deadline::after(PATIENCE)).await;
+    finalized.map_err(|error| error.to_string())
+}
+
+#[tokio::test(start_paused = true)]
+async fn finalizing_fails_if_an_older_node_is_admitted_meanwhile() {
+    let (range, system) = cluster().await;
+    let other = system.clone();
+    let admission = async move { assert_eq!(admit_old_node(&other).await.node_id, 2) };
+    *range.meanwhile.lock() = Some(admission.boxed());
+    let refusal = finalize(&system).await.unwrap_err();
+    assert!(refusal.contains(&format!("node 2 supports up to version {OLD}")), "{refusal}");
+    assert_eq!(range.records().cluster_version(), OLD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn finalizing_asks_a_node_that_the_map_lacks() {
+    let (range, system) = cluster().await;
+    let lagging = (system.records.load_full(), system.map.load());
+    assert_eq!(admit_old_node(&system).await.node_id, 2);
+    assert!(Arc::ptr_eq(&lagging.0, &system.records.load()) && lagging.1.nodes.len() == 1);
+    assert!(finalize(&system).await.is_err());
+    assert_eq!(range.records().cluster_version(), OLD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_node_is_refused_if_the_upgrade_is_finalized_meanwhile() {
+    for is_decision in [true, false] {
+        let (range, system) = cluster().await;
+        let (other, store) = (system.clone(), range.clone());
+        let finalized = async move {
+            match is_decision {
+                true => assert_eq!(finalize(&other).await, Ok(NEWEST)),
+                // Older releases write only the version.
+                false => store.put(layout::VERSION, &ClusterVersion { version: NEWEST }),
+            }
+        };
+        *range.meanwhile.lock() = Some(finalized.boxed());
+        let answer = admit_old_node(&system).await;
+        assert!(answer.is_final && answer.refusal.contains("newer release"), "{answer:?}");
+        assert_eq!(range.records().nodes.len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finalizing_is_repeated_after_an_unrelated_decision() {
+    let (range, system) = cluster().await;
+    let next = Cluster { next_replica_id: 2_000, ..range.records().cluster.unwrap().value };
+    let store = range.clone();
+    *range.meanwhile.lock() = Some(async move { store.put(layout::CLUSTER, &next) }.boxed());
+    assert_eq!(finalize(&system).await, Ok(NEWEST));
+    assert_eq!(range.records().cluster.unwrap().value.next_replica_id, 2_000);
+}

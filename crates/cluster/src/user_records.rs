@@ -1,0 +1,121 @@
+//! The two formats in which range 0 stores users and roles, and the migration between them.
+//!
+//! ```text
+//!                         single record (version 4)   separate records (version 5)
+//!  sys/auth               settings, users, roles      the head: settings, `is_head`
+//!  sys/auth/users/<name>  ignored                     one user
+//!  sys/auth/roles/<name>  ignored                     one role
+//! ```
+//!
+//! The migration copies users and roles to their own keys in several transactions. Its last step
+//! replaces the single record by the head. An interrupted migration therefore changes nothing that
+//! a reader sees, and any node can continue it.
+//!
+//! Invariants:
+//! * Every write to these keys compares the revision of `sys/auth`, and every change of the users
+//!   rewrites `sys/auth`. That revision therefore identifies one state of all users.
+//! * `sys/auth` is never deleted and says in both formats whether callers have to be users.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_kv::command::TxnStep;
+use holdfast_wire::system::v1::{AuthRecord, AuthUser};
+use holdfast_wire::v1::Role;
+use prost::Message;
+
+use super::layout::{AUTH, Records};
+use super::store::{delete_step, put_step};
+
+/// Prefix of the keys of users.
+pub(super) const USERS: &str = "sys/auth/users/";
+/// Prefix of the keys of roles.
+pub(super) const ROLES: &str = "sys/auth/roles/";
+
+/// The records of single users and roles, by name. Clones share them until one changes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct UserRecords {
+    users: Arc<BTreeMap<String, AuthUser>>,
+    roles: Arc<BTreeMap<String, Role>>,
+}
+
+impl UserRecords {
+    /// Stores the record of a user, or deletes it.
+    pub(super) fn set_user(&mut self, name: &str, user: Option<AuthUser>) {
+        set(&mut self.users, name, user);
+    }
+
+    /// Stores the record of a role, or deletes it.
+    pub(super) fn set_role(&mut self, name: &str, role: Option<Role>) {
+        set(&mut self.roles, name, role);
+    }
+}
+
+impl Records {
+    /// Whether each user and role has its own record.
+    pub(super) fn has_separate_users(&self) -> bool {
+        self.auth.as_ref().is_some_and(|auth| auth.value.is_head)
+    }
+
+    /// Returns all users and roles as a single record, whatever their format. Cost: a copy of them.
+    pub(super) fn users(&self) -> AuthRecord {
+        let stored = self.auth.as_ref().map(|auth| (*auth.value).clone()).unwrap_or_default();
+        if !stored.is_head {
+            return stored;
+        }
+        let UserRecords { users, roles } = &self.user_records;
+        let users = users.values().map(|user| bounded(user, stored.tokens_from)).collect();
+        let roles = roles.values().cloned().collect();
+        AuthRecord { users, roles, is_head: false, tokens_from: 0, ..stored }
+    }
+
+    /// Returns the writes that store `next` as separate records: those of the users and roles that
+    /// differ from their records here, and last that of the head.
+    pub(super) fn writes_of_users(&self, mut next: AuthRecord) -> Vec<TxnStep> {
+        let users = std::mem::take(&mut next.users);
+        let roles = std::mem::take(&mut next.roles);
+        // A change that invalidates all tokens raises this bound instead of rewriting every user.
+        let tokens_from = users.iter().map(|user| user.tokens_from).min().unwrap_or_default();
+        let users = users.iter().map(|user| (user.name.as_str(), user)).collect();
+        let roles = roles.iter().map(|role| (role.name.as_str(), role)).collect();
+        let stored = &self.user_records;
+        let mut steps = writes(USERS, &stored.users, &users, |user| bounded(user, tokens_from));
+        steps.extend(writes(ROLES, &stored.roles, &roles, Role::clone));
+        let head = AuthRecord { is_head: true, tokens_from, ..next };
+        steps.push(put_step(Bytes::from_static(AUTH), head.encode_to_vec()));
+        steps
+    }
+}
+
+fn set<T: Clone>(records: &mut Arc<BTreeMap<String, T>>, name: &str, record: Option<T>) {
+    let records = Arc::make_mut(records);
+    match record {
+        Some(record) => records.insert(name.to_owned(), record),
+        None => records.remove(name),
+    };
+}
+
+/// Returns the user that a record stands for under a head with this `tokens_from`.
+fn bounded(user: &AuthUser, tokens_from: u64) -> AuthUser {
+    AuthUser { tokens_from: user.tokens_from.max(tokens_from), ..user.clone() }
+}
+
+/// Returns the puts and deletes below `prefix` after which the `stored` records are `read` as the
+/// `wanted` ones.
+fn writes<T: Message + PartialEq>(
+    prefix: &str,
+    stored: &BTreeMap<String, T>,
+    wanted: &BTreeMap<&str, &T>,
+    read: impl Fn(&T) -> T,
+) -> Vec<TxnStep> {
+    let key = |name: &str| Bytes::from(format!("{prefix}{name}"));
+    let gone = stored.keys().filter(|name| !wanted.contains_key(name.as_str()));
+    let mut steps: Vec<TxnStep> = gone.map(|name| delete_step(key(name))).collect();
+    for (name, record) in wanted {
+        if stored.get(*name).is_none_or(|stored| read(stored) != **record) {
+            steps.push(put_step(key(name), record.encode_to_vec()));
+        }
+    }
+    steps
+}
