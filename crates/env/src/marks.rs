@@ -3,11 +3,11 @@
 //! Code calls `holdfast_env::sometimes!(SNAPSHOT_INSTALLED)` where something happens that tests
 //! must reach now and then. An ordinary process has no listener: all that is left is one relaxed
 //! load of a counter that stays 0, on paths that are rare. A simulation [`listen`]s on its own
-//! thread, on which all of it runs.
+//! thread, on which all of it runs, and may inject a fault at a mark ([`buggify`](crate::buggify)).
 //!
 //! Invariants:
 //! * Every name is in [`ALL`], once, with a sentence that says what happened.
-//! * A mark changes nothing, with or without a listener.
+//! * A mark by itself changes nothing, with or without a listener.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -161,11 +161,20 @@ pub fn pass(mark: Mark) {
 
 #[cold]
 fn count(mark: Mark) {
-    COUNTS.with_borrow_mut(|counts| {
-        if let Some(count) = counts.as_mut().and_then(|counts| counts.get_mut(mark.number)) {
-            *count += 1;
-        }
+    let counted = COUNTS.with_borrow_mut(|counts| {
+        counts.as_mut().and_then(|counts| counts.get_mut(mark.number)).map(|count| *count += 1)
     });
+    if counted.is_some() {
+        crate::buggify::pass(mark);
+    }
+}
+
+/// Runs `check`, which is no part of the simulated system, and ignores the marks that it passes.
+pub fn muted<T>(check: impl FnOnce() -> T) -> T {
+    let counts = COUNTS.take();
+    let result = check();
+    COUNTS.set(counts);
+    result
 }
 
 /// Records that the rare state `NAME` of [`marks`](crate::marks) has occurred.

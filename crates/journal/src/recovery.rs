@@ -301,6 +301,7 @@ impl Writer {
             unmarked: false,
             last_sync: Duration::ZERO,
             pauses: Pauses::default(),
+            written: None,
             idle: Work::default(),
             look: Look::default(),
         }

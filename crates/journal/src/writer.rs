@@ -52,6 +52,8 @@ pub enum Step {
         /// Record bytes written.
         bytes: u64,
     },
+    /// Wrote, and left the sync to the next step; only from [`Writer::half_step`].
+    Unsynced,
     /// Tended segments: freed, prepared or moved something. Step again.
     Tended,
     /// Nothing to do, until work is queued or, if given, this much time has passed.
@@ -59,6 +61,14 @@ pub enum Step {
         /// Time after which a mark is due.
         next: Option<Duration>,
     },
+}
+
+/// A round whose records are written, but not synced yet.
+pub(crate) struct Written {
+    work: Work,
+    /// Whether it ends with a mark.
+    mark: bool,
+    began: Duration,
 }
 
 /// Writes the journal, which has exactly one writer; see [`Journal`].
@@ -96,6 +106,8 @@ pub struct Writer {
     pub(crate) unmarked: bool,
     pub(crate) last_sync: Duration,
     pub(crate) pauses: Pauses,
+    /// The round that [`Writer::half_step`] has begun.
+    pub(crate) written: Option<Written>,
     /// Buffers kept for reuse.
     pub(crate) idle: Work,
     /// The search for memory that is no longer needed.
@@ -120,6 +132,21 @@ impl Writer {
     /// Every error is fatal: all callbacks were called with an error, the journal refuses
     /// everything from now on, and the process must end.
     pub fn step(&mut self) -> Result<Step> {
+        match self.half_step()? {
+            Step::Unsynced => self.half_step(),
+            step => Ok(step),
+        }
+    }
+
+    /// Does the same as [`Writer::step`], but returns between the write and the sync, so that a
+    /// simulation can let time pass there.
+    ///
+    /// # Errors
+    /// As [`Writer::step`].
+    pub fn half_step(&mut self) -> Result<Step> {
+        if let Some(written) = self.written.take() {
+            return self.complete(written);
+        }
         let now = self.clock.monotonic();
         let Some((mut work, mark)) = self.take(now)? else {
             let tended = self.tend().map_err(|error| self.fail(None, error))?;
@@ -129,6 +156,15 @@ impl Writer {
             return Ok(Step::Idle { next: self.mark_due(&mut self.journal.lock()) });
         };
         if let Err(error) = self.write(&mut work, mark) {
+            return Err(self.fail(Some(work), error));
+        }
+        self.written = Some(Written { work, mark, began: now });
+        Ok(Step::Unsynced)
+    }
+
+    /// Syncs a round and calls its callbacks.
+    fn complete(&mut self, Written { work, mark, began }: Written) -> Result<Step> {
+        if let Err(error) = self.sync_round() {
             return Err(self.fail(Some(work), error));
         }
         let step = Step::Wrote { records: work.records.len(), bytes: work.bytes };
@@ -143,7 +179,7 @@ impl Writer {
         self.tend().map_err(|error| self.fail(None, error))?;
         if mark && self.is_awaited() {
             // Taking the write comes too late to tell when it came.
-            self.pauses.end_in_mark(now);
+            self.pauses.end_in_mark(began);
         }
         Ok(step)
     }
@@ -229,6 +265,10 @@ impl Writer {
             let early = std::mem::take(work);
             self.finish(early, mark);
         }
+        Ok(())
+    }
+
+    fn sync_round(&mut self) -> Result<()> {
         self.sync()?;
         if self.witness.last().newest != self.current.sequence {
             self.bear_witness()?;

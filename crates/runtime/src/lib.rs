@@ -38,7 +38,9 @@ pub use priority::Priority;
 pub use reactors::Reactors;
 pub use tasks::{StillRunning, Stop, Tasks, spawn, spawn_on, yield_now};
 pub use thread::{Thread, thread};
-pub use time::{Alarm, Deadline, Elapsed, Interval, interval, sleep, step_aside, timeout};
+pub use time::{
+    Alarm, Deadline, Elapsed, Interval, interval, sleep, stall_point, step_aside, timeout,
+};
 pub use tokio::runtime::Handle;
 pub use tokio::task::{JoinError, JoinHandle};
 pub use turns::Turns;

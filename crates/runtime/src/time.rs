@@ -144,6 +144,15 @@ impl Deadline {
     }
 }
 
+/// Marks a place between a read and the write that depends on it. A simulation may stall the task
+/// here for seconds; in production this returns at once.
+pub async fn stall_point(name: &'static str) {
+    if let Some(delay) = holdfast_env::buggify::delay(name) {
+        // Boxed, so that the timer does not enlarge the future of every caller.
+        Box::pin(sleep(delay)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use holdfast_env::sim::SimClock;

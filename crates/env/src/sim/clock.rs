@@ -116,6 +116,16 @@ impl SimClock {
         Self { time, reading: Mutex::new(reading) }
     }
 
+    /// Returns the clock of the same machine after a reboot: monotonic time starts again, while the
+    /// wall clock and the rate keep their errors.
+    pub fn rebooted(&self) -> Self {
+        let clock = Self::new(self.time.clone());
+        let wall = self.wall();
+        let rate_permille = self.reading.lock().rate_permille;
+        clock.change(|reading| (reading.wall, reading.rate_permille) = (wall, rate_permille));
+        clock
+    }
+
     /// Lets true time pass, for this clock and all others of the same world.
     pub fn advance(&self, duration: Duration) {
         self.time.advance(duration);

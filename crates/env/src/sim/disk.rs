@@ -57,6 +57,8 @@ pub struct DiskCounters {
     pub writes: u64,
     /// Syncs of files.
     pub syncs: u64,
+    /// Syncs of files that failed and lost their data.
+    pub failed_syncs: u64,
     /// Syncs of directories.
     pub directory_syncs: u64,
     /// Bytes that were read.
@@ -188,6 +190,7 @@ impl State {
 pub struct SimDisk {
     pub(super) state: Arc<Mutex<State>>,
     watch: Watch,
+    audit: Watch,
 }
 
 impl SimDisk {
@@ -262,10 +265,17 @@ impl SimDisk {
         *self.watch.0.lock() = None;
     }
 
+    /// Adds a permanent watcher, which [`SimDisk::watch`] and [`SimDisk::unwatch`] do not replace.
+    pub fn audit(&self, auditor: impl Fn(&Self, Call<'_>) + Send + Sync + 'static) {
+        *self.audit.0.lock() = Some(Arc::new(auditor));
+    }
+
     pub(super) fn announce(&self, operation: Operation, path: &Path, offset: u64, bytes: usize) {
-        let watcher = self.watch.0.lock().clone();
-        if let Some(watcher) = watcher {
-            watcher(self, Call { operation, path, offset, bytes });
+        for watch in [&self.watch, &self.audit] {
+            let watcher = watch.0.lock().clone();
+            if let Some(watcher) = watcher {
+                watcher(self, Call { operation, path, offset, bytes });
+            }
         }
     }
 
@@ -287,7 +297,8 @@ impl SimDisk {
         let capacity_bytes = state.capacity_bytes;
         let is_copying = state.is_copying;
         let successor = State { tree, capacity_bytes, is_copying, ..State::default() };
-        Self { state: Arc::new(Mutex::new(successor)), watch: Watch::default() }
+        let state = Arc::new(Mutex::new(successor));
+        Self { state, watch: Watch::default(), audit: Watch::default() }
     }
 
     /// Plans a fault.

@@ -101,6 +101,7 @@ impl File for SimFile {
             Verdict::Cut => return Err(power_cut()),
             Verdict::Strike(Effect::SyncFails) => {
                 content.lose_unsynced();
+                state.counters.failed_syncs += 1;
                 return Err(eio());
             }
             Verdict::Strike(_) => {}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_env::buggify::{self, Variant};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Disk, Entropy, create_durably, squeezed};
 use holdfast_journal::{GroupId, Journal, Step, Writer};
@@ -262,8 +263,9 @@ struct JournalWork {
 
 impl Work for JournalWork {
     fn step(&mut self) -> Turn {
-        match self.writer.step() {
-            Ok(Step::Wrote { .. } | Step::Tended) => Turn::Again,
+        let is_split = buggify::is_chosen(Variant::SlowSync);
+        match if is_split { self.writer.half_step() } else { self.writer.step() } {
+            Ok(Step::Wrote { .. } | Step::Unsynced | Step::Tended) => Turn::Again,
             Ok(Step::Idle { next: None }) if self.is_stopping.load(Ordering::Acquire) => Turn::End,
             Ok(Step::Idle { next }) => {
                 let pause = pause(&self.journal);
