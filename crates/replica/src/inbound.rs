@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 
 use crate::admission::{Entering, room_left};
 use crate::error::{Error, ReadError, Result};
+use crate::promises::{self, Promise};
 use crate::raft::late_commits::LateCommits;
 use crate::raft::snapshot::Incoming;
 use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
@@ -56,6 +57,9 @@ impl Replica {
         let input = requests_of(inner.clone(), requests, entered.clone());
         let answers = self.inner.raft.stream_append(input).map(move |result| {
             drop(entered.lock().pop_front());
+            if let Ok(Ok(Some(matched))) = &result {
+                promises::report(inner.group, Promise::entry(matched));
+            }
             let answer = match result {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(fatal) => convert::append_fatal_to_wire(fatal.to_string()),
@@ -122,6 +126,7 @@ impl Replica {
             let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
             return Ok(convert::vote_response_to_wire(&granted, None));
         }
+        let promise = Promise::vote(&vote.vote);
         let context = inner.context.clone();
         let response = match request.pre_vote {
             true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
@@ -129,7 +134,8 @@ impl Replica {
         };
         let response = response.map_err(|e| Error::Stopped(e.to_string()))?;
         match (response.vote_granted, request.pre_vote) {
-            (true, _) => {}
+            (true, true) => {}
+            (true, false) => promises::report(inner.group, promise),
             (false, true) => holdfast_env::sometimes!(PRE_VOTE_REFUSED),
             (false, false) => holdfast_env::sometimes!(VOTE_REFUSED),
         }

@@ -27,6 +27,7 @@ mod live;
 mod membership;
 mod options;
 mod peers;
+pub mod promises;
 mod proposer;
 mod raft;
 mod range_time;

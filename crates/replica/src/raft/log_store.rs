@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::Stream;
 use holdfast_env::defect;
-use holdfast_journal::{Done, GroupId, Journal};
+use holdfast_journal::{Done, GroupId, Journal, LogPosition};
 use holdfast_kv::Envelope;
 use holdfast_runtime::{Pool, sleep};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -25,6 +25,7 @@ use crate::health::Health;
 use crate::landing::Landing;
 use crate::leadership::LastStamp;
 use crate::options::ENTRY_BYTES_MAX;
+use crate::promises::{self, Promise};
 use crate::raft::codec;
 use crate::raft::tail::Tail;
 use crate::raft::types::{Entry, LogId, Payload, TypeConfig, Vote};
@@ -156,10 +157,14 @@ impl LogStore {
     /// calls it on its own thread, and only for the newest append of a sync: completions are
     /// watermarks. While it waits there it keeps nothing of the replica alive, since that would
     /// keep the journal alive.
-    fn completion(&self, flushed: Option<IOFlushed<TypeConfig>>, last: Option<u64>) -> Done {
+    fn completion(
+        &self,
+        flushed: Option<IOFlushed<TypeConfig>>,
+        last: Option<LogPosition>,
+    ) -> Done {
         let health = Arc::downgrade(&self.health);
         let tail = Arc::downgrade(&self.tail);
-        let last = last.unwrap_or(0);
+        let group = self.group;
         let landing = self.landing.clone();
         Box::new(move |result: io::Result<()>| {
             if let Err(error) = &result
@@ -170,6 +175,8 @@ impl LogStore {
             let Some(flushed) = flushed else { return };
             match (result, tail.upgrade()) {
                 (Ok(()), Some(tail)) => {
+                    last.into_iter().for_each(|at| promises::report(group, Promise::Entry(at)));
+                    let last = last.map_or(0, |last| last.index);
                     tail.synced(last, flushed).into_iter().for_each(|due| landing.add(due));
                 }
                 (result, _) => flushed.io_completed(result),
@@ -360,7 +367,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             payload: codec::encode_payload(&entry.payload),
         };
         let entries: SmallVec<Few> = entries.into_iter().map(entry).collect();
-        let last = entries.last().map(|entry| entry.position.index);
+        let last = entries.last().map(|entry| entry.position);
         let mut all_done = Some(self.completion(Some(flushed), last));
         let mut rest = entries.as_slice();
         let mut count = entries.len();
@@ -388,7 +395,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 result => {
                     result.map_err(|e| self.failed(e))?;
                     if later.is_empty() {
-                        last.into_iter().for_each(|last| self.tail.ends_at(last));
+                        last.into_iter().for_each(|last| self.tail.ends_at(last.index));
                         return Ok(());
                     }
                     (rest, count) = (later, later.len());

@@ -30,6 +30,7 @@ use tokio::sync::Notify;
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
+use crate::promises::{self, Promise};
 use crate::raft::answers::Answers;
 use crate::raft::convert;
 use crate::raft::restored::Restored;
@@ -345,6 +346,9 @@ impl Network {
         option: RPCOption,
     ) -> Result<VoteResponse, RpcError> {
         let ttl = option.hard_ttl();
+        if !pre_vote {
+            promises::report(self.shared.group(), Promise::vote(&request.vote));
+        }
         let request = convert::vote_request_to_wire(&request, pre_vote);
         let answer = self.shared.peers.vote(&self.address, request, ttl).await;
         let answer = answer.map_err(|e| self.failed(&e, RPCTypes::Vote, ttl))?;
