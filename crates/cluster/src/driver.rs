@@ -146,6 +146,7 @@ impl System {
         if all.is_empty() {
             return Ok(());
         }
+        holdfast_runtime::stall_point("driver writes its plan").await;
         if !self.write_draft(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
             tracing::debug!("range 0 has changed since the plan");
             return Ok(());

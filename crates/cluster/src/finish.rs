@@ -311,6 +311,7 @@ impl System {
         if !self.transport.is_connected(node) {
             return Err("the node is not connected".into());
         }
+        holdfast_runtime::stall_point("node requests replicas").await;
         let request = CreateReplicaRequest { cluster_id, replicas };
         self.transport.create_replicas(node, request)?.await
     }
@@ -330,6 +331,7 @@ impl System {
             }
         }
         check_not_removed(&self.records.load(), &replicas)?;
+        holdfast_runtime::stall_point("node creates replicas").await;
         self.registry.create(replicas).await
     }
 

@@ -116,9 +116,15 @@ pub(super) async fn advance(range: &dyn LedRange) -> Result<Option<Step>, ApiErr
     let Some(view) = range.view() else { return Ok(None) };
     let next = match view.next(None) {
         // Every change compares the position, so the view may be older than the records.
-        Step::Read => view.next(Some(&range.read().await?)),
+        Step::Read => {
+            holdfast_runtime::stall_point("mover reads the records").await;
+            view.next(Some(&range.read().await?))
+        }
         next => next,
     };
+    if !matches!(next, Step::Rest | Step::Wait(_) | Step::Read) {
+        holdfast_runtime::stall_point("mover takes a step").await;
+    }
     let change = |change| range.change(change, view.position);
     match next.clone() {
         Step::Rest | Step::Wait(_) | Step::Read => {}

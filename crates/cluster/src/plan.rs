@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use holdfast_env::buggify::{self, Variant};
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{
     DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span,
@@ -162,9 +163,11 @@ pub(super) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Beginni
     } else {
         REPLICATION_FACTOR_DEFAULT.min(count)
     };
+    let is_small = buggify::is_chosen(Variant::SmallDefaultKeyspace);
+    let default_ranges = if is_small { 1 } else { RANGES_PER_KEYSPACE_DEFAULT };
     let keyspaces = vec![
         system_keyspace(system_replicas),
-        keyspace(1, DEFAULT_KEYSPACE, RANGES_PER_KEYSPACE_DEFAULT, History::default()),
+        keyspace(1, DEFAULT_KEYSPACE, default_ranges, History::default()),
         v1::Keyspace {
             kind: v1::KeyspaceKind::Etcd.into(),
             ..keyspace(2, ETCD_KEYSPACE, 1, History::Manual)

@@ -81,6 +81,9 @@ impl System {
                 Err(error) => tracing::debug!(range = %group.range, %error, "no evidence now"),
             }
         }
+        if !condemned.is_empty() {
+            holdfast_runtime::stall_point("node destroys replicas").await;
+        }
         self.destroy_condemned(condemned).await;
     }
 
