@@ -3,14 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_client::{Client, Environment};
+use holdfast_env::buggify::{self, Installed};
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_node::Node;
+use holdfast_replica::promises::Observing;
 
 use super::brakes::Brakes;
+use super::buggify::Buggify;
 use super::clock::HostClock;
 use super::machine::{Activity, Companion, Machine, MachineState};
 use super::net::SimNet;
@@ -57,6 +61,9 @@ impl fmt::Display for Violation {
     }
 }
 
+/// Something that is done to the cluster at a later time.
+type Event = Box<dyn FnOnce(&mut Cluster)>;
+
 /// A whole cluster on a simulated network, with simulated time and disks.
 pub struct Cluster {
     sim: turmoil::Sim<'static>,
@@ -75,6 +82,12 @@ pub struct Cluster {
     latency_max: Duration,
     /// Random generator for clients and power cuts.
     random: Random,
+    /// Events with their times, in the order in which they were scheduled.
+    events: Vec<(Duration, Event)>,
+    buggify: Rc<Buggify>,
+    _buggifying: Installed,
+    /// Present if the disks are audited.
+    auditing: Option<Observing>,
 }
 
 impl fmt::Debug for Cluster {
@@ -121,7 +134,12 @@ impl Cluster {
                 .zip(zones)
                 .for_each(|(machine, zone)| machine.place(zone, seeds.clone()));
         }
+        let buggify = Rc::new(Buggify::new(seed, options, &machines, &trace));
         Self {
+            events: Vec::new(),
+            _buggifying: buggify::install(buggify.clone()),
+            buggify,
+            auditing: options.audits_disks.then(|| super::audit::observe(&machines, &trace)),
             sim,
             machines,
             clients: Vec::new(),
@@ -227,13 +245,15 @@ impl Cluster {
     /// Runs the simulation for one tick.
     ///
     /// # Errors
-    /// [`Violation`]: a node ended by itself without an [excuse](Self::excuse), or a task of the
-    /// simulation failed.
+    /// [`Violation`]: a node ended by itself without an [excuse](Self::excuse), a task of the
+    /// simulation failed, or the audit of a disk failed.
     pub fn step(&mut self) -> Result<(), Violation> {
         let elapsed = self.sim.elapsed();
         self.process.set_elapsed(elapsed);
         self.time.advance_to(elapsed);
         self.trace.set_now(elapsed);
+        let due: Vec<_> = self.events.extract_if(.., |(at, _)| *at <= elapsed).collect();
+        due.into_iter().for_each(|(_, event)| event(self));
         self.sim.step().map_err(|error| Violation(format!("the simulation broke: {error}")))?;
         for (number, machine) in self.machines.iter().enumerate() {
             if let MachineState::Ended(reason) = machine.state()
@@ -242,8 +262,31 @@ impl Cluster {
             {
                 return Err(Violation(format!("{} {reason}", machine.name)));
             }
+            if self.auditing.is_some() {
+                super::audit::verdict(machine)?;
+            }
         }
         Ok(())
+    }
+
+    /// Runs `event` before the first step that begins `delay` from now or later.
+    pub(super) fn after(&mut self, delay: Duration, event: impl FnOnce(&mut Self) + 'static) {
+        self.events.push((self.elapsed() + delay, Box::new(event)));
+    }
+
+    /// Whether events of [`Cluster::after`] are still to come.
+    pub(super) fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// Returns the control of the faults at points in the code.
+    pub(super) fn buggify(&self) -> &Buggify {
+        &self.buggify
+    }
+
+    /// Returns a machine.
+    pub(super) fn machine(&self, machine: usize) -> &Machine {
+        &self.machines[machine]
     }
 
     /// Sets whether the node of a machine may end by itself.

@@ -86,6 +86,17 @@ kinds! {
     TornWrite,
     /// A follower is down until it needs a snapshot, whose transfer then breaks off.
     SnapshotCut,
+    /// A majority or all of the processes are killed at once, and stay down for seconds.
+    KillQuorum,
+    /// All nodes are stopped or killed at once, and start again.
+    RestartAll,
+    /// The largest minority is cut off from the majority for longer than an election takes.
+    Minority,
+    /// One machine either receives nothing from all others, or they receive nothing from it.
+    OneWayAll,
+    /// The wall clocks of one machine or of all are wrong from before the bootstrap, and are
+    /// stepped to the right time later.
+    WallSkew,
 }
 
 impl FaultKind {
@@ -93,6 +104,14 @@ impl FaultKind {
     /// it](super::Options::of).
     pub fn is_aimed(self) -> bool {
         matches!(self, Self::TornWrite | Self::SnapshotCut)
+    }
+
+    /// Whether only runs of the [swarm](super::Options::swarm) have this fault.
+    pub fn is_of_swarm(self) -> bool {
+        matches!(
+            self,
+            Self::KillQuorum | Self::RestartAll | Self::Minority | Self::OneWayAll | Self::WallSkew
+        )
     }
 
     /// Whether the fault destroys data. All such faults of a run strike the same machine, so that a

@@ -19,6 +19,7 @@ use holdfast_wire::v1::TransferLeaderRequest;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::audit::Audit;
 use super::brakes::Brakes;
 use super::clock::HostClock;
 use super::disks::DATA;
@@ -106,6 +107,7 @@ pub(super) struct Machine {
     stop: Notify,
     hand_over: Notify,
     pub(super) brakes: Arc<Brakes>,
+    pub(super) audit: Arc<Audit>,
     writes: Arc<AtomicU64>,
     // Shared between the machine's tasks and the nemesis, which never run at the same time.
     state: Mutex<State>,
@@ -145,6 +147,7 @@ impl Machine {
             time: time.clone(),
             trace: trace.clone(),
             brakes: Arc::new(Brakes::new(time.clone())),
+            audit: Arc::new(Audit::new(seed, options)),
             writes: Arc::default(),
             stop: Notify::new(),
             hand_over: Notify::new(),
@@ -208,6 +211,11 @@ impl Machine {
         (state.zone, state.seeds) = (zone, seeds);
     }
 
+    /// From its next start on, the node asks `seeds` for a cluster while it is empty.
+    pub(super) fn set_seeds(&self, seeds: Vec<String>) {
+        self.state.lock().seeds = seeds;
+    }
+
     /// Takes the machine out of the cluster; no process may be running.
     pub(super) fn set_absent(&self) {
         self.state.lock().current = MachineState::Absent;
@@ -245,6 +253,7 @@ impl Machine {
         let mut state = self.state.lock();
         state.disk = empty_disk(&self.options);
         state.wipes += 1;
+        self.audit.forget();
     }
 
     /// Ends the process immediately; everything it wrote survives.
@@ -261,7 +270,10 @@ impl Machine {
         self.resume();
         let mut state = self.state.lock();
         state.disk = state.disk.crash(keep_percent, seed);
-        state.clock = Arc::new(SimClock::new(self.time.clone()));
+        let keeps_errors = self.options.keeps_clock_errors();
+        let clock =
+            if keeps_errors { state.clock.rebooted() } else { SimClock::new(self.time.clone()) };
+        state.clock = Arc::new(clock);
         state.current = MachineState::Down;
     }
 
@@ -277,6 +289,10 @@ impl Machine {
             state.runtime = Some(Handle::current());
             (state.boots, state.newest_version, state.disk.clone(), state.clock.clone())
         };
+        if self.options.audits_disks {
+            let audit = self.audit.clone();
+            disk.audit(move |disk, call| audit.before(disk, call));
+        }
         let entropy =
             Arc::new(SimEntropy::new(self.seed.wrapping_mul(1_000_003).wrapping_add(boot)));
         let etcd = || holdfast_etcd::adapter(&holdfast_etcd::Options::default());

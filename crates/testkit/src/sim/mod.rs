@@ -11,7 +11,10 @@
 //! * A run without traffic, or without the fault it was meant to have, has failed.
 //! Source: turmoil for network and time.
 
+mod audit;
+mod bootstrap;
 mod brakes;
+mod buggify;
 mod churn;
 mod clock;
 mod cluster;
@@ -23,6 +26,7 @@ mod disks;
 mod etcd;
 mod faults;
 mod idle;
+mod image;
 mod invariants;
 mod joint;
 mod leases;
@@ -44,6 +48,7 @@ mod scheduled;
 #[cfg(test)]
 mod shrinking;
 mod steps;
+mod swarm;
 mod system;
 mod trace;
 #[cfg(test)]

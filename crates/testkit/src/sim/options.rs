@@ -45,9 +45,9 @@ const TURNOVER_PERCENT: u8 = 20;
 /// Percentage of these runs that begin with a single node.
 const GROWTH_PERCENT: u8 = 40;
 /// Interval of the comparisons in half of the later seeds.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const FINE_TICK: Duration = Duration::from_millis(1);
-const COARSE_TICK: Duration = Duration::from_millis(4);
+pub(super) const COARSE_TICK: Duration = Duration::from_millis(4);
 
 /// From this seed on, harsh runs also differ in what those of earlier seeds have in common; see
 /// [`Options::varied`]. Tests replay some of the seeds before it.
@@ -128,6 +128,23 @@ pub struct Options {
     pub is_squeezed: bool,
     /// Time within which the nodes compare the replicas of each range; zero = never.
     pub check_interval: Duration,
+    /// Whether syncs take time, and power-cut images of the disks are checked: for the votes and
+    /// entries that replicas have promised, and for a recovery without damage.
+    pub audits_disks: bool,
+    /// Whether nodes are paused or lose power at rare states, and tasks stall between a read and
+    /// the write that depends on it.
+    pub is_buggified: bool,
+    /// Whether the buffer of a watch holds a single revision.
+    pub has_tiny_watch_buffers: bool,
+    /// Whether nodes are killed, lose power or are cut off during the bootstrap.
+    pub has_bootstrap_faults: bool,
+    /// Whether a founder loses its disk at the end of the run, and is told to bootstrap again.
+    pub repeats_bootstrap: bool,
+    /// Whether [`FaultKind::ClockRate`] sets all clocks to the lowest or the highest rate.
+    pub has_extreme_clocks: bool,
+    /// Whether the run is one of many short ones: it need not meet any of its faults, has few idle
+    /// ranges, and does not watch a calm cluster for minutes.
+    pub is_brief: bool,
     /// Step of simulated time.
     pub tick: Duration,
     /// Whether the trace's hash covers the network's segments.
@@ -159,7 +176,7 @@ impl Options {
         if seed < VARIED_FROM { options } else { options.varied(seed) }
     }
 
-    fn varied(self, seed: u64) -> Self {
+    pub(super) fn varied(self, seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x0d1f_fe12);
         let has_absences = random.chance(50) && self.is_enduring;
         let options = if has_absences { self.with_long_absences() } else { self };
@@ -210,7 +227,7 @@ impl Options {
 
     /// Ends processes under transactions, retries and compactions. Everything that could delay the
     /// next leaders for another reason is left out.
-    fn with_kills(self) -> Self {
+    pub(super) fn with_kills(self) -> Self {
         use FaultKind::{Kill, KillInRecovery, KillLeader, PowerCut, PowerCutAll};
         Self {
             nodes: 3,
@@ -230,7 +247,7 @@ impl Options {
 
     /// Lets nodes join, leave and be replaced. No fault destroys data then: each replacement costs
     /// a copy of it already.
-    fn with_turnover(mut self, random: &mut Random) -> Self {
+    pub(super) fn with_turnover(mut self, random: &mut Random) -> Self {
         let is_single = random.chance(GROWTH_PERCENT);
         self.faults.retain(|kind| !kind.is_destructive() && !kind.is_aimed());
         self.faults.push(FaultKind::Kill);
@@ -245,7 +262,7 @@ impl Options {
     }
 
     /// Makes journal writes span many sectors, and cuts the power during some of them.
-    fn with_large_writes(self) -> Self {
+    pub(super) fn with_large_writes(self) -> Self {
         Self {
             workloads: vec![Kind::Registers, Kind::Batches],
             pause_max: Duration::from_millis(20),
@@ -257,7 +274,7 @@ impl Options {
     /// Makes the log exceed its retention within seconds, with snapshots that take about as long
     /// and are sometimes interrupted. There are few but large values, so that the files of a
     /// snapshot still exist after the interruption.
-    fn with_slow_snapshots(self) -> Self {
+    pub(super) fn with_slow_snapshots(self) -> Self {
         Self {
             ranges: 1,
             processes: 1,
@@ -273,7 +290,7 @@ impl Options {
 
     /// Makes faults last for minutes, so that a client stuck at a bad node is not rescued by their
     /// end.
-    fn with_enduring_faults(self) -> Self {
+    pub(super) fn with_enduring_faults(self) -> Self {
         use FaultKind::{ClientCut, DiskFull, HungDisk, Isolate, Pause};
         Self {
             nodes: 3,
@@ -303,7 +320,7 @@ impl Options {
 
     /// Writes much to few ranges and retains little of the log, so that followers that were down
     /// need a snapshot.
-    fn with_snapshots(self, ranges_max: u32) -> Self {
+    pub(super) fn with_snapshots(self, ranges_max: u32) -> Self {
         Self {
             ranges: self.ranges.min(ranges_max),
             workloads: vec![Kind::Registers, Kind::Counters, Kind::Batches],
@@ -317,7 +334,7 @@ impl Options {
         }
     }
 
-    fn drawn(seed: u64) -> Self {
+    pub(super) fn drawn(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x0b71_0e55);
         let nodes = [3, 3, 3, 3, 5, 5, 4, 7][random.below(8) as usize];
         Self {
@@ -353,6 +370,13 @@ impl Options {
             value_bytes: 4 << random.below(8),
             is_squeezed: false,
             check_interval: Duration::ZERO,
+            audits_disks: false,
+            is_buggified: false,
+            has_tiny_watch_buffers: false,
+            has_bootstrap_faults: false,
+            repeats_bootstrap: false,
+            has_extreme_clocks: false,
+            is_brief: false,
             tick: if seed < COARSE_FROM { FINE_TICK } else { COARSE_TICK },
             is_deep: false,
         }
@@ -414,7 +438,7 @@ fn with_traffic(mut kinds: Vec<Kind>) -> Vec<Kind> {
 
 /// Returns the kinds of faults that any run may have.
 fn usual_faults() -> Vec<FaultKind> {
-    FaultKind::ALL.iter().copied().filter(|kind| !kind.is_aimed()).collect()
+    FaultKind::ALL.iter().copied().filter(|kind| !kind.is_aimed() && !kind.is_of_swarm()).collect()
 }
 
 /// Returns a random half of `all`, or all of them if the half is empty.

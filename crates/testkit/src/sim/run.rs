@@ -146,7 +146,7 @@ impl Storm {
 
     fn lack_of_evidence(&self) -> Option<Violation> {
         let has_storm = !self.options.faults.is_empty() && self.options.kill_in_move.is_none();
-        if has_storm && self.nemesis.struck().is_empty() {
+        if has_storm && !self.options.is_brief && self.nemesis.struck().is_empty() {
             return Some(Violation("no evidence: no fault was installed".into()));
         }
         None
@@ -157,7 +157,12 @@ impl Storm {
         let has_turnover = self.options.spares > 0;
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
+        self.nemesis.prepare_clocks(cluster, self.options.has_extreme_clocks);
+        if self.options.has_bootstrap_faults {
+            super::bootstrap::disturb(cluster, self.seed);
+        }
         found(cluster, &self.trace, self.options.ranges)?;
+        super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
         load.begin(cluster, self.options.clients);
         let has_churn = self.options.has_churn;
@@ -202,6 +207,7 @@ impl Storm {
         } else if options.faults.is_empty() {
             cluster.run_for(options.storm)?;
         } else {
+            cluster.run_for(options.calm_margin())?;
             nemesis.rage(cluster, options.storm, |cluster, nemesis| {
                 if let Some(turnover) = &mut turnover {
                     turnover.look(cluster, nemesis, invariants)?;
@@ -213,6 +219,7 @@ impl Storm {
             })?;
         }
         self.heal(cluster)?;
+        cluster.run_for(self.options.calm_margin())?;
         if let Some(turnover) = &mut turnover {
             turnover.finish(cluster, &mut self.invariants)?;
         }
@@ -227,6 +234,9 @@ impl Storm {
         // A damaged replica on a node that answers keeps its range awake.
         if self.options.must_rest && !out.contains(&true) {
             super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
+        }
+        if self.options.repeats_bootstrap && !out.contains(&true) {
+            super::bootstrap::repeat_on_wiped_founder(cluster, self.seed)?;
         }
         turnover.map_or(Ok(()), |turnover| turnover.stay_calm(cluster, &mut self.invariants))
     }

@@ -31,6 +31,7 @@ struct Inner {
     hash: Xxh3,
     events: u64,
     is_deep: bool,
+    hosts: Arc<Mutex<Hosts>>,
 }
 
 impl fmt::Debug for Trace {
@@ -64,6 +65,15 @@ impl Trace {
         }
     }
 
+    /// Returns the index of the machine whose code is running; `None` for a client, and between the
+    /// steps of the simulation.
+    pub(super) fn running_machine(&self) -> Option<usize> {
+        let inner = self.0.lock();
+        let hosts = inner.hosts.lock();
+        let name = hosts.names.get(hosts.entered.last()?)?;
+        name.strip_prefix('n')?.parse::<usize>().ok()?.checked_sub(1)
+    }
+
     /// Returns the lines so far.
     pub fn lines(&self) -> Vec<String> {
         self.0.lock().lines.clone()
@@ -83,7 +93,8 @@ impl Trace {
     /// hash covers the network too.
     pub(super) fn listen<T>(&self, is_deep: bool, f: impl FnOnce() -> T) -> T {
         self.0.lock().is_deep = is_deep;
-        let ear = Ear { trace: self.clone(), next: AtomicU64::new(1), hosts: <_>::default() };
+        let hosts = self.0.lock().hosts.clone();
+        let ear = Ear { trace: self.clone(), next: AtomicU64::new(1), hosts };
         tracing::subscriber::with_default(ear, f)
     }
 }
@@ -100,7 +111,7 @@ impl Inner {
 struct Ear {
     trace: Trace,
     next: AtomicU64,
-    hosts: Mutex<Hosts>,
+    hosts: Arc<Mutex<Hosts>>,
 }
 
 /// Names of the running hosts: turmoil runs a host inside a span that carries its name.

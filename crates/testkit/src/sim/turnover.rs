@@ -47,6 +47,8 @@ const DOWN_MAX_MS: u64 = 3_000;
 const SETTLING_MAX: Duration = Duration::from_secs(1_200);
 /// Time for which nothing may move then.
 const QUIET: Duration = Duration::from_secs(60);
+/// The same in a brief run: a few rounds of the driver.
+const QUIET_BRIEF: Duration = Duration::from_secs(4);
 /// Time for which no members may change at the very end, after a keyspace was created.
 const CALM: Duration = Duration::from_secs(600);
 /// Longest time until that keyspace exists.
@@ -117,6 +119,8 @@ pub(super) struct Turnover {
     may_lose: bool,
     /// That voter, while it is down.
     loss: Option<Loss>,
+    /// Whether the run ends soon after the last move.
+    is_brief: bool,
 }
 
 impl Turnover {
@@ -163,6 +167,7 @@ impl Turnover {
             has_room: !options.faults.contains(&FaultKind::DiskFull),
             may_lose: !options.faults.is_empty(),
             loss: None,
+            is_brief: options.is_brief,
         }
     }
 
@@ -190,7 +195,8 @@ impl Turnover {
         let end = cluster.elapsed() + SETTLING_MAX;
         let mut quiet_since = cluster.elapsed();
         let mut before = BTreeMap::new();
-        while cluster.elapsed() < quiet_since + QUIET {
+        let quiet = if self.is_brief { QUIET_BRIEF } else { QUIET };
+        while cluster.elapsed() < quiet_since + quiet {
             if cluster.elapsed() >= end {
                 let why = self.unrest.as_deref().unwrap_or("members change again and again");
                 return Err(Violation(format!("the cluster does not become calm: {why}")));
@@ -223,6 +229,9 @@ impl Turnover {
         cluster: &mut Cluster,
         invariants: &mut Invariants,
     ) -> Result<(), Violation> {
+        if self.is_brief {
+            return Ok(());
+        }
         // Clients may have dropped keyspaces since the cluster was calm.
         self.may_lose = false;
         self.finish(cluster, invariants)?;

@@ -6,6 +6,9 @@
 
 mod actions;
 mod aimed;
+mod clocks;
+mod many;
+mod points;
 mod strikes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -133,6 +136,10 @@ pub struct Nemesis {
     recovery: Option<Recovery>,
     /// Whether the next fault waits until all replicas have caught up.
     waits_for_all: bool,
+    /// Whether clocks run at the lowest or the highest rate only.
+    has_extreme_clocks: bool,
+    /// The error of wall clocks that is still to be corrected.
+    skew: Option<clocks::Skew>,
 }
 
 impl Nemesis {
@@ -158,6 +165,8 @@ impl Nemesis {
             over: Duration::ZERO,
             recovery: None,
             waits_for_all: false,
+            has_extreme_clocks: false,
+            skew: None,
         }
     }
 
@@ -237,7 +246,7 @@ impl Nemesis {
                     self.strike(cluster, self.kinds[index]);
                 }
             }
-            cluster.step()?;
+            self.step_with_points(cluster)?;
             if let Some(recovery) = &mut self.recovery {
                 recovery.look(cluster)?;
             }
@@ -258,6 +267,7 @@ impl Nemesis {
                 action => self.perform(cluster, fault, action)?,
             }
         }
+        self.correct_skew(cluster);
         self.links.clear();
         cluster.repair_links();
         for machine in 0..cluster.nodes() {

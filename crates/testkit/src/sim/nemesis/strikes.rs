@@ -45,6 +45,11 @@ impl Nemesis {
             | FaultKind::OneWay
             | FaultKind::Hold
             | FaultKind::ClientCut => self.part(cluster, fault, kind),
+            FaultKind::Minority | FaultKind::OneWayAll => self.part_for_long(cluster, fault, kind),
+            FaultKind::KillQuorum => self.kill_quorum(cluster, fault, free),
+            FaultKind::RestartAll => self.restart_all(cluster, fault, &free),
+            FaultKind::WallSkew => self.correct_skew(cluster),
+            FaultKind::ClockRate if self.has_extreme_clocks => self.set_extreme_rates(cluster),
             FaultKind::Flap => self.flap(cluster, fault),
             FaultKind::Latency => self.slow_link(cluster, fault),
             FaultKind::PowerCutAll => self.fell_all(cluster, fault),
@@ -102,13 +107,19 @@ impl Nemesis {
         }
     }
 
-    fn plan_within(&mut self, cluster: &Cluster, fault: u64, max_ms: u64, action: Action) -> bool {
+    pub(super) fn plan_within(
+        &mut self,
+        cluster: &Cluster,
+        fault: u64,
+        max_ms: u64,
+        action: Action,
+    ) -> bool {
         let later = self.below_ms(max_ms);
         self.plan(cluster, fault, later, action);
         true
     }
 
-    fn shuffled(&mut self, cluster: &Cluster) -> Vec<usize> {
+    pub(super) fn shuffled(&mut self, cluster: &Cluster) -> Vec<usize> {
         let mut machines: Vec<usize> = (0..cluster.nodes()).collect();
         for i in (1..machines.len()).rev() {
             machines.swap(i, self.random.below(i as u64 + 1) as usize);
@@ -245,7 +256,7 @@ impl Nemesis {
         true
     }
 
-    fn restart(&mut self, cluster: &mut Cluster, fault: u64, machine: usize) -> bool {
+    pub(super) fn restart(&mut self, cluster: &mut Cluster, fault: u64, machine: usize) -> bool {
         cluster.ask_to_stop(machine);
         let boots = cluster.boots(machine);
         let until = cluster.elapsed() + STOP_MAX;
@@ -334,6 +345,7 @@ impl Nemesis {
         if kind.is_destructive() {
             self.is_damaged = true;
         }
+        cluster.machine(machine).audit.note_fault(kind);
         cluster.excuse(machine, true);
         if matches!(kind, FaultKind::BitFlip | FaultKind::BadSector) {
             let damage = disks::damage(kind, &disk, &mut self.random);

@@ -1,0 +1,344 @@
+//! Checks durability on each machine by itself, because replication hides its absence from clients.
+//!
+//! * When a replica sends a vote or acknowledges entries, a power cut must leave them on its disk.
+//! * A power cut at any disk operation must leave an [image](super::image) that recovers without
+//!   damage, and keeps the promises made until then.
+//! * No replica is retired unless a fault has damaged its disk.
+//!
+//! An image costs as much CPU time as dozens of requests, so images are sampled: the more
+//! often a kind of event has occurred, the less likely it gets one.
+//!
+//! Source: the storage checker of TigerBeetle's VOPR.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_env::marks;
+use holdfast_env::sim::{Call, Operation, Random, SimDisk};
+use holdfast_journal::{GroupId, JournalOptions};
+use holdfast_replica::promises::{self, Observing, Promise};
+use parking_lot::Mutex;
+
+use super::cluster::Violation;
+use super::disks::DATA;
+use super::faults::FaultKind;
+use super::image::{Image, directory_of};
+use super::machine::Machine;
+use super::options::Options;
+use super::trace::Trace;
+
+/// Percentages of the unsynced sectors and directory entries that an image keeps.
+const KEEP_PERCENTS: [u8; 4] = [0, 50, 50, 90];
+/// The n-th disk operation of a kind gets an image with a probability of one in n times this.
+/// Promises, of which there are only two kinds, get one with a probability of one in n.
+const CALL_PERIOD: u64 = 5;
+/// Of the events of one kind, at least one in this many gets an image.
+const PERIOD_MAX: u64 = 1_000;
+/// Number of promises that are all checked after a sync has failed.
+const CHECKS_AFTER_FAILURE: u32 = 4;
+
+/// A kind of event; each is sampled by itself.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Vote,
+    Acknowledgement,
+    /// An operation on a file with this extension, and the operation before it.
+    Call(Operation, Option<OsString>, Option<Operation>),
+}
+
+/// The audit of one machine's disk.
+pub(super) struct Audit {
+    journal: JournalOptions,
+    // Shared between the machine's tasks and the nemesis, which never run at the same time.
+    state: Mutex<State>,
+}
+
+struct State {
+    random: Random,
+    counts: BTreeMap<Event, u64>,
+    last_operation: Option<Operation>,
+    /// The last promise of each replica, by whether it is a vote.
+    promises: BTreeMap<(GroupId, bool), Promise>,
+    /// Directories of replicas whose destruction has begun, which releases them from everything.
+    removed: BTreeSet<PathBuf>,
+    /// Directories of replicas that have received parts of a snapshot.
+    with_snapshot: BTreeSet<PathBuf>,
+    /// Whether a fault may have destroyed data.
+    is_damaged: bool,
+    /// Whether a fault may have made intact data unreadable.
+    had_errors: bool,
+    /// The failed syncs of the present disk that are known, and the checks still due after them.
+    failures: (u64, u32),
+    violation: Option<String>,
+}
+
+/// Has the promises of all replicas checked against the disks of their machines.
+pub(super) fn observe(machines: &[Arc<Machine>], trace: &Trace) -> Observing {
+    let machines = machines.to_vec();
+    let trace = trace.clone();
+    promises::observe(move |group, promise| {
+        if let Some(machine) = trace.running_machine().and_then(|index| machines.get(index)) {
+            machine.audit.promised(&machine.disk(), group, promise);
+        }
+    })
+}
+
+/// Returns the first violation on a machine.
+pub(super) fn verdict(machine: &Machine) -> Result<(), Violation> {
+    let mut state = machine.audit.state.lock();
+    let violation = state.violation.take().or_else(|| state.needless_retirement(machine));
+    violation.map_or(Ok(()), |text| Err(Violation(format!("{}: {text}", machine.name))))
+}
+
+impl Audit {
+    pub(super) fn new(seed: u64, options: &Options) -> Self {
+        let journal = JournalOptions {
+            segment_bytes: options.segment_bytes,
+            limit_bytes: options.segments_max * options.segment_bytes,
+            queue_bytes_max: options.segment_bytes,
+            ..JournalOptions::default()
+        };
+        let state = State {
+            random: Random::new(seed ^ 0xa0d1),
+            counts: BTreeMap::new(),
+            last_operation: None,
+            promises: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            with_snapshot: BTreeSet::new(),
+            is_damaged: false,
+            had_errors: false,
+            failures: (0, 0),
+            violation: None,
+        };
+        Self { journal, state: Mutex::new(state) }
+    }
+
+    /// Notes that the disk is about to get a fault.
+    pub(super) fn note_fault(&self, kind: FaultKind) {
+        let mut state = self.state.lock();
+        state.is_damaged |= kind.is_destructive();
+        state.had_errors |= kind == FaultKind::DiskError;
+    }
+
+    /// Forgets the promises of a disk that was replaced.
+    pub(super) fn forget(&self) {
+        self.state.lock().promises.clear();
+    }
+
+    /// Checks a promise against the disk without its unsynced data.
+    fn promised(&self, disk: &SimDisk, group: GroupId, promise: Promise) {
+        let mut state = self.state.lock();
+        let is_vote = matches!(promise, Promise::Vote { .. });
+        let is_known = state.promises.insert((group, is_vote), promise) == Some(promise);
+        if is_known || !state.is_auditable() {
+            return;
+        }
+        let event = if is_vote { Event::Vote } else { Event::Acknowledgement };
+        if state.follows_failure(disk) || state.samples(event, 1) {
+            let checked = marks::muted(|| {
+                state.check_promises(&Image::recover(disk.image(0, 0), &self.journal)?)
+            });
+            state.violation = checked.err().map(|why| format!("after a power cut now, {why}"));
+        }
+    }
+
+    /// Sometimes checks the image that a power cut before `call` would leave.
+    pub(super) fn before(&self, disk: &SimDisk, call: Call<'_>) {
+        if !call.operation.is_mutating() {
+            return;
+        }
+        let mut state = self.state.lock();
+        let touched = state.note_call(call);
+        let previous = state.last_operation.replace(call.operation);
+        let event = Event::Call(call.operation, call.path.extension().map(class_of), previous);
+        if !state.is_auditable() || state.promises.is_empty() || !state.samples(event, CALL_PERIOD)
+        {
+            return;
+        }
+        let keep = KEEP_PERCENTS[state.random.below(KEEP_PERCENTS.len() as u64) as usize];
+        let image = disk.image(keep, state.random.u64());
+        let checked = marks::muted(|| {
+            let image = Image::recover(image, &self.journal)?;
+            state.check_promises(&image)?;
+            state.check_replicas(&image, touched.as_deref())
+        });
+        state.violation = checked.err().map(|why| {
+            let (operation, path) = (call.operation, call.path.display());
+            format!("after a power cut before {operation:?} of {path} ({keep} % kept), {why}")
+        });
+    }
+}
+
+/// Returns a file extension without the number that some contain.
+fn class_of(extension: &std::ffi::OsStr) -> OsString {
+    extension.to_string_lossy().chars().take(3).collect::<String>().into()
+}
+
+impl State {
+    fn is_auditable(&self) -> bool {
+        !self.is_damaged && self.violation.is_none()
+    }
+
+    /// Whether this event gets an image: the n-th of its kind with a probability of 1/(n × `period`).
+    fn samples(&mut self, event: Event, period: u64) -> bool {
+        let count = self.counts.entry(event).or_default();
+        *count = (*count + period).min(PERIOD_MAX);
+        self.random.below(*count) == 0
+    }
+
+    /// Whether a sync has failed a moment ago. Later writes to the same pages hide what it lost.
+    fn follows_failure(&mut self, disk: &SimDisk) -> bool {
+        let failed = disk.counters().failed_syncs;
+        let (known, due) = self.failures;
+        let due = if failed > known { CHECKS_AFTER_FAILURE } else { due };
+        self.failures = (failed, due.saturating_sub(1));
+        due > 0
+    }
+
+    /// Notes what a call does to a replica; returns the directory of the replica that it concerns.
+    fn note_call(&mut self, call: Call<'_>) -> Option<PathBuf> {
+        let ranges = Path::new(DATA).join("ranges");
+        let directory = ranges.join(call.path.strip_prefix(&ranges).ok()?.components().next()?);
+        if let Some(owner) = holdfast_lsm::staged_for(&directory) {
+            self.with_snapshot.insert(owner.clone());
+            return Some(owner);
+        }
+        if call.operation == Operation::Rename && call.path == directory {
+            self.removed.insert(directory.clone());
+        }
+        Some(directory)
+    }
+
+    fn is_removed(&self, group: GroupId) -> bool {
+        self.removed.contains(&directory_of(group))
+    }
+
+    fn check_promises(&self, image: &Image) -> Result<(), String> {
+        for (&(group, _), &promise) in &self.promises {
+            if promise.is_kept_by(&image.journal, group) || self.is_removed(group) {
+                continue;
+            }
+            // After a snapshot, the engine alone holds the entries.
+            if let Promise::Entry(entry) = promise
+                && self.with_snapshot.contains(&directory_of(group))
+                && image.applied(group)? >= entry.index
+            {
+                continue;
+            }
+            return Err(format!("{group} has lost what it promised: {promise:?}"));
+        }
+        Ok(())
+    }
+
+    /// Checks the replica in the directory `touched`, or all if there is none.
+    fn check_replicas(&self, image: &Image, touched: Option<&Path>) -> Result<(), String> {
+        for group in image.journal.groups() {
+            let directory = directory_of(group);
+            if !self.is_removed(group) && touched.is_none_or(|touched| touched == directory) {
+                image.check_replica(group, self.with_snapshot.contains(&directory))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn needless_retirement(&self, machine: &Machine) -> Option<String> {
+        if self.is_damaged || self.had_errors {
+            return None;
+        }
+        let retired = machine.node()?.registry().retired();
+        let (group, reason) = retired.into_iter().find(|(group, _)| !self.is_removed(*group))?;
+        // Without power, everything fails until the process is stopped.
+        let has_power = !machine.disk().is_cut();
+        has_power.then(|| format!("{group} is retired although its disk is intact: {reason}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use holdfast_env::sim::{Effect, Fault};
+
+    use super::*;
+    use crate::sim::cluster::Cluster;
+    use crate::sim::load::KEYSPACE;
+    use crate::sim::run::found;
+    use crate::sim::scheduled::scheduled;
+
+    /// Returns the verdict on three seconds of writes after `harm`, of which the audit is not told.
+    fn after(harm: fn(&mut Cluster)) -> Result<(), String> {
+        let options = Options {
+            ranges: 1,
+            audits_disks: true,
+            is_brief: true,
+            memtable_bytes: 16 << 10,
+            segment_bytes: 256 << 10,
+            tick: Duration::from_millis(4),
+            ..Options::calm(1)
+        };
+        let (verdict, _) = scheduled(1, options, move |cluster| {
+            found(cluster, &Trace::default(), 1)?;
+            harm(cluster);
+            cluster.run_client("writer", Duration::from_secs(4), |client| async move {
+                let client = client.keyspace(KEYSPACE);
+                for key in 0..100 {
+                    let _ = client.put(key.to_string(), vec![7; 2 << 10]).await;
+                }
+            });
+            cluster.run_for(Duration::from_secs(3))
+        });
+        verdict.map_err(|Violation(text)| text)
+    }
+
+    fn lie(cluster: &Cluster, operation: Operation, directory: &'static str) {
+        let is_below = move |path: &Path| path.starts_with(Path::new(DATA).join(directory));
+        let fault = Fault::new(operation, Effect::SyncLies).on(is_below).forever();
+        (0..cluster.nodes()).for_each(|machine| _ = cluster.disk(machine).inject(fault.clone()));
+    }
+
+    #[test]
+    fn honest_disks_pass_the_audit() {
+        assert_eq!(after(|_| {}), Ok(()));
+    }
+
+    #[test]
+    fn acknowledged_entry_that_is_not_durable_is_noticed() {
+        let why = after(|cluster| lie(cluster, Operation::Sync, "journal")).unwrap_err();
+        assert!(why.contains("has lost what it promised: Entry"), "{why}");
+    }
+
+    #[test]
+    fn vote_that_is_not_durable_is_noticed() {
+        let why = after(|cluster| {
+            cluster.run_for(Duration::from_secs(1)).unwrap();
+            lie(cluster, Operation::Sync, "journal");
+            for machine in 0..cluster.nodes() {
+                // The first vote from now on gets an image.
+                cluster.machine(machine).audit.state.lock().counts.remove(&Event::Vote);
+            }
+            let leader = (0..3).find(|machine| cluster.led_by(*machine) > 0).unwrap();
+            cluster.hand_over(leader);
+            let Violation(why) = cluster.run_for(Duration::from_secs(1)).unwrap_err();
+            assert!(why.contains("has lost what it promised: Vote"), "{why}");
+        });
+        assert!(why.is_err());
+    }
+
+    #[test]
+    fn engine_that_would_not_recover_is_noticed() {
+        let why = after(|cluster| lie(cluster, Operation::Sync, "ranges")).unwrap_err();
+        assert!(why.contains("the engine of") && why.contains("is damaged"), "{why}");
+    }
+
+    #[test]
+    fn replica_that_is_retired_without_damage_is_noticed() {
+        let why = after(|cluster| {
+            let hosted = cluster.node(0).unwrap().registry().hosted();
+            hosted.values().for_each(|hosted| hosted.replica.report_damage("for no reason"));
+        });
+        let why = why.unwrap_err();
+        assert!(why.contains("is retired although its disk is intact"), "{why}");
+    }
+}

@@ -1,0 +1,141 @@
+//! Decides what happens at the [points](holdfast_env::buggify) that nodes pass.
+//!
+//! Each run enables its own random half of the points, and each of those fires a few times at most,
+//! so that frequent points do not crowd out rare ones.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::buggify::{Simulator, Variant};
+use holdfast_env::marks::Mark;
+use holdfast_env::sim::Random;
+
+use super::machine::Machine;
+use super::options::Options;
+use super::trace::Trace;
+
+/// Percentage of the points that a run enables.
+const ENABLED_PERCENT: u8 = 50;
+/// Probability that an enabled point fires when it is passed.
+const FIRING_PERCENT: u8 = 30;
+/// Maximum number of faults at one rare state in a run.
+const FAULTS_MAX: u32 = 2;
+/// Maximum number of stalls at one point in a run.
+const STALLS_MAX: u32 = 6;
+/// Longest pause or stall, in milliseconds: longer than an election takes.
+const DELAY_MAX_MS: u64 = 5_000;
+
+/// A fault that has begun at a point; the nemesis must end it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hit {
+    /// The process is paused for this long.
+    Pause(Duration),
+    /// The disk has lost power, and the process can no longer use the network.
+    PowerCut,
+}
+
+/// The decisions of a run.
+pub(super) struct Buggify {
+    is_on: bool,
+    has_slow_syncs: bool,
+    has_tiny_watch_buffers: bool,
+    is_brief: bool,
+    machines: Vec<Arc<Machine>>,
+    trace: Trace,
+    state: RefCell<State>,
+}
+
+struct State {
+    random: Random,
+    /// The number of times that each point may still fire.
+    left: BTreeMap<&'static str, u32>,
+    /// The machines that may be disturbed now.
+    exposed: Vec<usize>,
+    hits: Vec<(usize, Hit)>,
+}
+
+impl Buggify {
+    pub(super) fn new(
+        seed: u64,
+        options: &Options,
+        machines: &[Arc<Machine>],
+        trace: &Trace,
+    ) -> Self {
+        let random = Random::new(seed ^ 0xb0_661f);
+        let state = State { random, left: BTreeMap::new(), exposed: Vec::new(), hits: Vec::new() };
+        Self {
+            is_on: options.is_buggified,
+            has_slow_syncs: options.audits_disks,
+            has_tiny_watch_buffers: options.has_tiny_watch_buffers,
+            is_brief: options.is_brief,
+            machines: machines.to_vec(),
+            trace: trace.clone(),
+            state: RefCell::new(state),
+        }
+    }
+
+    /// Lets points fire on `machines`, if the run is buggified, until [`Buggify::take_hits`].
+    pub(super) fn expose(&self, machines: impl Iterator<Item = usize>) {
+        if self.is_on {
+            self.state.borrow_mut().exposed.extend(machines);
+        }
+    }
+
+    /// Returns the faults that have begun, and lets no further point fire.
+    pub(super) fn take_hits(&self) -> Vec<(usize, Hit)> {
+        let mut state = self.state.borrow_mut();
+        state.exposed.clear();
+        std::mem::take(&mut state.hits)
+    }
+
+    /// Returns the running machine and a random delay if `point` fires now.
+    fn fires(&self, point: &'static str, times_max: u32) -> Option<(usize, Duration)> {
+        let State { random, left, exposed, .. } = &mut *self.state.borrow_mut();
+        if exposed.is_empty() {
+            return None;
+        }
+        let machine = self.trace.running_machine().filter(|machine| exposed.contains(machine))?;
+        let drawn = || if random.chance(ENABLED_PERCENT) { times_max } else { 0 };
+        let left = left.entry(point).or_insert_with(drawn);
+        if *left == 0 || !random.chance(FIRING_PERCENT) {
+            return None;
+        }
+        *left -= 1;
+        Some((machine, Duration::from_millis(1 + random.below(DELAY_MAX_MS))))
+    }
+}
+
+impl Simulator for Buggify {
+    fn passes(&self, mark: Mark) {
+        let Some((index, delay)) = self.fires(mark.name, FAULTS_MAX) else { return };
+        let mut state = self.state.borrow_mut();
+        let machine = &self.machines[index];
+        let hit = if state.random.chance(50) { Hit::Pause(delay) } else { Hit::PowerCut };
+        self.trace.say(&machine.name, format_args!("{hit:?} at \"{}\"", mark.name));
+        if hit == Hit::PowerCut {
+            machine.disk().cut_power();
+            machine.pause(Duration::ZERO);
+        } else {
+            machine.pause(delay);
+        }
+        state.exposed.retain(|exposed| *exposed != index);
+        state.hits.push((index, hit));
+    }
+
+    fn delay(&self, point: &'static str) -> Option<Duration> {
+        let (machine, delay) = self.fires(point, STALLS_MAX)?;
+        let name = &self.machines[machine].name;
+        self.trace.say(name, format_args!("stalls for {delay:?} at \"{point}\""));
+        Some(delay)
+    }
+
+    fn chooses(&self, variant: Variant) -> bool {
+        match variant {
+            Variant::SlowSync => self.has_slow_syncs,
+            Variant::TinyWatchBuffer => self.has_tiny_watch_buffers,
+            Variant::SmallDefaultKeyspace => self.is_brief,
+        }
+    }
+}

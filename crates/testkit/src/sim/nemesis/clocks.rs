@@ -1,0 +1,78 @@
+//! Clock errors that are there from the start of a run, and those that affect all machines.
+
+use std::time::Duration;
+
+use super::super::cluster::Cluster;
+use super::super::faults::FaultKind;
+use super::Nemesis;
+
+/// Errors of a wall clock in seconds: a second, an hour and a year.
+const SKEWS_SECONDS: [u64; 3] = [1, 3_600, 365 * 86_400];
+/// The lowest and the highest rate of a clock, in thousandths.
+const RATES_PERMILLE: [u32; 2] = [900, 1_100];
+
+/// An error of some wall clocks.
+#[derive(Debug)]
+pub(super) struct Skew {
+    machines: Vec<usize>,
+    by: Duration,
+    is_ahead: bool,
+}
+
+impl Skew {
+    fn apply(&self, cluster: &Cluster) {
+        let direction = if self.is_ahead { "ahead" } else { "back" };
+        for machine in &self.machines {
+            cluster.say(format_args!("clock of n{} steps {direction} {:?}", machine + 1, self.by));
+            let clock = cluster.clock(*machine);
+            if self.is_ahead {
+                clock.jump_wall_ahead(self.by)
+            } else {
+                clock.jump_wall_back(self.by)
+            }
+        }
+    }
+}
+
+impl Nemesis {
+    /// Gives the clocks the errors that they have before the bootstrap.
+    pub(in crate::sim) fn prepare_clocks(&mut self, cluster: &Cluster, are_extreme: bool) {
+        self.has_extreme_clocks = are_extreme;
+        if are_extreme && self.kinds.contains(&FaultKind::ClockRate) {
+            self.set_extreme_rates(cluster);
+        }
+        if !self.kinds.contains(&FaultKind::WallSkew) {
+            return;
+        }
+        let by = Duration::from_secs(SKEWS_SECONDS[self.random.below(3) as usize]);
+        let mut machines = self.shuffled(cluster);
+        let is_single = self.random.chance(50);
+        if is_single {
+            machines.truncate(1);
+        }
+        // Clocks that are all behind are never corrected. If they all stepped ahead just before a
+        // restart of the cluster, no node could tell that from an outage of the same length.
+        let is_ahead = self.random.chance(if is_single { 50 } else { 80 });
+        let skew = Skew { machines, by, is_ahead };
+        skew.apply(cluster);
+        self.note(cluster, 0, FaultKind::WallSkew);
+        self.skew = (is_single || is_ahead).then_some(skew);
+    }
+
+    /// Steps the skewed clocks to the right time; returns whether there were any.
+    pub(super) fn correct_skew(&mut self, cluster: &Cluster) -> bool {
+        let Some(skew) = self.skew.take() else { return false };
+        Skew { is_ahead: !skew.is_ahead, ..skew }.apply(cluster);
+        true
+    }
+
+    /// Makes every clock run at the lowest or the highest rate.
+    pub(super) fn set_extreme_rates(&mut self, cluster: &Cluster) -> bool {
+        for machine in 0..cluster.nodes() {
+            let rate = RATES_PERMILLE[self.random.below(2) as usize];
+            cluster.say(format_args!("clock of n{} at {rate} per mille", machine + 1));
+            cluster.clock(machine).set_rate(rate);
+        }
+        true
+    }
+}
