@@ -108,7 +108,7 @@ simulate: ## one seed on simulated network, time and disks, with its trace: make
 
 campaign: ## many seeds; what fails is kept in target/simulate (RUNS= SEED=first SECONDS_EACH=)
 	@$(PROGRAMS)
-	@$(PROGRAM)/simulate campaign $(or $(RUNS),200) $(or $(SEED),1000) $(SECONDS_EACH)
+	@$(PROGRAM)/simulate campaign $(or $(RUNS),2000) $(or $(SEED),1000) $(SECONDS_EACH)
 
 leases: ## no stale read under wrong clocks, pauses, restarts (SCHEDULES= SEED=first)
 	@$(PROGRAMS)
@@ -157,11 +157,12 @@ score: ## the scorecard, all of it or PARTS="torture leases …", written to tes
 	@$(PROGRAMS)
 	@$(PROGRAM)/score --seed $(or $(SEED),1) $(PARTS)
 
-defects: ## every seeded defect under the scenario that is to catch it, or SEEDS=20 random ones
-	@CARGO="$(CARGO)" tests/campaigns/defects/run $(if $(SEEDS),--random $(SEEDS)) $(NAMES)
+defects: ## every seeded defect under the scenario that is to catch it, or SEEDS=1000 undirected ones (BUDGET=180 s of CPU each, NAMES=)
+	@CARGO="$(CARGO)" tests/campaigns/defects/run \
+		$(if $(SEEDS),--random $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
 
-coverage: ## functions that random simulations never run (RUNS=20 SEED=first)
-	@CARGO="$(CARGO)" tests/coverage $(or $(RUNS),20) $(or $(SEED),1000)
+coverage: ## functions that random simulations never run (RUNS=200 SEED=first)
+	@CARGO="$(CARGO)" tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)
 
 conformance: ## the etcd API held against etcd itself, with its clients (SEEDS=10 ONLY=suite TLS=1)
 	@CARGO="$(CARGO)" tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \

@@ -1,7 +1,9 @@
 //! Runs the simulation from the command line:
 //!
-//! * `simulate replay SEED [SECONDS]` runs one seed and prints its trace.
+//! * `simulate replay SEED [SECONDS]` runs one seed of the swarm and prints its trace.
+//! * `simulate harsh SEED [SECONDS]` does the same with the long configuration that tests replay.
 //! * `simulate campaign RUNS [FIRST [SECONDS]]` runs many seeds and keeps the evidence of failures.
+//! * `simulate defects SEEDS SECONDS [NAME...]` searches for seeded defects, in a build with them.
 //! * `simulate coverage` reports how often the last campaign met each kind of fault and rare state.
 //! * `simulate leases SCHEDULES [FIRST]` looks for stale lease reads.
 //! * `simulate steps RUNS [FIRST]` kills a party of a move at one of its steps, once in each run.
@@ -9,6 +11,8 @@
 //! * `simulate hash SEED` prints a hash of the run, down to the last byte on the network.
 //! * `simulate same SEEDS [FIRST]` compares the hashes of two processes for every seed.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr)]
+
+mod search;
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -33,14 +37,13 @@ const FAILED: &str = "failed.txt";
 const COVERED: &str = "coverage.txt";
 /// Longest real time of a run; one that takes longer hangs.
 const RUN_WALL_MAX: Duration = Duration::from_secs(900);
-/// Default length of the storm in a campaign's runs, in seconds.
-const CAMPAIGN_SECONDS: u64 = 90;
 /// Number of lease schedules on one cluster.
 const SCHEDULES_PER_SEED: u64 = 50;
 /// Campaigns of at least this many runs must meet every kind of fault and every rare state.
-const RUNS_FOR_ALL: u64 = 100;
+const RUNS_FOR_ALL: u64 = 1_000;
 
 const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FIRST [SECONDS]] | \
+                     simulate harsh SEED [SECONDS] | simulate defects SEEDS SECONDS [NAME...] | \
                      simulate coverage | simulate leases SCHEDULES [FIRST] | \
                      simulate steps RUNS [FIRST] | simulate step SEED | \
                      simulate hash SEED | simulate same SEEDS [FIRST]";
@@ -55,13 +58,21 @@ fn kept(name: &str) -> PathBuf {
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    if let ["defects", seeds, seconds, names @ ..] = words.as_slice() {
+        return search::search(seeds, seconds, names);
+    }
     let numbers: Option<Vec<u64>> =
         arguments.iter().skip(1).map(|text| text.parse::<u64>().ok()).collect();
     let verb = arguments.first().map(String::as_str);
     match (verb, numbers.as_deref()) {
         (Some("replay"), Some([seed, rest @ ..])) => {
-            replay(*seed, options(*seed, rest.first().copied()))
+            replay(*seed, lasting(Options::swarm(*seed), rest.first().copied()))
         }
+        (Some("harsh"), Some([seed, rest @ ..])) => {
+            replay(*seed, lasting(Options::harsh(*seed), rest.first().copied()))
+        }
+        (Some("trial"), Some([seed])) => search::trial(*seed),
         (Some("step"), Some([seed])) => replay(*seed, Options::with_kill_in_move(*seed)),
         (Some("steps"), Some([runs, rest @ ..])) => {
             steps(rest.first().copied().unwrap_or(1), *runs)
@@ -73,7 +84,7 @@ fn main() -> ExitCode {
         }
         (Some("campaign"), Some([runs, rest @ ..])) => {
             let first = rest.first().copied().unwrap_or(1);
-            campaign(first, *runs, rest.get(1).copied().unwrap_or(CAMPAIGN_SECONDS))
+            campaign(first, *runs, rest.get(1).copied())
         }
         (Some("coverage"), Some([])) => coverage(),
         (Some("leases"), Some([schedules, rest @ ..])) => {
@@ -87,8 +98,8 @@ fn main() -> ExitCode {
     }
 }
 
-fn options(seed: u64, seconds: Option<u64>) -> Options {
-    let options = Options::harsh(seed);
+/// Returns `options` with a storm of `seconds`, if they are given.
+fn lasting(options: Options, seconds: Option<u64>) -> Options {
     match seconds {
         Some(seconds) => options.raging_for(Duration::from_secs(seconds)),
         None => options,
@@ -106,7 +117,7 @@ fn replay(seed: u64, options: Options) -> ExitCode {
 }
 
 fn hash(seed: u64) -> ExitCode {
-    let report = run_with(seed, Options { is_deep: true, ..Options::of(seed) });
+    let report = run_with(seed, Options { is_deep: true, ..Options::swarm(seed) });
     println!("{:016x} {}", report.trace.hash(), report.trace.events());
     code(report.violation.is_none())
 }
@@ -151,7 +162,7 @@ const MARK: &str = "run:";
 /// Runs one seed of a campaign, in the current process.
 fn run_apart_of(seed: u64, seconds: Option<u64>) -> ExitCode {
     let began = Instant::now();
-    let report = run_with(seed, options(seed, seconds));
+    let report = run_with(seed, lasting(Options::swarm(seed), seconds));
     println!("{}", summary(&report, began.elapsed()).replace('\n', " "));
     let (outcomes, elapsed) = (report.outcomes, report.elapsed.as_millis());
     let covered = Coverage::line(&report);
@@ -238,12 +249,13 @@ fn on_all_processors(first: u64, runs: u64, run: impl Fn(u64) + Sync) -> usize {
     workers
 }
 
-fn campaign(first: u64, runs: u64, seconds: u64) -> ExitCode {
+fn campaign(first: u64, runs: u64, seconds: Option<u64>) -> ExitCode {
     let (began, sum) = (Instant::now(), Mutex::new(Sum::default()));
     // Fails if there was no campaign yet.
     let _ = std::fs::remove_file(kept(COVERED));
     let workers = on_all_processors(first, runs, |seed| {
-        let arguments = ["run".to_owned(), seed.to_string(), seconds.to_string()];
+        let mut arguments = vec!["run".to_owned(), seed.to_string()];
+        arguments.extend(seconds.map(|seconds| seconds.to_string()));
         let output = run_apart(&arguments).expect("this program can be started again");
         let line = sum.lock().expect("nobody panics with the sum").add(seed, &output);
         println!("{line}");

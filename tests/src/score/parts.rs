@@ -66,8 +66,9 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<Part> {
         Part::new("pairs", pairs_command(&torture, seed), pairs),
         Part::new("storage", storage_command(seed), storage),
         Part::new("defects", "make --no-print-directory defects", defects),
+        Part::new("search", "make --no-print-directory defects SEEDS=1000", search),
         Part::new("availability", format!("{torture} availability --events 30"), availability),
-        Part::new("simulation", format!("{simulate} campaign 210 {} 60", 1_000 + seed), simulation),
+        Part::new("simulation", format!("{simulate} campaign 1200 {}", 1_000 + seed), simulation),
         Part::new("torture", torture_command(&torture, seed), run),
     ]
 }
@@ -207,7 +208,7 @@ fn pairs(outcome: &Outcome) -> Vec<Row> {
 fn simulation(outcome: &Outcome) -> Vec<Row> {
     let line = outcome.line(" simulated seconds").unwrap_or_default();
     vec![
-        least("simulation: seeds", before(line, "runs"), 200.0),
+        least("simulation: seeds", before(line, "runs"), 1_000.0),
         least("simulation: seconds", before(line, "simulated seconds"), 21_600.0),
         none("simulation: violations", before(line, "bad"), "runs"),
         none(
@@ -233,6 +234,14 @@ fn defects(outcome: &Outcome) -> Vec<Row> {
     vec![
         Row { figure, is_met: row.is_met && is_all, ..row },
         none("… scenarios that fail without a defect", before(line, "false alarms"), "scenarios"),
+    ]
+}
+
+fn search(outcome: &Outcome) -> Vec<Row> {
+    let line = outcome.line(" seeded defects found").unwrap_or_default();
+    vec![
+        least("seeded defects found by undirected seeds, 180 s each", before(line, "of"), 45.0),
+        none("… seeds that fail without a defect", before(line, "seeds fail"), "seeds"),
     ]
 }
 
@@ -352,11 +361,12 @@ mod tests {
             ),
             (
                 "simulation",
-                "200 runs, 0 bad, 9 calls answered, 0 kinds and rare states never met, 21600 \
+                "1200 runs, 0 bad, 9 calls answered, 0 kinds and rare states never met, 21600 \
                  simulated seconds, 3.2 per second",
             ),
             ("determinism", "determinism: 4 of 4 seeds the same"),
             ("defects", "22 of 22 seeded defects caught, 0 false alarms in 9 scenarios, 9 s"),
+            ("search", "50 of 69 seeded defects found by undirected seeds; 0 seeds fail"),
             (
                 "storage",
                 "storm-storage: 5101 crash points, 25931 images 0 bad, 20141 faults 0 undetected",

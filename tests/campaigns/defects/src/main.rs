@@ -3,9 +3,8 @@
 //! * `defects PROGRAMS [NAME...]` runs all defects, or those named. PROGRAMS is a file with the
 //!   output of `cargo test --no-run --message-format=json`, which names the programs of the
 //!   scenarios.
-//! * `defects --random N [NAME...]` instead tries each defect with N seeds of the simulation, which
-//!   are not tailored to it, and reports how many defects they find. A seed is left out if its run
-//!   never comes to the place of the defect, because runs repeat exactly.
+//! * `defects --random SEEDS SECONDS [NAME...]` instead tries each defect with undirected seeds of
+//!   the simulation, at most SEEDS and for at most SECONDS of CPU time, and reports which they find.
 //! * `defects storage CAMPAIGN SEED` and `defects simulation SEED` run one scenario in the current
 //!   process.
 //!
@@ -18,6 +17,8 @@
 //!   hangs or does not exist catches nothing.
 
 mod process;
+#[path = "../../../../crates/testkit/examples/search/mod.rs"]
+mod search;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,10 +38,8 @@ use table::{CAUGHT_BY, Scenario};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "defects PROGRAMS [NAME...] | defects --random SEEDS [NAME...] | \
+const USAGE: &str = "defects PROGRAMS [NAME...] | defects --random SEEDS SECONDS [NAME...] | \
                      defects storage CAMPAIGN SEED | defects simulation SEED";
-/// First of the seeds that are not tailored to a defect.
-const RANDOM_FROM: u64 = 1_000;
 /// Exit code of a process that has shown nothing.
 const NOTHING: u8 = 2;
 /// Upper limit for concurrent scenarios; otherwise their number is that of the cores.
@@ -54,13 +53,8 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["storage", name, seed] => storage(name, seed),
         ["simulation", seed] => simulation(seed),
-        ["--random", seeds, names @ ..] => match seeds.parse() {
-            Ok(seeds) if seeds > 0 => random(seeds, names),
-            _ => {
-                eprintln!("--random: a number of seeds from 1 on, given {seeds:?}");
-                ExitCode::from(NOTHING)
-            }
-        },
+        ["--random", seeds, seconds, names @ ..] => search::search(seeds, seconds, names),
+        ["trial", seed] => seed.parse().map_or(ExitCode::from(NOTHING), search::trial),
         [programs, names @ ..] => {
             let programs = Programs::read(programs).expect("the list of programs is readable");
             all(&programs, names)
@@ -87,73 +81,19 @@ fn storage(name: &str, seed: &str) -> ExitCode {
     }
 }
 
-/// Runs one seed of the simulation, with the options of a campaign; prints the defects whose place
-/// it reached.
+/// Runs one seed of the simulation, with the harsh configuration.
 fn simulation(seed: &str) -> ExitCode {
     let Ok(seed) = seed.parse() else {
         eprintln!("there is no seed {seed}");
         return ExitCode::from(NOTHING);
     };
     match sim::run_with(seed, sim::Options::harsh(seed)).violation {
-        None => {
-            let reached: Vec<_> = defects::reached().map(|defect| defect.name).collect();
-            println!("{}", reached.join(" "));
-            ExitCode::SUCCESS
-        }
+        None => ExitCode::SUCCESS,
         Some(violation) => {
             println!("{}", violation.to_string().replace('\n', " "));
             ExitCode::FAILURE
         }
     }
-}
-
-/// Reports how many of the defects `seeds` seeds of the simulation find. A defect that is not found
-/// is not a failure, because the number itself is the result.
-fn random(seeds: u64, names: &[&str]) -> ExitCode {
-    let began = Instant::now();
-    // This program runs the simulations itself.
-    let programs = &Programs::default();
-    if let Some(unknown) = names.iter().find(|name| defects::named(name).is_err()) {
-        eprintln!("no defect {unknown}");
-        return ExitCode::from(NOTHING);
-    }
-    let wanted = |defect: &Defect| names.is_empty() || names.contains(&defect.name);
-    let wanted: Vec<Defect> = defects::ALL.iter().copied().filter(wanted).collect();
-    let all: Vec<_> = (RANDOM_FROM..).take(seeds as usize).collect();
-    let all: Vec<_> = all.into_iter().map(|seed| Scenario::Simulation { seed }).collect();
-    let (mut good, mut failed) = (Vec::new(), 0);
-    let mut runs = on_all_cores(&all, |scenario| run(programs, *scenario, None));
-    // The first seed that finds a defect ends its search, and some take forty times as long as
-    // others.
-    runs.sort_by_key(|run| run.took);
-    for run in runs {
-        match run.ended {
-            Ended::Passed(reached) => good.push((run.scenario, reached)),
-            ended => {
-                println!("FAILED   {} without a defect: {ended}", run.scenario);
-                failed += 1;
-            }
-        }
-    }
-    let found = on_all_cores(&wanted, |defect| {
-        let reaches = |reached: &str| reached.split(' ').any(|name| name == defect.name);
-        let reaching: Vec<_> = good.iter().filter(|(_, reached)| reaches(reached)).collect();
-        let mut runs = reaching.iter().map(|(scenario, _)| run(programs, *scenario, Some(*defect)));
-        let found = runs.find(|run| matches!(run.ended, Ended::Failed(_)));
-        match &found {
-            Some(found) => say(*defect, std::slice::from_ref(found)),
-            None => println!("missed   {:<40} reached by {} seeds", defect.name, reaching.len()),
-        }
-        found.is_some()
-    });
-    println!(
-        "{} of {} seeded defects found by {} random seeds that know nothing of them, {} s",
-        found.iter().filter(|found| **found).count(),
-        wanted.len(),
-        good.len(),
-        began.elapsed().as_secs(),
-    );
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// One run: a scenario with at most one defect, and its result.
@@ -205,7 +145,7 @@ fn without_any(
     let mut good = BTreeSet::new();
     for run in runs {
         match run.ended {
-            Ended::Passed(_) => drop(good.insert(run.scenario)),
+            Ended::Passed => drop(good.insert(run.scenario)),
             ended => problems.push(format!("{} without a defect: {ended}", run.scenario)),
         }
     }

@@ -22,7 +22,6 @@ const LOOK: Duration = Duration::from_millis(10);
 const FAILED: [i32; 2] = [101, 1];
 
 /// The programs of the scenarios, by the name of their target.
-#[derive(Default)]
 pub struct Programs(BTreeMap<String, PathBuf>);
 
 impl Programs {
@@ -68,8 +67,8 @@ impl Programs {
 /// The result of a scenario.
 #[derive(Clone, Debug)]
 pub enum Ended {
-    /// The scenario found no problem; this is the first line it printed.
-    Passed(String),
+    /// The scenario found no problem.
+    Passed,
     /// The scenario found a problem, described by this message.
     Failed(String),
     /// The scenario showed nothing: it hung, does not exist, or ended in an unexpected way.
@@ -79,7 +78,7 @@ pub enum Ended {
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Passed(_) => f.write_str("it passed"),
+            Self::Passed => f.write_str("it passed"),
             Self::Failed(message) => write!(f, "it failed: {message}"),
             Self::Void(why) => write!(f, "it shows nothing: {why}"),
         }
@@ -116,7 +115,7 @@ fn try_run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> i
     let is_there = !matches!(scenario, Scenario::Test { .. }) || text.contains("running 1 test\n");
     Ok(match status.code() {
         _ if !is_there => Ended::Void("there is no such test".into()),
-        Some(0) => Ended::Passed(text.lines().next().unwrap_or_default().to_owned()),
+        Some(0) => Ended::Passed,
         Some(code) if FAILED.contains(&code) => Ended::Failed(message_of(scenario, &text)),
         _ => Ended::Void(format!("{status}: {}", message_of(scenario, &text))),
     })
