@@ -11,7 +11,10 @@
 //! * A run without traffic, or without the fault it was meant to have, has failed.
 //! Source: turmoil for network and time.
 
+mod audit;
+mod bootstrap;
 mod brakes;
+mod buggify;
 mod churn;
 mod clock;
 mod cluster;
@@ -24,6 +27,7 @@ mod etcd;
 mod faults;
 mod firewall;
 mod idle;
+mod image;
 mod invariants;
 mod joint;
 mod leases;
@@ -47,6 +51,7 @@ mod shrinking;
 #[cfg(test)]
 mod skew;
 mod steps;
+mod swarm;
 mod system;
 mod trace;
 #[cfg(test)]
