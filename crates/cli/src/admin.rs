@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_model::ClusterMap;
-use holdfast_wire::v1;
+use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor};
 use holdfast_wire::v1::cluster_client::ClusterClient;
+use holdfast_wire::{cluster_id, v1};
 use hyper_util::rt::TokioIo;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -21,6 +21,80 @@ use crate::network;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after which the next endpoint is asked as well.
 const START: Duration = Duration::from_millis(100);
+
+/// A node at the address that it advertises, where a node of another cluster may listen instead.
+#[derive(Clone, Copy, Debug)]
+pub struct Member<'a> {
+    cluster: ClusterId,
+    /// The address of its client port.
+    pub address: &'a str,
+}
+
+impl<'a> Member<'a> {
+    /// Returns `node` of the cluster that `map` describes.
+    pub fn of(map: &ClusterMap, node: &'a NodeDescriptor) -> Self {
+        Self { cluster: map.cluster, address: &node.client_address }
+    }
+
+    /// Connects to it, unless the node at its address belongs to another cluster.
+    pub async fn connect(self, timeout: Duration) -> Result<ClusterClient<Channel>> {
+        let mut client = connect(self.address, timeout).await?;
+        let anyone = Self { cluster: cluster_id::NO_CLUSTER, ..self };
+        let found = match client.map(anyone.to(within(timeout, v1::MapRequest {}))).await {
+            Ok(map) => ClusterId::from_bytes(&map.get_ref().cluster_id),
+            Err(status) if holdfast_wire::error_info(&status).is_none() => {
+                return Err(told(self.address, &status));
+            }
+            // A node that refuses this for another reason refuses the next request as well.
+            Err(status) => cluster_id::of_refusal(&status),
+        };
+        self.check(found)?;
+        Ok(client)
+    }
+
+    /// Names its cluster in `request`, so that nodes of other clusters refuse it.
+    pub fn to<T>(self, mut request: tonic::Request<T>) -> tonic::Request<T> {
+        request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(self.cluster));
+        request
+    }
+
+    /// Returns its status.
+    pub async fn status(self, timeout: Duration) -> Result<v1::StatusResponse> {
+        let mut client = connect(self.address, timeout).await?;
+        let answer = client.status(self.to(within(timeout, v1::StatusRequest {}))).await;
+        let status = answer.map_err(|status| told(self.address, &status))?.into_inner();
+        self.check(ClusterId::from_bytes(&status.cluster_id))?;
+        Ok(status)
+    }
+
+    /// Returns the moves and the standing of all nodes, as it knows them.
+    pub async fn moves(self, timeout: Duration) -> Result<v1::MovesResponse> {
+        let mut client = self.connect(timeout).await?;
+        let answer = client.moves(self.to(within(timeout, v1::MovesRequest {}))).await;
+        Ok(answer.map_err(|status| told(self.address, &status))?.into_inner())
+    }
+
+    /// Returns its hot keys.
+    pub async fn hot_keys(self, timeout: Duration) -> Result<v1::HotKeysResponse> {
+        let address = self.address;
+        let mut client = self.connect(timeout).await?;
+        let answer = client.hot_keys(self.to(within(timeout, v1::HotKeysRequest::default()))).await;
+        let answer = answer.map_err(|status| match status.code() {
+            Code::Unimplemented => {
+                let text = format!("{address}: an earlier release, which counts no calls");
+                failure("Unimplemented", Exit::Failed, text)
+            }
+            _ => told(address, &status),
+        });
+        Ok(answer?.into_inner())
+    }
+
+    fn check(self, found: Option<ClusterId>) -> Result<()> {
+        let Some(found) = found.filter(|found| *found != self.cluster) else { return Ok(()) };
+        let text = cluster_id::mismatch(found, self.cluster);
+        Err(unavailable(format!("{}: {text}", self.address)))
+    }
+}
 
 /// Connects to the node at `address` (`host:port`).
 pub async fn connect(address: &str, timeout: Duration) -> Result<ClusterClient<Channel>> {
@@ -103,20 +177,6 @@ pub async fn moves(address: &str, timeout: Duration) -> Result<v1::MovesResponse
     let mut client = connect(address, timeout).await?;
     let answer = client.moves(within(timeout, v1::MovesRequest {})).await;
     Ok(answer.map_err(|status| told(address, &status))?.into_inner())
-}
-
-/// Returns the hot keys of the node at `address`.
-pub async fn hot_keys(address: &str, timeout: Duration) -> Result<v1::HotKeysResponse> {
-    let mut client = connect(address, timeout).await?;
-    let answer = client.hot_keys(within(timeout, v1::HotKeysRequest::default())).await;
-    let answer = answer.map_err(|status| match status.code() {
-        Code::Unimplemented => {
-            let text = format!("{address}: an earlier release, which counts no calls");
-            failure("Unimplemented", Exit::Failed, text)
-        }
-        _ => told(address, &status),
-    });
-    Ok(answer?.into_inner())
 }
 
 /// Returns the cluster map of the node at `address`.

@@ -143,7 +143,7 @@ async fn check(cli: &Cli, range: RangeId, bar: &ProgressBar) -> Result<v1::Check
             obstacle = "it has no known leader".to_owned();
             continue;
         };
-        match ask(cli, &node.client_address, range, bar).await {
+        match ask(cli, admin::Member::of(&map, node), range, bar).await {
             Ok(result) => return Ok(result),
             Err(Refusal::Final(error)) => return Err(error),
             Err(Refusal::Again(why)) => obstacle = why,
@@ -173,15 +173,15 @@ impl From<tonic::Status> for Refusal {
 
 async fn ask(
     cli: &Cli,
-    address: &str,
+    leader: admin::Member<'_>,
     range: RangeId,
     bar: &ProgressBar,
 ) -> Result<v1::CheckResult, Refusal> {
-    let connected = admin::connect(address, cli.timeout()).await;
+    let connected = leader.connect(cli.timeout()).await;
     let mut client = connected.map_err(|error| Refusal::Again(error.to_string()))?;
     // There is no time limit: a large range takes as long as the nodes' byte rate allows.
     let request = admin::with_token(v1::CheckRequest { range_id: range.0 });
-    let mut answers = client.check(request).await?.into_inner();
+    let mut answers = client.check(leader.to(request)).await?.into_inner();
     while let Some(answer) = answers.message().await? {
         if let Some(result) = answer.result {
             return Ok(result);
@@ -190,7 +190,7 @@ async fn ask(
         let total = answer.total_bytes >> 20;
         bar.set_message(format!("range {}: {read} of {total} MiB", range.0));
     }
-    Err(Refusal::Again(format!("{address} has ended its answer early")))
+    Err(Refusal::Again(format!("{} has ended its answer early", leader.address)))
 }
 
 /// Returns the lines for people about a range: none if all of its replicas are equal.

@@ -39,7 +39,7 @@ pub async fn health(endpoints: &[String], timeout: Duration) -> Health {
         }
     };
     let asked = map.nodes.values().map(async |node| {
-        let status = admin::status(&node.client_address, timeout).await;
+        let status = admin::Member::of(&map, node).status(timeout).await;
         (node.id, status.and_then(|status| of_itself(node.id, status)))
     });
     let answers = join_all(asked).await.into_iter().collect();

@@ -31,7 +31,7 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
         false => None,
     };
     let asked = map.nodes.values().map(async |node| {
-        let answer = admin::hot_keys(&node.client_address, limit).await;
+        let answer = admin::Member::of(&map, node).hot_keys(limit).await;
         (node.id, answer.and_then(|answer| of_itself(node.id, answer)))
     });
     let answers: Answers = join_all(asked).await.into_iter().collect();

@@ -57,7 +57,7 @@ pub async fn snapshots(cli: &Cli, moves: &Moves, answers: &Answers, limit: Durat
         replicas.any(|r| r.role == "leader" && filled.contains(&r.range_id))
     };
     let asked = map.nodes.values().filter(|node| sends(node.id));
-    let asked = asked.map(|node| admin::moves(&node.client_address, limit));
+    let asked = asked.map(|node| admin::Member::of(&map, node).moves(limit));
     let told = join_all(asked).await.into_iter().flatten().flat_map(|answer| answer.moves);
     told.filter_map(|moved| Some((moved.range_id, moved.snapshot?))).collect()
 }

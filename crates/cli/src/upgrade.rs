@@ -111,10 +111,12 @@ async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) ->
     let Some(asked) = asked.filter(|_| newest > 1) else {
         return Err(refused("no node supports a version above 1: there is nothing to finalize"));
     };
-    let mut client = admin::connect(&asked.client_address, limit).await?;
+    let asked = admin::Member::of(&map, asked);
+    let mut client = asked.connect(limit).await?;
     let request =
         admin::within(limit, FinalizeUpgradeRequest { without_node_ids: without.to_vec() });
-    let answer = client.finalize_upgrade(request).await.map_err(|status| failed(&status))?;
+    let answer =
+        client.finalize_upgrade(asked.to(request)).await.map_err(|status| failed(&status))?;
     let version = answer.into_inner().cluster_version;
     let end = Instant::now() + limit;
     loop {

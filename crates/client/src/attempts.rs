@@ -462,6 +462,7 @@ mod tests {
     use super::*;
     use crate::call::Target;
     use crate::environment::Environment;
+    use crate::home::Home;
     use crate::transport::Token;
 
     fn attempts(prefer: Prefer, kind: Kind) -> Attempts {
@@ -530,7 +531,13 @@ mod tests {
     }
 
     fn node(address: &str) -> Arc<Connection> {
-        Connection::new(address, Environment::default(), PATIENCE, Token::default())
+        Connection::new(
+            address,
+            Environment::default(),
+            PATIENCE,
+            Token::default(),
+            Home::default(),
+        )
     }
 
     /// Returns the reason that the caller gets if time runs out now.

@@ -435,7 +435,7 @@ impl Inner {
         }
         let Some(range) = range else {
             let all = self.cache.rotation();
-            let good = all.iter().find(|connection| !attempts.avoids(connection));
+            let good = all.iter().find(|one| !attempts.avoids(one) && !one.is_foreign());
             return good.or(all.first()).cloned();
         };
         let is_good =
@@ -457,8 +457,9 @@ impl Inner {
         let in_turn = (0..count).filter_map(|i| range.replicas.get((turn + i) % count));
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
         let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
-        match found.or_else(|| in_turn.clone().next()) {
+        match found.or_else(|| in_turn.clone().find(|peer| !peer.connection.is_foreign())) {
             Some(peer) => Some(peer.connection.clone()),
+            // Any node of the cluster forwards the request.
             None => self.cache.rotation().into_iter().next(),
         }
     }

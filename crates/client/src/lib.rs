@@ -34,6 +34,7 @@ mod endpoint;
 mod environment;
 mod error;
 mod fair_queue;
+mod home;
 mod items;
 mod lease;
 mod lock;

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
+use crate::home::Home;
 use crate::method;
 use crate::pauses::Pauses;
 use crate::session::RangeSessions;
@@ -165,6 +166,7 @@ pub(crate) struct Pool {
     connect_timeout: Duration,
     /// Sent on every connection.
     pub(crate) token: Token,
+    home: Home,
     seeds: Vec<Arc<Connection>>,
     by_address: Mutex<BTreeMap<String, Arc<Connection>>>,
     turn: AtomicUsize,
@@ -177,17 +179,25 @@ impl Pool {
         connect_timeout: Duration,
     ) -> Self {
         let token = Token::default();
+        let home = Home::default();
         let mut by_address = BTreeMap::new();
         let mut seeds: Vec<Arc<Connection>> = Vec::new();
         for address in endpoints {
-            let make =
-                || Connection::new(address, environment.clone(), connect_timeout, token.clone());
+            let make = || {
+                Connection::new(
+                    address,
+                    environment.clone(),
+                    connect_timeout,
+                    token.clone(),
+                    home.clone(),
+                )
+            };
             seeds.push(by_address.entry(address.clone()).or_insert_with(make).clone());
         }
         let turn = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
         let by_address = Mutex::new(by_address);
         let turn = AtomicUsize::new(turn);
-        Self { environment, connect_timeout, token, seeds, by_address, turn }
+        Self { environment, connect_timeout, token, home, seeds, by_address, turn }
     }
 
     /// Returns a pool with the same seeds, its own connections, and a copy of the token.
@@ -206,7 +216,8 @@ impl Pool {
     pub(crate) fn get(&self, address: &str) -> Arc<Connection> {
         let environment = self.environment.clone();
         let token = self.token.clone();
-        let make = || Connection::new(address, environment, self.connect_timeout, token);
+        let home = self.home.clone();
+        let make = || Connection::new(address, environment, self.connect_timeout, token, home);
         self.by_address.lock().entry(address.to_owned()).or_insert_with(make).clone()
     }
 
@@ -237,7 +248,7 @@ impl Pool {
             let turn = self.next_turn() % all.len();
             all.rotate_left(turn);
         }
-        all.sort_by_key(|connection| connection.is_suspect());
+        all.sort_by_key(|connection| (connection.is_foreign(), connection.is_suspect()));
         all
     }
 }
@@ -302,6 +313,9 @@ impl MapCache {
         }
         if !old.is_empty() && map.revision < old.map.revision {
             return false;
+        }
+        if map.cluster != ClusterId::default() {
+            self.pool.home.settle(map.cluster);
         }
         let routes = build(map, &old, &self.pool);
         self.pool.retain(&routes.nodes);
@@ -450,6 +464,7 @@ impl MapCache {
         if map.cluster == ClusterId::default() {
             return Err(Error::FailedPrecondition("the cluster has not been founded".to_owned()));
         }
+        connection.check_cluster(map.cluster).map_err(Error::Unavailable)?;
         Ok(map)
     }
 

@@ -10,14 +10,16 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_model::ClusterId;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_runtime::{BoxFuture, Deadline, Elapsed, spawn, timeout};
+use holdfast_wire::cluster_id;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Uri, header};
 use http_body::{Body as _, Frame};
@@ -30,6 +32,8 @@ use tonic::{Code, Status};
 
 use crate::environment::Environment;
 use crate::error::Error;
+use crate::home::{self, Home};
+use crate::method::CLUSTER_MAP;
 
 /// Flow-control window of one answer or stream: the unread data it may have in flight.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -53,6 +57,8 @@ const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
 /// A node that failed is avoided for this long if another one can serve.
 const SUSPECT_PERIOD: Duration = Duration::from_millis(500);
+/// An address at which a node of another cluster has answered is avoided for this long.
+const FOREIGN_PERIOD: Duration = Duration::from_secs(10);
 /// Length of the header of a gRPC message: compression flag and length.
 const PREFIX_BYTES: usize = 5;
 /// Largest answer accepted.
@@ -151,11 +157,18 @@ struct Open {
     made: Duration,
     /// Measured by the timers, which stand still while the machine sleeps.
     life: Deadline,
+    /// Whether its node has said that it belongs to the client's cluster.
+    is_verified: AtomicBool,
 }
 
 impl Open {
     fn new(sender: Sender, now: Duration) -> Self {
-        Self { sender, made: now, life: Deadline::after(LIFE_MAX) }
+        Self {
+            sender,
+            made: now,
+            life: Deadline::after(LIFE_MAX),
+            is_verified: AtomicBool::new(false),
+        }
     }
 
     fn is_usable(&self, now: Duration) -> bool {
@@ -177,11 +190,11 @@ impl Line {
         Self { window_bytes, open: ArcSwapOption::empty(), connecting: Mutex::new(None) }
     }
 
-    /// Returns the connection if it is usable.
-    fn sender(&self, now: Duration) -> Option<Sender> {
+    /// Returns the connection if it is usable, and verified if that `is_required`.
+    fn sender(&self, now: Duration, is_required: bool) -> Option<Sender> {
         let open = self.open.load();
         let open = open.as_deref().filter(|open| open.is_usable(now))?;
-        Some(open.sender.clone())
+        (!is_required || open.is_verified.load(Ordering::Relaxed)).then(|| open.sender.clone())
     }
 }
 
@@ -192,11 +205,14 @@ pub(crate) struct Connection {
     environment: Environment,
     connect_timeout: Duration,
     token: Token,
+    home: Home,
     calls: Line,
     /// For streams that their readers may leave unread.
     streams: Line,
     /// Monotonic time in milliseconds until which the node is avoided; 0 = healthy.
     suspect_until_ms: AtomicU64,
+    /// The same for a node of another cluster.
+    foreign_until_ms: AtomicU64,
 }
 
 impl std::fmt::Debug for Connection {
@@ -211,6 +227,7 @@ impl Connection {
         environment: Environment,
         connect_timeout: Duration,
         token: Token,
+        home: Home,
     ) -> Arc<Self> {
         Arc::new(Self {
             address: address.to_owned(),
@@ -218,9 +235,11 @@ impl Connection {
             environment,
             connect_timeout,
             token,
+            home,
             calls: Line::new(CALLS_WINDOW_BYTES),
             streams: Line::new(STREAMS_WINDOW_BYTES),
             suspect_until_ms: AtomicU64::new(0),
+            foreign_until_ms: AtomicU64::new(0),
         })
     }
 
@@ -230,8 +249,35 @@ impl Connection {
 
     /// Whether the node failed a moment ago. Reads the clock only if its last call failed.
     pub(crate) fn is_suspect(&self) -> bool {
-        let until = self.suspect_until_ms.load(Ordering::Relaxed);
+        self.is_before(&self.suspect_until_ms) || self.is_foreign()
+    }
+
+    /// Whether a node of another cluster has answered at this address a short time ago.
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.is_before(&self.foreign_until_ms)
+    }
+
+    fn is_before(&self, until_ms: &AtomicU64) -> bool {
+        let until = until_ms.load(Ordering::Relaxed);
         until != 0 && crate::types::millis(self.environment.clock.monotonic()) < until
+    }
+
+    /// Checks that the cluster which the node has named is the client's, if it has one. Otherwise
+    /// avoids the address, and gives up the connections: later ones may lead elsewhere.
+    pub(crate) fn check_cluster(&self, found: ClusterId) -> Result<(), String> {
+        let Some(wanted) = self.home.cluster().filter(|wanted| *wanted != found) else {
+            self.foreign_until_ms.store(0, Ordering::Relaxed);
+            return Ok(());
+        };
+        let until = self.environment.clock.monotonic() + FOREIGN_PERIOD;
+        let before = self.foreign_until_ms.swap(crate::types::millis(until), Ordering::Relaxed);
+        self.calls.open.store(None);
+        self.streams.open.store(None);
+        let text = format!("{}: {}", self.address, cluster_id::mismatch(found, wanted));
+        if before == 0 {
+            tracing::warn!("{text}");
+        }
+        Err(text)
     }
 
     pub(crate) fn suspect(&self) {
@@ -295,16 +341,38 @@ impl Connection {
         request: &(dyn Fn() -> Bytes + Sync),
         patience: Duration,
     ) -> Result<Bytes, Failure> {
-        let mut sender = self.sender(&self.calls).await?;
-        let mut http = http::Request::new(Body::Once(Some(request())));
+        // A map says itself which cluster it is of.
+        let sender = self.sender(&self.calls, path != CLUSTER_MAP.path).await?;
+        let answer = self.send(sender, self.request(path, request(), patience)).await;
+        // A proxy may send each request of one connection to another node.
+        if let Err(Failure::Status(status)) = &answer
+            && let Some(found) = cluster_id::of_refusal(status)
+        {
+            self.check_cluster(found).map_err(Failure::NotSent)?;
+        }
+        answer
+    }
+
+    fn request(
+        &self,
+        path: &'static str,
+        message: Bytes,
+        patience: Duration,
+    ) -> http::Request<Body> {
+        let mut http = http::Request::new(Body::Once(Some(message)));
         *http.method_mut() = http::Method::POST;
         *http.uri_mut() = self.uri(Some(PathAndQuery::from_static(path)));
         let headers = http.headers_mut();
-        headers.reserve(4);
+        headers.reserve(5);
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("grpc-timeout", grpc_timeout(told(patience)));
         self.token.show(headers);
+        self.home.name_in(headers);
+        http
+    }
+
+    async fn send(&self, mut sender: Sender, http: http::Request<Body>) -> Result<Bytes, Failure> {
         match sender.try_send_request(http).await {
             Ok(response) => read_answer(response).await,
             Err(mut error) => {
@@ -326,8 +394,8 @@ impl Connection {
     }
 
     async fn grpc_over(&self, line: &Line) -> Result<tonic::client::Grpc<StreamService>, Failure> {
-        let sender = self.sender(line).await?;
-        let service = StreamService { sender, token: self.token.clone() };
+        let sender = self.sender(line, true).await?;
+        let service = StreamService { sender, token: self.token.clone(), home: self.home.clone() };
         let grpc = tonic::client::Grpc::with_origin(service, self.uri(None));
         Ok(grpc.max_decoding_message_size(STREAM_MESSAGE_BYTES_MAX))
     }
@@ -340,23 +408,30 @@ impl Connection {
         Uri::from_parts(parts).unwrap_or_default()
     }
 
-    async fn sender(&self, line: &Line) -> Result<Sender, Failure> {
-        match line.sender(self.environment.clock.monotonic()) {
+    /// Returns a connection. With `verifies`, its node has been asked for its cluster, if the
+    /// client knows its own.
+    async fn sender(&self, line: &Line, verifies: bool) -> Result<Sender, Failure> {
+        let verifies = verifies && self.home.cluster().is_some();
+        match line.sender(self.environment.clock.monotonic(), verifies) {
             Some(sender) => Ok(sender),
-            None => self.connect(line).await.map_err(Failure::NotSent),
+            None => self.connect(line, verifies).await.map_err(Failure::NotSent),
         }
     }
 
     /// Connects, unless another caller has just connected or just failed to. In a box, so that
     /// HTTP/2 and encryption are not compiled again in every crate that calls the API.
-    fn connect<'a>(&'a self, line: &'a Line) -> BoxFuture<'a, Result<Sender, String>> {
-        Box::pin(self.connect_unboxed(line))
+    fn connect<'a>(
+        &'a self,
+        line: &'a Line,
+        verifies: bool,
+    ) -> BoxFuture<'a, Result<Sender, String>> {
+        Box::pin(self.connect_unboxed(line, verifies))
     }
 
-    async fn connect_unboxed(&self, line: &Line) -> Result<Sender, String> {
+    async fn connect_unboxed(&self, line: &Line, verifies: bool) -> Result<Sender, String> {
         let mut last_failure = line.connecting.lock().await;
         let now = self.environment.clock.monotonic();
-        if let Some(sender) = line.sender(now) {
+        if let Some(sender) = line.sender(now, verifies) {
             return Ok(sender);
         }
         if let Some((at, why)) = last_failure.as_ref()
@@ -364,22 +439,45 @@ impl Connection {
         {
             return Err(why.clone());
         }
+        let connected = async {
+            let open = match line.open.load_full().filter(|open| open.is_usable(now)) {
+                Some(open) => open,
+                None => self.open(line).await?,
+            };
+            if verifies {
+                self.verify(&open).await?;
+            }
+            Ok(open.sender.clone())
+        };
+        let connected: Result<Sender, String> = connected.await;
+        let failure = connected.as_ref().err();
+        *last_failure = failure.map(|why| (self.environment.clock.monotonic(), why.clone()));
+        connected
+    }
+
+    async fn open(&self, line: &Line) -> Result<Arc<Open>, String> {
         let late = |Elapsed| Err(format!("no connection within {:?}", self.connect_timeout));
-        match timeout(self.connect_timeout, self.handshake(line.window_bytes))
-            .await
-            .unwrap_or_else(late)
-        {
-            Ok(sender) => {
-                *last_failure = None;
-                let open = Open::new(sender.clone(), self.environment.clock.monotonic());
-                line.open.store(Some(Arc::new(open)));
-                Ok(sender)
+        let made = timeout(self.connect_timeout, self.handshake(line.window_bytes)).await;
+        let sender = made.unwrap_or_else(late).map_err(|why| format!("{}: {why}", self.address))?;
+        let open = Arc::new(Open::new(sender, self.environment.clock.monotonic()));
+        line.open.store(Some(open.clone()));
+        Ok(open)
+    }
+
+    /// Asks the node which cluster it belongs to. Cost: one round trip.
+    async fn verify(&self, open: &Open) -> Result<(), String> {
+        let mut question = self.request(CLUSTER_MAP.path, frame(&()), self.connect_timeout);
+        home::ask_in(question.headers_mut());
+        let answer = timeout(self.connect_timeout, self.send(open.sender.clone(), question)).await;
+        match home::cluster_in(answer.unwrap_or(Err(Failure::TimedOut))) {
+            Ok(Some(found)) => {
+                self.check_cluster(found)?;
+                open.is_verified.store(true, Ordering::Relaxed);
+                Ok(())
             }
-            Err(why) => {
-                let why = format!("{}: {why}", self.address);
-                *last_failure = Some((self.environment.clock.monotonic(), why.clone()));
-                Err(why)
-            }
+            Ok(None) => Ok(()),
+            Err(Failure::NotSent(why) | Failure::Broken(why)) => Err(why),
+            Err(failure) => Err(format!("{}: {failure}", self.address)),
         }
     }
 
@@ -546,6 +644,7 @@ fn malformed(what: &str) -> Failure {
 pub(crate) struct StreamService {
     sender: Sender,
     token: Token,
+    home: Home,
 }
 
 /// A transport error of a stream; tonic keeps it as the source of its status.
@@ -565,6 +664,7 @@ impl tower::Service<http::Request<tonic::body::Body>> for StreamService {
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
         self.token.show(request.headers_mut());
+        self.home.name_in(request.headers_mut());
         let response = self.sender.send_request(request.map(Body::Stream));
         Box::pin(async move { Ok(response.await?) })
     }
@@ -650,8 +750,13 @@ mod tests {
     #[tokio::test]
     async fn a_request_is_encoded_only_once_there_is_a_connection() {
         let limit = Duration::from_secs(10);
-        let connection =
-            Connection::new("no address", Environment::default(), limit, Token::default());
+        let connection = Connection::new(
+            "no address",
+            Environment::default(),
+            limit,
+            Token::default(),
+            Home::default(),
+        );
         let answer = connection.unary::<Unsent, ()>("/a/b", &Unsent, limit).await;
         assert!(matches!(answer, Err(Failure::NotSent(_))));
     }
@@ -710,8 +815,13 @@ mod tests {
         let listener = environment.net.bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_address().to_string();
         let node = spawn(async move { answer_late(listener.accept().await.unwrap(), 1_500).await });
-        let connection =
-            Connection::new(&address, environment, Duration::from_secs(10), Token::default());
+        let connection = Connection::new(
+            &address,
+            environment,
+            Duration::from_secs(10),
+            Token::default(),
+            Home::default(),
+        );
         let call = || connection.unary::<(), ()>("/a/b", &(), Duration::from_millis(20));
         let calls = async {
             loop {

@@ -10,6 +10,7 @@
 //! * Keys and values are slices of the request's frame, never copies.
 
 mod accept;
+mod addressed;
 mod auth;
 mod authority;
 mod call;

@@ -171,6 +171,9 @@ impl Router {
             let answer = pages.call(with_ends(request, ends));
             return port.until_stop(answer);
         }
+        if let Some(refusal) = super::addressed::refusal(&port.gateway, request.headers()) {
+            return Box::pin(ready(Ok(refusal.into_http())));
+        }
         if !port.gateway.roles().serve(request.uri().path()) {
             let refused = Status::unimplemented("no rule says who may call this method");
             return Box::pin(ready(Ok(refused.into_http())));

@@ -6,6 +6,7 @@
 //! * `bytes` fields decode without a copy, into slices of the frame they came in.
 //! * A conversion checks every field; an invalid one is an error, never a default.
 
+pub mod cluster_id;
 mod codec;
 mod convert;
 mod error;

@@ -37,6 +37,19 @@ fn a_mistyped_endpoint_is_refused_at_once() {
 }
 
 #[test]
+fn commands_do_not_reach_another_cluster_at_an_advertised_address() {
+    let other = Mock::start();
+    let own = Mock::advertising(&other);
+    assert!(run(&own.address, "lock x -- true").status.success());
+    assert_eq!((own.releases(), other.releases()), (1, 0));
+    for line in ["cluster status", "cluster upgrade --finalize", "cluster hot"] {
+        let output = run(&own.address, line);
+        let text = told(&output) + &String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && text.contains("belongs to cluster"), "{line}: {text}");
+    }
+}
+
+#[test]
 fn a_variable_alone_does_not_keep_a_command_from_a_cluster_without_encryption() {
     let mock = Mock::start();
     for name in ["HOLDFAST_CERT", "HOLDFAST_KEY"] {

@@ -91,12 +91,17 @@ impl Mock {
 
     /// Starts a node that leads all ranges of the keyspace `default`.
     pub fn with_ranges(ranges: u32) -> Self {
-        Self::serving(Arc::new(RealNet), own_host(), ranges, true)
+        Self::serving(Arc::new(RealNet), own_host(), ranges, true, None)
+    }
+
+    /// Starts a node that advertises the address of `other` as its own.
+    pub fn advertising(other: &Self) -> Self {
+        Self::serving(Arc::new(RealNet), own_host(), 1, true, Some(&other.address))
     }
 
     /// Starts a server that speaks gRPC and is not a client port, like the peer port of a node.
     pub fn for_peers() -> Self {
-        Self::serving(Arc::new(RealNet), own_host(), 1, false)
+        Self::serving(Arc::new(RealNet), own_host(), 1, false, None)
     }
 
     /// Starts a node that shows the certificate in `folder`, and demands one of its clients.
@@ -107,10 +112,16 @@ impl Mock {
         let rules =
             PortRules { client_auth: ClientAuth::Required, protocols, accepts_plain: false };
         let net = ServerNet::new(Arc::new(RealNet), ServerTls::new(&keyring, rules));
-        Self::serving(Arc::new(net), Ipv4Addr::LOCALHOST, 1, true)
+        Self::serving(Arc::new(net), Ipv4Addr::LOCALHOST, 1, true, None)
     }
 
-    fn serving(net: Arc<dyn Net>, host: Ipv4Addr, ranges: u32, clients: bool) -> Self {
+    fn serving(
+        net: Arc<dyn Net>,
+        host: Ipv4Addr,
+        ranges: u32,
+        clients: bool,
+        advertised: Option<&str>,
+    ) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -127,7 +138,7 @@ impl Mock {
         let dies = Arc::new(AtomicBool::new(false));
         let tells_time = Arc::new(AtomicBool::new(true));
         let node = Node {
-            map: Arc::new(map_of(address, ranges)),
+            map: Arc::new(map_of(address, ranges, advertised)),
             releases: releases.clone(),
             renews: renews.clone(),
             joining: joining.clone(),
@@ -216,12 +227,12 @@ pub fn holdfast(endpoints: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn map_of(address: SocketAddr, ranges: u32) -> ClusterMap {
+fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> ClusterMap {
     // Each mock node is a cluster of its own.
     let mut map = ClusterMap::new(ClusterId(address.port().into()), Revision(2));
     let node = NodeDescriptor {
         id: NodeId(1),
-        client_address: address.to_string(),
+        client_address: advertised.map_or_else(|| address.to_string(), str::to_owned),
         peer_address: String::new(),
         http_address: String::new(),
         zone: String::new(),
@@ -492,6 +503,7 @@ impl cluster_server::Cluster for Node {
         };
         let state = "serving".to_owned();
         Ok(Response::new(v1::StatusResponse {
+            cluster_id: self.map.cluster.to_bytes().to_vec().into(),
             node_id: 1,
             state,
             replicas: vec![leader],

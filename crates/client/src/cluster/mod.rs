@@ -242,7 +242,13 @@ impl Cluster {
     pub async fn statuses(&self) -> Result<Vec<(NodeId, Result<NodeStatus, Error>)>, Error> {
         let map = self.map().await?;
         let ask = |(id, address): (NodeId, String)| async move {
-            let status = self.status_at(&address).await;
+            let status = self.status_at(&address).await.and_then(|status| match status.node {
+                // It may have lost its data, and joined as a new node.
+                other if other.0 != 0 && other != id => {
+                    Err(Error::Unavailable(format!("node {} answers at {address}", other.0)))
+                }
+                _ => Ok(status),
+            });
             (id, status)
         };
         let nodes = map.nodes.values().map(|node| (node.id, node.client_address.clone()));

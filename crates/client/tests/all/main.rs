@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod batches;
+mod clusters;
 mod coordination;
 mod encryption;
 mod keyspaces;

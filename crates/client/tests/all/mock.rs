@@ -19,7 +19,7 @@ use holdfast_model::{
 use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, incoming};
 use holdfast_runtime::thread;
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
-use holdfast_wire::{status_of, v1::cluster_server, v1::kv_server, v1::lease_server};
+use holdfast_wire::{cluster_id, status_of, v1::cluster_server, v1::kv_server, v1::lease_server};
 use holdfast_wire::{v1::lock_server, v1::session_server};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
@@ -78,6 +78,9 @@ pub type Log = Arc<Mutex<Vec<(u64, Call)>>>;
 /// The token of every request, in order.
 type Shown = Arc<Mutex<Vec<Option<String>>>>;
 
+/// The cluster that every request names, in order.
+type Named = Arc<Mutex<Vec<Option<ClusterId>>>>;
+
 /// The streams of the map, at all nodes.
 #[derive(Default)]
 pub struct MapStreams {
@@ -94,6 +97,7 @@ struct Node {
     map_refusal: Arc<Mutex<Option<Status>>>,
     log: Log,
     shown: Shown,
+    named: Named,
     is_silent: Arc<AtomicBool>,
     watch_ended: Arc<Notify>,
     map_streams: Arc<MapStreams>,
@@ -104,6 +108,7 @@ struct Node {
 pub struct Cluster {
     pub log: Log,
     shown: Shown,
+    pub named: Named,
     pub map: Arc<Mutex<ClusterMap>>,
     /// Outdated maps, by the nodes that still return them.
     pub late: Arc<Mutex<BTreeMap<u64, ClusterMap>>>,
@@ -134,6 +139,7 @@ impl Cluster {
         let map = Arc::new(Mutex::new(ClusterMap::new(ClusterId(7), Revision(1))));
         let late: Arc<Mutex<BTreeMap<u64, ClusterMap>>> = Arc::default();
         let (log, shown) = (Log::default(), Shown::default());
+        let named = Named::default();
         let (mut endpoints, mut servers) = (Vec::new(), Vec::new());
         let (is_silent, watch_ended) = (Arc::<AtomicBool>::default(), Arc::<Notify>::default());
         let (map_streams, map_refusal) = (Arc::<MapStreams>::default(), Arc::default());
@@ -145,6 +151,7 @@ impl Cluster {
                 map_refusal: Arc::clone(&map_refusal),
                 log: log.clone(),
                 shown: shown.clone(),
+                named: named.clone(),
                 is_silent: is_silent.clone(),
                 watch_ended: watch_ended.clone(),
                 map_streams: map_streams.clone(),
@@ -162,6 +169,7 @@ impl Cluster {
         Self {
             log,
             shown,
+            named,
             map,
             late,
             map_refusal,
@@ -362,7 +370,11 @@ impl Node {
         let listener = RealNet.bind(([127, 44, high, low], 0).into()).await.unwrap();
         tell.send(listener.local_address().to_string()).unwrap();
         let shown = self.shown.clone();
+        let named = self.named.clone();
         let note = move |request: Request<()>| {
+            let cluster = request.metadata().get(cluster_id::KEY);
+            let cluster = cluster.and_then(|value| cluster_id::parse(value.as_bytes()));
+            named.lock().push(cluster);
             let token = request.metadata().get("authorization");
             shown.lock().push(token.map(|token| token.to_str().unwrap().to_owned()));
             Ok(request)

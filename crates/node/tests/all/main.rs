@@ -3,6 +3,7 @@
 // Outside of a `#[test]` clippy does not see that this is test code.
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod addressed;
 mod checks;
 mod cluster;
 mod connections;

@@ -1,0 +1,25 @@
+//! Refuses requests that are meant for another cluster; see [`holdfast_wire::cluster_id`].
+
+use holdfast_gateway::api::{ApiError, Gateway};
+use holdfast_wire::cluster_id::{self, KEY, NO_CLUSTER};
+use http::{HeaderMap, HeaderName};
+use tonic::Status;
+
+static CLUSTER_HEADER: HeaderName = HeaderName::from_static(KEY);
+
+/// Returns the refusal of a request with these headers, unless it names this node's cluster or
+/// none. A node that belongs to no cluster yet has no data that a request could reach.
+pub(super) fn refusal(gateway: &Gateway, headers: &HeaderMap) -> Option<Status> {
+    let named = headers.get(&CLUSTER_HEADER)?;
+    let Some(wanted) = cluster_id::parse(named.as_bytes()) else {
+        let text = format!("{KEY} must be 32 hexadecimal digits, given {named:?}");
+        return Some(ApiError::Invalid(text).status());
+    };
+    let own = gateway.plain_header().cluster;
+    if own == wanted || own == NO_CLUSTER {
+        return None;
+    }
+    let mut refusal = ApiError::NotHere(cluster_id::mismatch(own, wanted)).status();
+    refusal.metadata_mut().insert(KEY, cluster_id::value(own));
+    Some(refusal)
+}
