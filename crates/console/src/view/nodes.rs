@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_gateway::api::{Call, Cluster, Gateway};
-use holdfast_model::{ClusterMap, NodeDescriptor, NodeId};
+use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::timeout;
 use holdfast_wire::v1;
@@ -78,7 +78,10 @@ impl Nodes {
             let token = token.clone();
             async move {
                 let answer = match client {
-                    Ok(client) => ask(client, id, (with_history, with_moves), token, limit).await,
+                    Ok(client) => {
+                        ask(client, (map.cluster, id), (with_history, with_moves), token, limit)
+                            .await
+                    }
                     Err(reason) => Answer::none(reason),
                 };
                 (id, answer)
@@ -121,7 +124,7 @@ fn own(gateway: &Gateway, call: &Call, history: bool) -> Answer {
 /// Asks another node within `limit`.
 async fn ask(
     client: ClusterClient<Channel>,
-    id: NodeId,
+    (cluster, id): (ClusterId, NodeId),
     (history, with_moves): (bool, bool),
     token: Option<Token>,
     limit: Duration,
@@ -150,6 +153,9 @@ async fn ask(
         Ok(status) => status.into_inner(),
         Err(status) => return Answer::none(cause(&status)),
     };
+    if let Some(found) = ClusterId::from_bytes(&status.cluster_id).filter(|id| *id != cluster) {
+        return Answer::none(holdfast_wire::cluster_id::mismatch(found, cluster));
+    }
     let other = status.node_id;
     if other != 0 && other != id.0 {
         // A node that lost its data and joined as a new one may have the same address.
