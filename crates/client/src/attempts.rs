@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_env::defect;
-use holdfast_model::NodeId;
+use holdfast_model::{NodeId, Revision};
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
 use tonic::Code;
 
@@ -111,8 +111,8 @@ pub(crate) struct Attempts {
     avoided: Option<Arc<Connection>>,
     /// Whether the last failure suggests that this client's map is out of date.
     wants_map: bool,
-    /// Whether the node of the last failure said that it does not have the range.
-    pub(crate) is_misrouted: bool,
+    /// The revision of the map that routed the last attempt, if its node did not have the range.
+    pub(crate) misrouted_by: Option<Revision>,
     /// Whether an earlier attempt may have been executed.
     is_unknown: bool,
     /// The reason to give if time runs out.
@@ -134,7 +134,7 @@ impl Attempts {
             hinted: false,
             avoided: None,
             wants_map: false,
-            is_misrouted: false,
+            misrouted_by: None,
             is_unknown: false,
             last: None,
             told_by: None,
@@ -266,7 +266,7 @@ impl Attempts {
         self.avoided = avoided.cloned();
         // The node may be gone for good; refresh the map after every eighth failure.
         self.wants_map = self.count.is_multiple_of(8);
-        self.is_misrouted = false;
+        self.misrouted_by = None;
     }
 
     /// Records what an error says about the leader and the replicas. Returns whether it names a
@@ -286,7 +286,8 @@ impl Attempts {
                 return is_first;
             }
             ErrorCode::NotHere | ErrorCode::UnknownKeyspace => {
-                (self.wants_map, self.is_misrouted) = (true, true);
+                self.wants_map = true;
+                self.misrouted_by = range.map(|range| range.map_revision);
                 range.into_iter().for_each(|range| range.hint(0));
             }
             // Another replica may know a leader. Other ranges of this node must not suffer.

@@ -330,15 +330,15 @@ impl Inner {
     pub(crate) async fn rest(&self, attempts: &Attempts, pause: Duration) -> bool {
         let pause = self.jitter(pause);
         let deadline = attempts.limit.deadline;
-        let before = self.cache.routes().map.revision;
         self.renew_map(attempts, deadline).await;
         if attempts.count >= ATTEMPTS_MAX {
             return false;
         }
         if deadline.remaining() <= pause + ATTEMPT_MIN {
             // A newer map may name the right node, which needs no pause.
-            let is_newer = self.cache.routes().map.revision > before;
-            return attempts.is_misrouted && is_newer && deadline.remaining() > ATTEMPT_MIN;
+            let newest = self.cache.routes().map.revision;
+            let is_newer = attempts.misrouted_by.is_some_and(|revision| revision < newest);
+            return is_newer && deadline.remaining() > ATTEMPT_MIN;
         }
         if !pause.is_zero() {
             sleep(pause).await;

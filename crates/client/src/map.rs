@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, DEFAULT_KEYSPACE, NodeId, RangeDescriptor, RangeId, ReplicaRole,
+    Revision,
 };
 use holdfast_runtime::{BoxFuture, Deadline, Elapsed, Stop, sleep, timeout};
 use holdfast_wire::v1;
@@ -64,6 +65,8 @@ pub(crate) struct Range {
     pub(crate) descriptor: RangeDescriptor,
     pub(crate) replicas: Vec<Peer>,
     pub(crate) state: Arc<RangeState>,
+    /// The revision of the map that it is from.
+    pub(crate) map_revision: Revision,
 }
 
 /// A node and the connection to it.
@@ -542,7 +545,12 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
             state.leader.store(leader.0, Ordering::Relaxed);
         }
         let replicas = peers(descriptor);
-        let range = Arc::new(Range { descriptor: descriptor.clone(), replicas, state });
+        let range = Arc::new(Range {
+            descriptor: descriptor.clone(),
+            replicas,
+            state,
+            map_revision: map.revision,
+        });
         by_id.insert(descriptor.id, range);
     }
     let mut spaces = BTreeMap::new();
@@ -558,9 +566,15 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
 
 /// Returns [`Routes::hidden`] for a partial `map` that follows `old`.
 fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState>> {
-    let known = old.by_id.iter().map(|(id, range)| (id, &range.state)).chain(&old.hidden);
-    let mut hidden: BTreeMap<_, _> = known
-        .filter(|(id, state)| !map.ranges.contains_key(id) && state.session.may_execute())
+    // A request that has found a range may still number an operation there. It holds the range, and
+    // so the state, until it holds a session; that is why the state is looked at first.
+    let is_needed = |(_, state): &(&RangeId, &Arc<RangeState>)| {
+        Arc::strong_count(state) > 1 || state.session.is_shared() || state.session.may_execute()
+    };
+    let shown = old.by_id.iter().map(|(id, range)| (id, &range.state));
+    let mut hidden: BTreeMap<_, _> = shown
+        .chain(old.hidden.iter().filter(is_needed))
+        .filter(|(id, _)| !map.ranges.contains_key(id))
         .map(|(id, state)| (*id, state.clone()))
         .collect();
     while hidden.len() > HIDDEN_MAX {
@@ -573,7 +587,7 @@ fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState
 mod tests {
     use holdfast_model::{
         History, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, RangeEpoch, ReplicaDescriptor,
-        ReplicaId, Revision, Span,
+        ReplicaId, Span,
     };
 
     use super::*;
@@ -709,6 +723,26 @@ mod tests {
                 });
             }
         });
+    }
+
+    #[test]
+    fn a_hidden_range_keeps_its_state_while_a_request_holds_the_range_or_its_session() {
+        let cache = cache();
+        let sessions = crate::session::Sessions::new(Environment::default().entropy);
+        let hide = |revision| {
+            let mut partial = map(revision, 1);
+            partial.retain_keyspaces(|_| false);
+            assert!(partial.is_partial && cache.install(partial));
+        };
+        let found = |id| cache.routes().range(RangeId(id)).unwrap().clone();
+        cache.install(map(1, 1));
+        let range = found(1);
+        let session = sessions.of_range(RangeId(2), &found(2).state.session);
+        (2..5).for_each(hide);
+        assert_eq!(cache.routes().hidden.len(), 2, "the unused ranges are forgotten");
+        cache.install(map(5, 1));
+        assert!(Arc::ptr_eq(&range.state, &found(1).state));
+        assert!(Arc::ptr_eq(&session, &sessions.of_range(RangeId(2), &found(2).state.session)));
     }
 
     #[test]

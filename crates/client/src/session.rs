@@ -167,6 +167,13 @@ impl RangeSessions {
         self.current.load_full().filter(|session| session.opened.initialized())
     }
 
+    /// Whether a request holds one of the sessions, and so may still number an operation in it.
+    pub(crate) fn is_shared(&self) -> bool {
+        // The slot holds the current one, and so does the copy that is loaded here.
+        self.current.load_full().is_some_and(|session| Arc::strong_count(&session) > 2)
+            || self.replaced.lock().iter().any(|session| Arc::strong_count(session) > 1)
+    }
+
     /// Whether the range may still execute an operation that is open, or was given up.
     pub(crate) fn may_execute(&self) -> bool {
         let may = |session: &Arc<RangeSession>| {

@@ -75,6 +75,27 @@ async fn a_newer_map_is_tried_although_the_pause_does_not_fit() {
 }
 
 #[tokio::test]
+async fn a_map_that_arrived_during_a_misrouted_attempt_is_tried_although_the_pause_does_not_fit() {
+    let cluster = Cluster::start(|_, call, before| match call {
+        Call::Get(_) if before == 0 => Reply::Refuse(status_of(ErrorInfo {
+            code: ErrorCode::NotHere.into(),
+            retry_after_ms: 20_000,
+            ..Default::default()
+        })),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    // Connects to the leader, so that the get below is sent when it is first polled.
+    client.put("k", "v").await.unwrap();
+    let mut get = Box::pin(client.get("k").send());
+    assert!(futures_util::poll!(&mut get).is_pending());
+    cluster.map.lock().revision.0 += 1;
+    client.cluster().map().await.unwrap();
+    get.await.unwrap();
+}
+
+#[tokio::test]
 async fn an_unknown_keyspace_is_said_to_be_unknown_without_asking_for_the_key() {
     let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
     let client = cluster.client().await.keyspace("nowhere");
