@@ -520,6 +520,7 @@ impl Inner {
         range: &Range,
         limit: Limit,
     ) -> Result<Arc<RangeSession>, Error> {
+        self.sessions.renew_after(range.departures);
         let session = self.sessions.of_range(range.id(), &range.state.session);
         let unfenced = range.state.session.unfenced();
         if session.opened.initialized() && unfenced.is_empty() {

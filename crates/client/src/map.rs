@@ -67,6 +67,8 @@ pub(crate) struct Range {
     pub(crate) state: Arc<RangeState>,
     /// The revision of the map that it is from.
     pub(crate) map_revision: Revision,
+    /// [`Routes::departures`] of that map.
+    pub(crate) departures: u64,
 }
 
 /// A node and the connection to it.
@@ -118,6 +120,8 @@ pub(crate) struct Routes {
     /// The state of ranges that a user's map no longer shows, and that may still execute writes of
     /// this client. If they come back, later writes must not overtake those.
     hidden: BTreeMap<RangeId, Arc<RangeState>>,
+    /// The number of maps so far that lacked a range in which an operation was unanswered.
+    departures: u64,
     pub(crate) nodes: Vec<Peer>,
 }
 
@@ -535,6 +539,9 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         let hosted = nodes.iter().filter(|peer| has_voter(range, peer.node));
         hosted.cloned().collect::<Vec<_>>()
     };
+    let mut departed = old.all_ranges().filter(|range| !map.ranges.contains_key(&range.id()));
+    let has_departure = departed.any(|range| range.state.session.may_execute());
+    let departures = old.departures + u64::from(has_departure);
     let mut by_id = BTreeMap::new();
     for descriptor in map.ranges.values() {
         let known = old.by_id.get(&descriptor.id);
@@ -550,6 +557,7 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
             replicas,
             state,
             map_revision: map.revision,
+            departures,
         });
         by_id.insert(descriptor.id, range);
     }
@@ -561,7 +569,7 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         spaces.insert(keyspace.name.clone(), ranges);
     }
     let hidden = if map.is_partial { hidden_by(&map, old) } else { BTreeMap::new() };
-    Routes { map, spaces, by_id, hidden, nodes }
+    Routes { map, spaces, by_id, hidden, departures, nodes }
 }
 
 /// Returns [`Routes::hidden`] for a partial `map` that follows `old`.

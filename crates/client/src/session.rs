@@ -9,6 +9,7 @@
 //!   operation of the same range is still open. That holds across identities, unless the user
 //!   changes with them: see [`RangeSessions::unfenced`].
 //! * An id whose session has ended is never used for another operation.
+//! * An id with an unanswered operation in a dropped keyspace is not opened in its successor.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ pub(crate) struct Identity {
 pub(crate) struct Sessions {
     identity: ArcSwap<Identity>,
     next_seq: AtomicU64,
+    /// The highest argument of [`Sessions::renew_after`].
+    departures: AtomicU64,
     entropy: Arc<dyn Entropy>,
     /// Held only while a range's session or the identity is replaced.
     changing: Mutex<()>,
@@ -44,7 +47,13 @@ pub(crate) struct Sessions {
 impl Sessions {
     pub(crate) fn new(entropy: Arc<dyn Entropy>) -> Self {
         let identity = ArcSwap::from_pointee(draw(&*entropy, 0));
-        Self { identity, next_seq: AtomicU64::new(1), entropy, changing: Mutex::new(()) }
+        Self {
+            identity,
+            next_seq: AtomicU64::new(1),
+            departures: AtomicU64::new(0),
+            entropy,
+            changing: Mutex::new(()),
+        }
     }
 
     /// Replaces the identity of `generation`, because a range has forgotten it.
@@ -60,6 +69,16 @@ impl Sessions {
     pub(crate) fn renew(&self) {
         let generation = self.identity.load().generation;
         self.expire(generation);
+    }
+
+    /// Replaces the identity if more ranges have left the map with unanswered operations than
+    /// before. Their keyspace may be created again, and requests find their range by its name: a
+    /// retry would run a second time if the new range had a session of the same id.
+    pub(crate) fn renew_after(&self, departures: u64) {
+        if self.departures.load(Ordering::Acquire) < departures {
+            self.renew();
+            self.departures.fetch_max(departures, Ordering::Release);
+        }
     }
 
     /// Returns this client's session in a range, creating it if needed.

@@ -17,6 +17,12 @@ async fn after_a_drop(is_back: bool) -> (Cluster, Client) {
     })
     .await;
     let client = cluster.client().await;
+    replace_ranges(&cluster, is_back);
+    (cluster, client)
+}
+
+/// Drops the keyspace; if `is_back`, creates it again with other ranges.
+fn replace_ranges(cluster: &Cluster, is_back: bool) {
     let mut map = cluster.map.lock();
     let dropped = std::mem::take(&mut map.ranges);
     if is_back {
@@ -28,8 +34,6 @@ async fn after_a_drop(is_back: bool) -> (Cluster, Client) {
         map.keyspaces.clear();
     }
     map.revision.0 += 1;
-    drop(map);
-    (cluster, client)
 }
 
 /// Makes the first write of a client in each way that opens a session; returns the outcomes.
@@ -56,6 +60,27 @@ async fn a_first_write_to_a_dropped_keyspace_says_that_it_is_unknown() {
     let outcomes = first_writes(false).await;
     let is_told = |outcome| matches!(outcome, &Err(Error::UnknownKeyspace(_)));
     assert!(outcomes.iter().all(is_told), "{outcomes:#?}");
+}
+
+#[tokio::test]
+async fn a_write_to_a_dropped_keyspace_has_no_session_in_the_one_that_takes_its_name() {
+    let cluster = Cluster::start(|_, call, _| match call {
+        Call::Put(put) if put.value == "old" => Reply::Silence,
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    let mut unanswered = Box::pin(client.put("k", "old").send());
+    while cluster.puts().is_empty() {
+        assert!(futures_util::poll!(&mut unanswered).is_pending());
+        holdfast_runtime::yield_now().await;
+    }
+    replace_ranges(&cluster, true);
+    client.cluster().map().await.unwrap();
+    client.put("k", "new").await.unwrap();
+    let ids: Vec<_> =
+        cluster.puts().into_iter().map(|(_, put)| put.session.unwrap().client_id).collect();
+    assert_ne!(ids[0], ids[1], "a retry of the first put would be executed again");
 }
 
 #[tokio::test]
