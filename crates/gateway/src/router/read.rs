@@ -191,9 +191,20 @@ impl Gateway {
             true => None,
             false => self.resolve(place).ok().and_then(|target| read.min_point(target.range)),
         };
-        let max_staleness = read.max_staleness.filter(|_| read.level == ReadLevel::Follower);
-        let ReadOptions { level, is_admitted, .. } = *read;
+        let level = match read.level {
+            ReadLevel::Follower if self.has_newer_range(read) => ReadLevel::Linearizable,
+            level => level,
+        };
+        let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
+        let is_admitted = read.is_admitted;
         ReadSpec { level, max_staleness, min, at, room: Room::default(), is_admitted }
+    }
+
+    /// Whether a read has a point of a range that is newer than all in this node's map. It may be
+    /// of a keyspace that has taken the name of a dropped one, whose replicas must not answer.
+    fn has_newer_range(&self, read: &ReadOptions) -> bool {
+        let newest = read.min_points.iter().map(|(range, _)| *range).max();
+        newest.is_some_and(|newest| self.parts.map.peek().ranges.range(newest..).next().is_none())
     }
 
     /// Refuses a keyspace that does not exist before a request is split by range.

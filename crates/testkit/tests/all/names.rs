@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error};
+use holdfast_client::{Client, Error, ReadLevel};
 use holdfast_model::RangeId;
 use holdfast_node::versions::NEWEST;
 use holdfast_testkit::sim::{Cluster, LinkState, MachineState, Options, Violation};
@@ -169,5 +169,27 @@ fn a_name_is_free_at_once_while_one_of_three_nodes_is_down() {
             client.get("k").await
         })?;
         expect(found == Ok(None), found)
+    });
+}
+
+#[test]
+fn a_read_point_of_a_new_keyspace_is_not_served_from_the_dropped_one() {
+    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+        bootstrap(cluster, NEWEST)?;
+        cluster.run_for(Duration::from_secs(1))?;
+        cluster.set_links(&[2], &[0, 1], LinkState::Cut);
+        cluster.run_for(Duration::from_secs(3))?;
+        let written = ask(cluster, &[0, 1], async |client| {
+            admin(&client).drop_keyspace(NAME).await?;
+            client.cluster().create_keyspace(NAME, 1, 3, None).await?;
+            client.put("k", "new").await
+        })?;
+        let point = written.map_err(|error| Violation(error.to_string()))?.origin.point;
+        let (stale, found) = ask(cluster, &[2], async move |client| {
+            let client = client.with_read_level(ReadLevel::Follower);
+            (client.get("k").await, client.get("k").at_least(point).await)
+        })?;
+        expect(matches!(stale, Ok(Some(_))), ("the old replica does not serve", stale))?;
+        expect(found.is_err(), found)
     });
 }
