@@ -330,15 +330,15 @@ impl Inner {
     pub(crate) async fn rest(&self, attempts: &Attempts, pause: Duration) -> bool {
         let pause = self.jitter(pause);
         let deadline = attempts.limit.deadline;
-        let before = self.cache.routes().map.revision;
         self.renew_map(attempts, deadline).await;
         if attempts.count >= ATTEMPTS_MAX {
             return false;
         }
         if deadline.remaining() <= pause + ATTEMPT_MIN {
             // A newer map may name the right node, which needs no pause.
-            let is_newer = self.cache.routes().map.revision > before;
-            return attempts.is_misrouted && is_newer && deadline.remaining() > ATTEMPT_MIN;
+            let newest = self.cache.routes().map.revision;
+            let is_newer = attempts.misrouted_by.is_some_and(|revision| revision < newest);
+            return is_newer && deadline.remaining() > ATTEMPT_MIN;
         }
         if !pause.is_zero() {
             sleep(pause).await;
@@ -435,7 +435,7 @@ impl Inner {
         }
         let Some(range) = range else {
             let all = self.cache.rotation();
-            let good = all.iter().find(|connection| !attempts.avoids(connection));
+            let good = all.iter().find(|one| !attempts.avoids(one) && !one.is_foreign());
             return good.or(all.first()).cloned();
         };
         let is_good =
@@ -457,8 +457,9 @@ impl Inner {
         let in_turn = (0..count).filter_map(|i| range.replicas.get((turn + i) % count));
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
         let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
-        match found.or_else(|| in_turn.clone().next()) {
+        match found.or_else(|| in_turn.clone().find(|peer| !peer.connection.is_foreign())) {
             Some(peer) => Some(peer.connection.clone()),
+            // Any node of the cluster forwards the request.
             None => self.cache.rotation().into_iter().next(),
         }
     }

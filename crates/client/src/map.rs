@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, DEFAULT_KEYSPACE, NodeId, RangeDescriptor, RangeId, ReplicaRole,
+    Revision,
 };
 use holdfast_runtime::{BoxFuture, Deadline, Elapsed, Stop, sleep, timeout};
 use holdfast_wire::v1;
@@ -20,6 +21,7 @@ use parking_lot::Mutex;
 
 use crate::environment::Environment;
 use crate::error::{Error, error_of_failure};
+use crate::home::Home;
 use crate::method;
 use crate::pauses::Pauses;
 use crate::session::RangeSessions;
@@ -63,6 +65,10 @@ pub(crate) struct Range {
     pub(crate) descriptor: RangeDescriptor,
     pub(crate) replicas: Vec<Peer>,
     pub(crate) state: Arc<RangeState>,
+    /// The revision of the map that it is from.
+    pub(crate) map_revision: Revision,
+    /// [`Routes::departures`] of that map.
+    pub(crate) departures: u64,
 }
 
 /// A node and the connection to it.
@@ -114,6 +120,8 @@ pub(crate) struct Routes {
     /// The state of ranges that a user's map no longer shows, and that may still execute writes of
     /// this client. If they come back, later writes must not overtake those.
     hidden: BTreeMap<RangeId, Arc<RangeState>>,
+    /// The number of maps so far that lacked a range in which an operation was unanswered.
+    departures: u64,
     pub(crate) nodes: Vec<Peer>,
 }
 
@@ -165,6 +173,7 @@ pub(crate) struct Pool {
     connect_timeout: Duration,
     /// Sent on every connection.
     pub(crate) token: Token,
+    home: Home,
     seeds: Vec<Arc<Connection>>,
     by_address: Mutex<BTreeMap<String, Arc<Connection>>>,
     turn: AtomicUsize,
@@ -177,17 +186,25 @@ impl Pool {
         connect_timeout: Duration,
     ) -> Self {
         let token = Token::default();
+        let home = Home::default();
         let mut by_address = BTreeMap::new();
         let mut seeds: Vec<Arc<Connection>> = Vec::new();
         for address in endpoints {
-            let make =
-                || Connection::new(address, environment.clone(), connect_timeout, token.clone());
+            let make = || {
+                Connection::new(
+                    address,
+                    environment.clone(),
+                    connect_timeout,
+                    token.clone(),
+                    home.clone(),
+                )
+            };
             seeds.push(by_address.entry(address.clone()).or_insert_with(make).clone());
         }
         let turn = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
         let by_address = Mutex::new(by_address);
         let turn = AtomicUsize::new(turn);
-        Self { environment, connect_timeout, token, seeds, by_address, turn }
+        Self { environment, connect_timeout, token, home, seeds, by_address, turn }
     }
 
     /// Returns a pool with the same seeds, its own connections, and a copy of the token.
@@ -206,7 +223,8 @@ impl Pool {
     pub(crate) fn get(&self, address: &str) -> Arc<Connection> {
         let environment = self.environment.clone();
         let token = self.token.clone();
-        let make = || Connection::new(address, environment, self.connect_timeout, token);
+        let home = self.home.clone();
+        let make = || Connection::new(address, environment, self.connect_timeout, token, home);
         self.by_address.lock().entry(address.to_owned()).or_insert_with(make).clone()
     }
 
@@ -237,7 +255,7 @@ impl Pool {
             let turn = self.next_turn() % all.len();
             all.rotate_left(turn);
         }
-        all.sort_by_key(|connection| connection.is_suspect());
+        all.sort_by_key(|connection| (connection.is_foreign(), connection.is_suspect()));
         all
     }
 }
@@ -302,6 +320,9 @@ impl MapCache {
         }
         if !old.is_empty() && map.revision < old.map.revision {
             return false;
+        }
+        if map.cluster != ClusterId::default() {
+            self.pool.home.settle(map.cluster);
         }
         let routes = build(map, &old, &self.pool);
         self.pool.retain(&routes.nodes);
@@ -450,6 +471,7 @@ impl MapCache {
         if map.cluster == ClusterId::default() {
             return Err(Error::FailedPrecondition("the cluster has not been founded".to_owned()));
         }
+        connection.check_cluster(map.cluster).map_err(Error::Unavailable)?;
         Ok(map)
     }
 
@@ -517,6 +539,9 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         let hosted = nodes.iter().filter(|peer| has_voter(range, peer.node));
         hosted.cloned().collect::<Vec<_>>()
     };
+    let mut departed = old.all_ranges().filter(|range| !map.ranges.contains_key(&range.id()));
+    let has_departure = departed.any(|range| range.state.session.may_execute());
+    let departures = old.departures + u64::from(has_departure);
     let mut by_id = BTreeMap::new();
     for descriptor in map.ranges.values() {
         let known = old.by_id.get(&descriptor.id);
@@ -527,7 +552,13 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
             state.leader.store(leader.0, Ordering::Relaxed);
         }
         let replicas = peers(descriptor);
-        let range = Arc::new(Range { descriptor: descriptor.clone(), replicas, state });
+        let range = Arc::new(Range {
+            descriptor: descriptor.clone(),
+            replicas,
+            state,
+            map_revision: map.revision,
+            departures,
+        });
         by_id.insert(descriptor.id, range);
     }
     let mut spaces = BTreeMap::new();
@@ -538,14 +569,20 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         spaces.insert(keyspace.name.clone(), ranges);
     }
     let hidden = if map.is_partial { hidden_by(&map, old) } else { BTreeMap::new() };
-    Routes { map, spaces, by_id, hidden, nodes }
+    Routes { map, spaces, by_id, hidden, departures, nodes }
 }
 
 /// Returns [`Routes::hidden`] for a partial `map` that follows `old`.
 fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState>> {
-    let known = old.by_id.iter().map(|(id, range)| (id, &range.state)).chain(&old.hidden);
-    let mut hidden: BTreeMap<_, _> = known
-        .filter(|(id, state)| !map.ranges.contains_key(id) && state.session.may_execute())
+    // A request that has found a range may still number an operation there. It holds the range, and
+    // so the state, until it holds a session; that is why the state is looked at first.
+    let is_needed = |(_, state): &(&RangeId, &Arc<RangeState>)| {
+        Arc::strong_count(state) > 1 || state.session.is_shared() || state.session.may_execute()
+    };
+    let shown = old.by_id.iter().map(|(id, range)| (id, &range.state));
+    let mut hidden: BTreeMap<_, _> = shown
+        .chain(old.hidden.iter().filter(is_needed))
+        .filter(|(id, _)| !map.ranges.contains_key(id))
         .map(|(id, state)| (*id, state.clone()))
         .collect();
     while hidden.len() > HIDDEN_MAX {
@@ -558,7 +595,7 @@ fn hidden_by(map: &ClusterMap, old: &Routes) -> BTreeMap<RangeId, Arc<RangeState
 mod tests {
     use holdfast_model::{
         History, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, RangeEpoch, ReplicaDescriptor,
-        ReplicaId, Revision, Span,
+        ReplicaId, Span,
     };
 
     use super::*;
@@ -694,6 +731,26 @@ mod tests {
                 });
             }
         });
+    }
+
+    #[test]
+    fn a_hidden_range_keeps_its_state_while_a_request_holds_the_range_or_its_session() {
+        let cache = cache();
+        let sessions = crate::session::Sessions::new(Environment::default().entropy);
+        let hide = |revision| {
+            let mut partial = map(revision, 1);
+            partial.retain_keyspaces(|_| false);
+            assert!(partial.is_partial && cache.install(partial));
+        };
+        let found = |id| cache.routes().range(RangeId(id)).unwrap().clone();
+        cache.install(map(1, 1));
+        let range = found(1);
+        let session = sessions.of_range(RangeId(2), &found(2).state.session);
+        (2..5).for_each(hide);
+        assert_eq!(cache.routes().hidden.len(), 2, "the unused ranges are forgotten");
+        cache.install(map(5, 1));
+        assert!(Arc::ptr_eq(&range.state, &found(1).state));
+        assert!(Arc::ptr_eq(&session, &sessions.of_range(RangeId(2), &found(2).state.session)));
     }
 
     #[test]

@@ -17,6 +17,12 @@ async fn after_a_drop(is_back: bool) -> (Cluster, Client) {
     })
     .await;
     let client = cluster.client().await;
+    replace_ranges(&cluster, is_back);
+    (cluster, client)
+}
+
+/// Drops the keyspace; if `is_back`, creates it again with other ranges.
+fn replace_ranges(cluster: &Cluster, is_back: bool) {
     let mut map = cluster.map.lock();
     let dropped = std::mem::take(&mut map.ranges);
     if is_back {
@@ -28,8 +34,6 @@ async fn after_a_drop(is_back: bool) -> (Cluster, Client) {
         map.keyspaces.clear();
     }
     map.revision.0 += 1;
-    drop(map);
-    (cluster, client)
 }
 
 /// Makes the first write of a client in each way that opens a session; returns the outcomes.
@@ -59,6 +63,27 @@ async fn a_first_write_to_a_dropped_keyspace_says_that_it_is_unknown() {
 }
 
 #[tokio::test]
+async fn a_write_to_a_dropped_keyspace_has_no_session_in_the_one_that_takes_its_name() {
+    let cluster = Cluster::start(|_, call, _| match call {
+        Call::Put(put) if put.value == "old" => Reply::Silence,
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    let mut unanswered = Box::pin(client.put("k", "old").send());
+    while cluster.puts().is_empty() {
+        assert!(futures_util::poll!(&mut unanswered).is_pending());
+        holdfast_runtime::yield_now().await;
+    }
+    replace_ranges(&cluster, true);
+    client.cluster().map().await.unwrap();
+    client.put("k", "new").await.unwrap();
+    let ids: Vec<_> =
+        cluster.puts().into_iter().map(|(_, put)| put.session.unwrap().client_id).collect();
+    assert_ne!(ids[0], ids[1], "a retry of the first put would be executed again");
+}
+
+#[tokio::test]
 async fn a_newer_map_is_tried_although_the_pause_does_not_fit() {
     let cluster = Cluster::start(|_, call, before| match call {
         Call::Get(_) if before == 0 => Reply::Refuse(status_of(ErrorInfo {
@@ -72,6 +97,27 @@ async fn a_newer_map_is_tried_although_the_pause_does_not_fit() {
     let client = cluster.client().await;
     cluster.map.lock().revision.0 += 1;
     client.get("k").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_map_that_arrived_during_a_misrouted_attempt_is_tried_although_the_pause_does_not_fit() {
+    let cluster = Cluster::start(|_, call, before| match call {
+        Call::Get(_) if before == 0 => Reply::Refuse(status_of(ErrorInfo {
+            code: ErrorCode::NotHere.into(),
+            retry_after_ms: 20_000,
+            ..Default::default()
+        })),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    // Connects to the leader, so that the get below is sent when it is first polled.
+    client.put("k", "v").await.unwrap();
+    let mut get = Box::pin(client.get("k").send());
+    assert!(futures_util::poll!(&mut get).is_pending());
+    cluster.map.lock().revision.0 += 1;
+    client.cluster().map().await.unwrap();
+    get.await.unwrap();
 }
 
 #[tokio::test]
