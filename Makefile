@@ -127,11 +127,10 @@ torture: ## real processes, every workload and nemesis (MINUTES=10 SEED= ONLY=ki
 	@$(PROGRAM)/torture run --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) \
 		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH))
 
-upgrade-test: ## three nodes from the released version to this one, back and forward (SEED=)
+upgrade-test: ## three nodes from a release to this version, back and forward (FROM=fcd813d4 SEED=)
 	@$(PROGRAMS)
-	@CARGO="$(CARGO)" tests/released/build
-	@$(PROGRAM)/torture upgrade \
-		--from "$(TARGET)/released/holdfastd" --seed $(or $(SEED),1)
+	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
+		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)
 
 availability: ## how long no write succeeds after a fault (EVENTS=30 of each, ONLY=kill,pause,…)
 	@$(PROGRAMS)

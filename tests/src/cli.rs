@@ -18,6 +18,8 @@ const LIMIT: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug)]
 pub struct Cli {
     endpoints: String,
+    /// The token or API key that commands present.
+    token: Option<String>,
 }
 
 /// The output and exit code of a program.
@@ -172,13 +174,29 @@ fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
 impl Cli {
     /// Returns a client for the nodes at `endpoints`.
     pub fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.join(",") }
+        Self { endpoints: endpoints.join(","), token: None }
+    }
+
+    /// Returns a client for the same nodes that presents a token or an API key.
+    #[must_use]
+    pub fn with_token(&self, token: &str) -> Self {
+        Self { endpoints: self.endpoints.clone(), token: Some(token.to_owned()) }
+    }
+
+    /// Exchanges the password of `user` for a token.
+    ///
+    /// # Errors
+    /// If the cluster refuses it or cannot be reached.
+    pub fn login(&self, user: &str, password: &str) -> Result<String> {
+        let finished = self.run_with(&format!("auth login {user}"), password.as_bytes())?;
+        Ok(finished.expect_code(0)?.text().trim().to_owned())
     }
 
     /// Returns the command `holdfast ARGUMENTS…`.
     pub fn command<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
         let mut command = Command::new(binary("holdfast"));
         command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
+        command.envs(self.token.iter().map(|token| ("HOLDFAST_TOKEN", token)));
         // `load` stores its progress here, so that nothing outside `target/` is written.
         command.env("XDG_STATE_HOME", scratch().join("state"));
         // No test depends on the profile of the user who runs it.

@@ -498,6 +498,20 @@ impl Cluster {
         Ok(())
     }
 
+    /// Waits until a node has logged that it migrated the users to separate records. Clients cannot
+    /// read the records themselves.
+    ///
+    /// # Errors
+    /// If no node has after a minute.
+    pub async fn users_migrated(&self) -> Result<()> {
+        let has_logged = |node: &Node| node.log().contains("each user and role has its own record");
+        eventually(HEALTHY_LIMIT, async || {
+            ensure!(self.nodes.iter().any(has_logged), "no node has migrated the users");
+            Ok(())
+        })
+        .await
+    }
+
     /// Keeps the nodes' logs of the run with `seed`, including those of nodes that have left;
     /// returns lines that name the files.
     pub(crate) fn keep_logs(&self, seed: u64) -> Result<Vec<String>> {

@@ -21,6 +21,7 @@ mod order;
 mod run;
 mod sum;
 mod upgrade;
+mod users;
 
 use std::time::{Duration, Instant};
 

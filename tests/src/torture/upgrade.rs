@@ -7,8 +7,9 @@
 //! Every arrow is a separate run with that mixture of versions. It has a load of every kind in a
 //! keyspace that is created and dropped, and clients of the etcd API. Every node leads every range
 //! once, a node that was down receives a snapshot, and the hashes of all replicas are compared.
-//! Once the upgrade is finalized, the older version must refuse to start and leave the data as it
-//! is.
+//! If the older version knows users, they are changed and checked in every mixture, and across
+//! their migration. Once the upgrade is finalized, the older version must refuse to start and leave
+//! the data as it is.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -20,6 +21,8 @@ use super::etcd::Traffic;
 use super::hashes;
 use super::run::{Strike, run};
 use super::sum::{Figures, Sum};
+use super::users::Users;
+use crate::cli::Cli;
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
 use crate::node::files;
@@ -60,10 +63,11 @@ async fn upgrade_unboxed(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) 
         .set("engine.memtable_bytes=1048576")
         .set("journal.retention_range_bytes=1048576");
     let mut cluster = Cluster::start(&options).await?;
+    let mut users = Users::create(&cluster).await?;
     let mut sum = Sum::new(seed);
     for number in 1..=ROLLS * NODES {
         let seed = seed.wrapping_mul(1_000_003).wrapping_add(number as u64);
-        let done = exchange(&mut cluster, seed).await;
+        let done = exchange(&mut cluster, users.as_mut(), seed).await;
         let is_good = done.is_ok();
         say(&sum.add(seed, NODES, &KINDS.map(|kind| kind.to_string()).join(", "), done));
         if !is_good {
@@ -71,13 +75,19 @@ async fn upgrade_unboxed(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) 
             return Ok(sum);
         }
     }
-    say(&finalize(&cluster)?);
+    match &mut users {
+        Some(users) => say(&users.migrate(&cluster, finalize).await?),
+        None => say(&finalize(&cluster.cli())?),
+    }
     say(&stays_out(&mut cluster).await?);
+    if let Some(users) = &mut users {
+        users.change_and_check(&cluster).await.context("users after the restart")?;
+    }
     Ok(sum)
 }
 
 /// Restarts one node with the other version; no call of a client may fail.
-async fn exchange(cluster: &mut Cluster, seed: u64) -> Result<Figures> {
+async fn exchange(cluster: &mut Cluster, users: Option<&mut Users>, seed: u64) -> Result<Figures> {
     let traffic = Traffic::start(cluster.endpoints(), seed);
     let strikes = KINDS.map(|kind| Strike { kinds: vec![kind] });
     let figures = run(cluster, seed, &strikes, STAND).await;
@@ -90,6 +100,9 @@ async fn exchange(cluster: &mut Cluster, seed: u64) -> Result<Figures> {
     for keyspace in KEYSPACES {
         replicas += hashes::are_equal(cluster, keyspace).await.context(keyspace)?;
     }
+    if let Some(users) = users {
+        users.change_and_check(cluster).await.context("users")?;
+    }
     if let Some(proof) = figures.proofs.first_mut() {
         proof.push_str(&format!("; {answered} calls of etcd's clients, {replicas} equal replicas"));
     }
@@ -97,11 +110,7 @@ async fn exchange(cluster: &mut Cluster, seed: u64) -> Result<Figures> {
 }
 
 /// Finalizes the upgrade, after which no node can go back; returns a description.
-fn finalize(cluster: &Cluster) -> Result<String> {
-    let cli = cluster.cli();
-    if cli.run("cluster upgrade --help")?.code != 0 {
-        return Ok("there is nothing to finalize: versions have all formats in common".to_owned());
-    }
+fn finalize(cli: &Cli) -> Result<String> {
     let done = cli.run("cluster upgrade --finalize")?.expect_code(0)?;
     Ok(format!("finalized: {}", done.text().trim()))
 }
