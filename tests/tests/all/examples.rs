@@ -1,4 +1,4 @@
-//! Runs every example against a cluster, together with its released version in
+//! Runs every example against a cluster, together with its released versions in
 //! `tests/released/examples`: existing programs of users must continue to work.
 
 use std::process::Command;
@@ -6,7 +6,10 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use holdfast_tests::{Running, example, shared};
 
-/// Runs the current and the released version of the example `name`; the last line is the result.
+/// The examples whose code in release fcd813d4 differs from that in the first release.
+const CHANGED: [&str; 1] = ["session_store"];
+
+/// Runs the current and the released versions of the example `name`; the last line is the result.
 fn runs(name: &str) {
     shared(async |cluster| -> Result<()> {
         let start = |program: &str| {
@@ -14,8 +17,10 @@ fn runs(name: &str) {
             command.env("HOLDFAST_ENDPOINTS", cluster.endpoints().join(","));
             Running::start(command, b"")
         };
-        let programs = [name.to_owned(), format!("released_{name}")];
-        for (running, program) in programs.map(|program| (start(&program), program)) {
+        let mut programs = vec![name.to_owned(), format!("released_{name}")];
+        programs.extend(CHANGED.contains(&name).then(|| format!("released_fcd813d4_{name}")));
+        let started: Vec<_> = programs.iter().map(|program| (start(program), program)).collect();
+        for (running, program) in started {
             let finished = running.and_then(|running| running.finish()?.expect_code(0));
             let text = finished.with_context(|| program.clone())?.text();
             let last = text.lines().last().unwrap_or_default();

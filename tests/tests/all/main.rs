@@ -35,6 +35,7 @@ mod overheard;
 mod panics;
 mod pauses;
 mod released;
+mod released_fcd813d4;
 mod removals;
 mod rest;
 mod restarts;

@@ -1,4 +1,4 @@
-//! Data of the released version is still served; see `tests/data/README.md`.
+//! Data of release 5b9a5c7 is still served; see `tests/data/README.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,14 +20,14 @@ const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-5b9a5c
 /// The native keyspaces in the archive.
 const KEYSPACES: [&str; 3] = ["default", "latest", "tiered"];
 /// The revision of one recorded answer of etcdctl; the others show the state at that time.
-const OLD_REVISION: i64 = 5;
+pub const OLD_REVISION: i64 = 5;
 /// The newest compacted revision.
 const COMPACTED: i64 = 3;
 /// The key that the test writes to every keyspace.
 const KEY: &str = "written-since";
 
 /// Returns the recorded answer `name`.
-fn expected(cluster: &Cluster, name: &str) -> Result<String> {
+pub fn expected(cluster: &Cluster, name: &str) -> Result<String> {
     let path = cluster.folder().join("expected").join(name);
     fs::read_to_string(&path).with_context(|| path.display().to_string())
 }
@@ -47,7 +47,7 @@ fn dumps_are_equal(cluster: &Cluster, more: Option<&str>) -> Result<()> {
 }
 
 /// Parses a recorded JSON answer of etcdctl.
-fn range_of(text: &str) -> Result<RangeResponse> {
+pub fn range_of(text: &str) -> Result<RangeResponse> {
     let pool = DescriptorPool::decode(DESCRIPTORS)?;
     let message = pool.get_message_by_name("etcdserverpb.RangeResponse").context("it is there")?;
     let mut json = serde_json::Deserializer::from_str(text);
@@ -55,7 +55,7 @@ fn range_of(text: &str) -> Result<RangeResponse> {
 }
 
 /// Returns a request for all keys at `revision`.
-fn all_at(revision: i64) -> RangeRequest {
+pub fn all_at(revision: i64) -> RangeRequest {
     let (key, range_end) = (vec![0].into(), vec![0].into());
     RangeRequest { key, range_end, revision, ..RangeRequest::default() }
 }
@@ -89,7 +89,7 @@ async fn etcd_is_equal(cluster: &Cluster, writes: i64) -> Result<()> {
     Ok(())
 }
 
-async fn channel(cluster: &Cluster, i: usize) -> Result<Channel> {
+pub async fn channel(cluster: &Cluster, i: usize) -> Result<Channel> {
     Ok(Endpoint::from_shared(format!("http://{}", cluster.node(i).client))?.connect().await?)
 }
 

@@ -1,4 +1,4 @@
-//! Every feature of the released version still exists; see `tests/released/README.md`.
+//! Every feature of the releases still exists; see `tests/released/README.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ type Surface = BTreeSet<String>;
 /// Global options are listed for this command only, not for the others.
 const WITH_GLOBAL_OPTIONS: &str = "holdfast get";
 
-/// Returns the features of the released version from the list `name`.
+/// Returns the features of the releases from the list `name`.
 fn released(name: &str) -> Result<Surface> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(name);
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -242,11 +242,13 @@ fn every_released_key_of_the_configuration_is_there() -> Result<()> {
 }
 
 #[test]
-fn the_released_configuration_file_is_accepted() -> Result<()> {
-    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/released/reference.toml");
-    let mut command = Command::new(binary("holdfastd"));
-    command.args(["--config", file, "--check-config"]);
-    Running::start(command, b"")?.finish()?.expect_code(0)?;
+fn the_released_configuration_files_are_accepted() -> Result<()> {
+    for release in ["5b9a5c7", "fcd813d4"] {
+        let file = format!("{}/released/reference-{release}.toml", env!("CARGO_MANIFEST_DIR"));
+        let mut command = Command::new(binary("holdfastd"));
+        command.args(["--config", &file, "--check-config"]);
+        Running::start(command, b"")?.finish()?.expect_code(0).context(release)?;
+    }
     Ok(())
 }
 

@@ -1,0 +1,185 @@
+//! Data of release fcd813d4 is still served, before and after the upgrade is finalized; see
+//! `tests/data/README.md`.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
+use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
+use holdfast_wire::etcd::etcdserverpb::lease_client::LeaseClient;
+use holdfast_wire::etcd::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest};
+use serde_json::{Value, json};
+use tonic::Request;
+
+use crate::released::{OLD_REVISION, all_at, channel, expected, range_of};
+
+const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-fcd813d4.tar.gz");
+/// The keyspaces whose keys are listed in the archive.
+const KEYSPACES: [&str; 5] = ["default", "latest", "limited", "team", "tiered"];
+/// The password of both users.
+const PASSWORD: &str = "fixture";
+/// The cluster version of the release.
+const VERSION: u64 = 4;
+/// Longest time until nodes that were started serve.
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// The callers of the test. Their tokens are from before the upgrade.
+struct Callers {
+    root: Cli,
+    root_token: String,
+    reader_token: String,
+    /// The last fencing token of the lock `held`.
+    fencing_token: u64,
+}
+
+impl Callers {
+    async fn login(cluster: &Cluster) -> Result<Self> {
+        let cli = cluster.cli();
+        let root_token = eventually(LIMIT, async || cli.login("root", PASSWORD)).await?;
+        let reader_token = eventually(LIMIT, async || cli.login("reader", PASSWORD)).await?;
+        let fencing_token = fs::read_to_string(cluster.folder().join("fencing-token"))?;
+        let fencing_token = fencing_token.trim().parse()?;
+        Ok(Self { root: cli.with_token(&root_token), root_token, reader_token, fencing_token })
+    }
+
+    /// Returns the JSON document that a command of `root` prints.
+    fn json(&self, line: &str) -> Result<Value> {
+        let finished = self.root.run(&format!("-o json {line}"))?.expect_code(0)?;
+        Ok(serde_json::from_slice(&finished.stdout)?)
+    }
+
+    /// Returns a request of `root` to the etcd API.
+    fn request<T>(&self, message: T) -> Result<Request<T>> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("token", self.root_token.parse()?);
+        Ok(request)
+    }
+
+    /// Checks everything that the archive describes.
+    async fn find_everything(&mut self, cluster: &Cluster) -> Result<()> {
+        eventually(LIMIT, async || self.root.run("cluster wait --healthy")?.expect_code(0)).await?;
+        self.keys_are_equal(cluster)?;
+        self.etcd_is_equal(cluster).await?;
+        self.users_are_equal(cluster)?;
+        self.settings_are_equal().await?;
+        let locked = self.root.run("--timeout 30s lock held -- printenv HOLDFAST_FENCING_TOKEN")?;
+        let next: u64 = locked.expect_code(0)?.text().trim().parse()?;
+        ensure!(next > self.fencing_token, "fencing token {next} after {}", self.fencing_token);
+        self.fencing_token = next;
+        Ok(())
+    }
+
+    fn keys_are_equal(&self, cluster: &Cluster) -> Result<()> {
+        let parse = |text: &str| -> Result<Vec<Value>> {
+            text.lines().map(|line| Ok(serde_json::from_str(line)?)).collect()
+        };
+        for keyspace in KEYSPACES {
+            let old = parse(&expected(cluster, &format!("{keyspace}.jsonl"))?)?;
+            let scanned = self.root.run(&format!("-o json --keyspace {keyspace} scan"))?;
+            let found = parse(&scanned.expect_code(0)?.text())?;
+            ensure!(found.len() == old.len(), "{keyspace} has {} keys", found.len());
+            for (mut found, old) in found.into_iter().zip(old) {
+                // The archive leaves out the time at which a key expires.
+                let expiry = found.as_object_mut().and_then(|entry| entry.remove("expires_at_ms"));
+                ensure!(expiry.is_some() == (old["key"] == "ten-years"), "{expiry:?}: {old}");
+                ensure!(found == old, "{keyspace} has {found}, not {old}");
+            }
+        }
+        Ok(())
+    }
+
+    async fn etcd_is_equal(&self, cluster: &Cluster) -> Result<()> {
+        let channel = channel(cluster, 2).await?;
+        let id = i64::from_str_radix(expected(cluster, "leases.txt")?.trim(), 16)?;
+        for (revision, name) in [(0, "etcd.json"), (OLD_REVISION, "etcd-rev5.json")] {
+            let mut old = range_of(&expected(cluster, name)?)?;
+            // The archive has the id of the lease rounded to a floating-point number here.
+            old.kvs.iter_mut().filter(|kv| kv.lease != 0).for_each(|kv| kv.lease = id);
+            let request = self.request(all_at(revision))?;
+            let found = KvClient::new(channel.clone()).range(request).await?.into_inner();
+            ensure!(found.kvs == old.kvs && found.count == old.count, "{name}: {found:?}");
+        }
+        let mut leases = LeaseClient::new(channel);
+        let listed = leases.lease_leases(self.request(LeaseLeasesRequest {})?).await?.into_inner();
+        ensure!(listed.leases.iter().map(|lease| lease.id).eq([id]), "{listed:?}");
+        let request = self.request(LeaseTimeToLiveRequest { id, keys: true })?;
+        let lease = leases.lease_time_to_live(request).await?.into_inner();
+        ensure!(lease.ttl > 0 && lease.keys == ["leased"], "{lease:?}");
+        Ok(())
+    }
+
+    fn users_are_equal(&self, cluster: &Cluster) -> Result<()> {
+        for i in 1..=cluster.size() {
+            let cli = cluster.cli_at(i);
+            cli.login("reader", PASSWORD)?;
+            ensure!(cli.login("reader", "wrong").is_err(), "node {i} takes any password");
+            let reader = cli.with_token(&self.reader_token);
+            let rights = format!(
+                "reader, inside its prefix: exit code {}\n\
+                 reader, outside its prefix: exit code {}\n\
+                 no token: exit code {}\n",
+                reader.run("--direct get user/001")?.code,
+                reader.run("--direct get counter")?.code,
+                cli.run("--direct get user/001")?.code,
+            );
+            ensure!(rights == expected(cluster, "rights.txt")?, "node {i}: {rights}");
+        }
+        let listed = self.json("auth list")?;
+        let user =
+            |name, role| json!({"name": name, "roles": [role], "password": true, "keys": []});
+        ensure!(listed["users"] == json!([user("reader", "readers"), user("root", "root")]));
+        let read = json!([{"allows": ["read", "watch"], "keyspace": "default", "prefix": "user/"}]);
+        ensure!(listed["roles"][1] == json!({"name": "readers", "permissions": read}), "{listed}");
+        Ok(())
+    }
+
+    /// Checks the quotas, the keyspace that was dropped and the node that was removed.
+    async fn settings_are_equal(&self) -> Result<()> {
+        let limits = ["quota_bytes", "quota_keys", "operations_per_second", "live_keys"];
+        // Nodes count the keys in the background.
+        eventually(LIMIT, async || {
+            let shown = self.json("keyspace show limited")?;
+            let found = limits.map(|name| shown[name].as_u64());
+            ensure!(found == [64 << 20, 100_000, 50_000, 6_000].map(Some), "{shown}");
+            Ok(())
+        })
+        .await?;
+        let refused = self.root.run("--keyspace dropped get key")?.expect_code(2)?;
+        ensure!(refused.stderr.contains("unknown keyspace"), "{refused:?}");
+        let removed = &self.json("cluster moves")?["nodes"][3];
+        ensure!(removed["node"] == 4 && removed["state"] == "removed", "{removed}");
+        Ok(())
+    }
+}
+
+fn start_all(cluster: &mut Cluster) -> Result<()> {
+    (1..=cluster.size()).try_for_each(|i| cluster.node_mut(i).start())
+}
+
+#[test]
+fn data_of_fcd813d4_is_served_before_and_after_the_upgrade_is_finalized() {
+    // The cluster answers only users, so the test itself waits for the nodes.
+    scenario(Options::kept(3, ARCHIVE).left_empty(), async |cluster| {
+        start_all(cluster)?;
+        let mut callers = Callers::login(cluster).await?;
+        callers.find_everything(cluster).await.context("before finalizing")?;
+        ensure!(callers.json("cluster upgrade")?["cluster_version"] == VERSION);
+
+        let finalized = callers.json("cluster upgrade --finalize")?;
+        ensure!(finalized["cluster_version"].as_u64() > Some(VERSION), "{finalized}");
+        cluster.users_migrated().await?;
+        callers.find_everything(cluster).await.context("after finalizing")?;
+
+        (1..=cluster.size()).try_for_each(|i| cluster.node_mut(i).kill())?;
+        start_all(cluster)?;
+        callers.find_everything(cluster).await.context("after a restart")?;
+
+        callers.json("keyspace create dropped --ranges 1")?;
+        callers.json("--keyspace dropped put new yes")?;
+        ensure!(callers.json("--keyspace dropped scan")?["key"] == "new", "it has no other key");
+        callers.json("auth user delete reader")?;
+        let reader = cluster.cli().with_token(&callers.reader_token);
+        eventually(LIMIT, async || reader.run("get user/001")?.expect_code(2)).await.map(drop)
+    });
+}
