@@ -36,6 +36,7 @@ mod overheard;
 mod panics;
 mod pauses;
 mod released;
+mod released_fcd813d4;
 mod removals;
 mod rest;
 mod restarts;
