@@ -40,7 +40,7 @@ impl Progress {
         if let Some(record) = get(&APPLIED)? {
             let record: AppliedRecord = unseal("meta", record.value)?;
             applied.position = Some(position(record.term, record.leader, record.index));
-            (lag_ms, tally) = (record.lag_ms, Tally::stored(record.live));
+            (lag_ms, tally) = (record.current_lag_ms(), Tally::stored(record.live));
         }
         if let Some(record) = get(&MEMBERSHIP)? {
             let record: MembershipRecord = unseal("meta", record.value)?;
@@ -130,6 +130,7 @@ pub(crate) fn applied_record(
         clock_ms: point.clock_ms,
         lag_ms,
         live: tally.known(),
+        is_lag_current: lag_ms.is_some(),
     };
     seal_in(arena, &record)
 }
@@ -170,6 +171,15 @@ mod tests {
 
     fn point(index: u64) -> ReadPoint {
         ReadPoint { revision: Revision(1), index: LogIndex(index), clock_ms: 0 }
+    }
+
+    #[test]
+    fn a_lag_that_an_earlier_release_stored_is_not_trusted() {
+        let (last, lag_ms) = (position(1, 5, 3), Some(7));
+        let sealed = applied_record(&mut Arena::default(), last, point(3), lag_ms, Tally::Unknown);
+        let record: AppliedRecord = unseal("meta", sealed).unwrap();
+        assert_eq!(record.current_lag_ms(), lag_ms);
+        assert_eq!(AppliedRecord { is_lag_current: false, ..record }.current_lag_ms(), None);
     }
 
     #[test]

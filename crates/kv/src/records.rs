@@ -116,12 +116,23 @@ pub(crate) struct AppliedRecord {
     pub revision: u64,
     #[prost(uint64, tag = "5")]
     pub clock_ms: u64,
-    /// From the last entry with commands.
+    /// See [`AppliedRecord::current_lag_ms`].
     #[prost(sint64, optional, tag = "6")]
     pub lag_ms: Option<i64>,
     /// If it is counted. An earlier release drops it with the next entry.
     #[prost(message, optional, tag = "7")]
     pub live: Option<LiveData>,
+    /// Whether `lag_ms` is from the last entry with commands. An earlier release does not set it,
+    /// and keeps the lag of an older entry.
+    #[prost(bool, tag = "8")]
+    pub is_lag_current: bool,
+}
+
+impl AppliedRecord {
+    /// Returns the lag of range time at the last entry with commands, if it is known.
+    pub fn current_lag_ms(&self) -> Option<i64> {
+        self.lag_ms.filter(|_| self.is_lag_current)
+    }
 }
 
 /// The last membership and its log position.

@@ -10,7 +10,7 @@ use holdfast_kv::command::{Compact, Expire};
 use holdfast_kv::{Command, Outcome};
 use holdfast_runtime::{Deadline, sleep, timeout};
 
-use crate::leadership::{LeaderInfo, Role};
+use crate::leadership::{IDLE_PATIENCE, LeaderInfo, Role};
 use crate::replica::Inner;
 
 /// Keys removed by one `Expire`: a fraction of a millisecond of apply, which clients'
@@ -109,7 +109,7 @@ pub(crate) async fn expire(inner: Arc<Inner>) {
 /// does its state show what is due: followers learn of a commit after the client does.
 async fn begin_term(inner: &Inner) {
     let last = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
-    inner.leadership.start_clock().await;
+    inner.leadership.start_clock(IDLE_PATIENCE).await;
     if !defect!(TERM_SETTLED_BEFORE_APPLY) {
         // The sender lives as long as `inner`.
         let _ = inner.progress.applied.subscribe().wait_for(|applied| *applied >= last).await;

@@ -7,16 +7,19 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, defect};
 use holdfast_model::{NodeId, ReplicaId, Term};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::options::Timings;
 use crate::raft::types::Membership;
 use crate::range_time::{LeaderTime, Origin, RangeTime};
 
-/// Interval at which a leader whose clock has not started asks for the agreed wall time.
-const AGREEMENT_POLL: Duration = Duration::from_millis(20);
-/// Number of these polls, two seconds in all, after which the clock starts without it.
-const AGREEMENT_POLLS_MAX: u32 = 100;
+/// Number of times that a leader whose clock has not started asks for the agreed wall time.
+const AGREEMENT_POLLS: u32 = 50;
+/// Longest time that a request waits for the agreed wall time; the clock then starts without it.
+pub(crate) const REQUEST_PATIENCE: Duration = Duration::from_secs(2);
+/// The same while no request needs the clock. The only voter of a range leads as soon as it is
+/// open, long before its node is connected.
+pub(crate) const IDLE_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The role of a replica in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,6 +87,8 @@ struct Times {
 /// Range time as the newest entries of a replica's log show it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LastStamp {
+    /// The term of the entry with that stamp or, if there is none, of the last purged entry.
+    pub(crate) term: Term,
     /// The latest stamp, milliseconds; 0 if there is none.
     pub(crate) clock_ms: u64,
     /// Milliseconds by which it was behind wall time then, if that is known.
@@ -116,6 +121,8 @@ pub(crate) struct Leadership {
     /// A lock, because leadership changes on another task than the one that stamps; never held
     /// across an await.
     times: Mutex<Times>,
+    /// Notified when a clock that had to wait starts.
+    started: Notify,
     /// Range clock and monotonic time of the last apply, from which a new leader goes on if it has
     /// received no other leader's range time.
     applied_clock_ms: AtomicU64,
@@ -146,6 +153,7 @@ impl Leadership {
             last_stamp,
             members: Mutex::default(),
             times: Mutex::default(),
+            started: Notify::new(),
             applied_clock_ms: AtomicU64::new(0),
             applied_at_nanos: AtomicU64::new(u64::MAX),
             settled: watch::Sender::new(Term::default()),
@@ -225,7 +233,7 @@ impl Leadership {
         let before = self.info();
         let leads = info.role == Role::Leader;
         if !(leads && before.role == Role::Leader && before.term == info.term) {
-            self.change_clock(before.term, leads);
+            self.change_clock(before.term, leads.then_some(info.term));
         }
         self.is_leader.store(leads, Ordering::Release);
         if before != info {
@@ -259,14 +267,20 @@ impl Leadership {
     }
 
     /// Waits until the clock of this leadership runs, or the leadership is over. The clock starts
-    /// at once unless it needs the agreed wall time and the nodes have not compared clocks yet.
-    pub(crate) async fn start_clock(&self) {
-        for poll in 0..=AGREEMENT_POLLS_MAX {
-            if self.try_start(&mut self.times.lock(), poll == AGREEMENT_POLLS_MAX) {
+    /// at once unless it needs the agreed wall time, for which it waits at most for `patience`.
+    pub(crate) async fn start_clock(&self, patience: Duration) {
+        for poll in 0..=AGREEMENT_POLLS {
+            let started = self.started.notified();
+            if self.try_start(&mut self.times.lock(), poll == AGREEMENT_POLLS) {
                 return;
             }
-            holdfast_runtime::sleep(AGREEMENT_POLL).await;
+            let _ = holdfast_runtime::timeout(patience / AGREEMENT_POLLS, started).await;
         }
+    }
+
+    /// Whether the current term, if it is one of our own, is settled.
+    pub(crate) fn is_settled(&self) -> bool {
+        *self.settled.borrow() >= self.info().term
     }
 
     /// The stamp for an entry proposed now; `None` unless this replica leads and its clock runs.
@@ -399,8 +413,8 @@ impl Leadership {
         self.applied_at_nanos.store(now, Ordering::Release);
     }
 
-    /// Ends the clock of a leadership in term `before`, if there was one, and begins the next.
-    fn change_clock(&self, before: Term, leads: bool) {
+    /// Ends the clock of a leadership in term `before`, if there was one, and begins that of `led`.
+    fn change_clock(&self, before: Term, led: Option<Term>) {
         let now = self.clock.monotonic();
         let clock_ms = self.applied_clock_ms.load(Ordering::Acquire);
         let mut times = self.times.lock();
@@ -410,10 +424,16 @@ impl Leadership {
             let known = LeaderTime::new(before, ended.at_ms(now).max(clock_ms), now);
             times.received.get_or_insert(known);
         }
-        if leads {
+        if let Some(led) = led {
             let reported = times.reported.take();
             let received = times.received.take();
-            match received.map(|received| received.or_newer(reported)).or(reported) {
+            let known = received.map(|received| received.or_newer(reported)).or(reported);
+            // A node that was cut off knows the time of an old leader. A later one may have started
+            // far behind that, and made promises.
+            let is_current = |known: &LeaderTime| {
+                known.term().0 + 1 >= led.0 || known.term() >= (self.last_stamp)().term
+            };
+            match known.filter(is_current) {
                 Some(known) => times.running = Some(RangeTime::go_on(clock_ms, known, now)),
                 None => times.starting = Some(self.origin(clock_ms, times.applied_lag_ms, now)),
             }
@@ -443,12 +463,18 @@ impl Leadership {
         if agreed.is_none() && origin.needs_wall() && !is_wait_over {
             return false;
         }
-        // A new range has promised nothing, so a wrong clock does it no harm.
-        let is_new = origin.clock_ms == 0 && !defect!(RANGE_TIME_STARTS_AT_ZERO);
-        let wall = agreed.or_else(|| is_new.then(|| self.clock.wall()));
+        let own = self.clock.wall();
+        let wall = match origin.clock_ms {
+            // A new range has promised nothing, so it can start anywhere.
+            0 if !defect!(RANGE_TIME_STARTS_AT_ZERO) => agreed.or(Some(own)),
+            // An only voter of an earlier release measured the lag against its own clock.
+            1.. if self.is_only_voter() => agreed.map(|agreed| agreed.min(own)),
+            _ => agreed,
+        };
         let now = self.clock.monotonic();
         times.running = Some(RangeTime::start(origin, now, wall, self.timings.clock_offset_max));
         times.starting = None;
+        self.started.notify_waiters();
         true
     }
 
@@ -565,13 +591,38 @@ mod tests {
         let rig = Rig::of(Walls::Disagree, LastStamp::default());
         rig.is(Role::Leader, 1);
         assert_eq!((rig.leadership.stamp(), rig.leadership.leader_time_ms()), (None, 0));
-        rig.leadership.start_clock().await;
+        rig.leadership.start_clock(REQUEST_PATIENCE).await;
         assert_eq!(rig.leadership.stamp(), Some((rig.wall_ms() - 500, None)));
     }
 
     #[test]
+    fn the_time_of_a_leader_before_the_last_stamp_is_ignored() {
+        let last = LastStamp { term: Term(3), clock_ms: 9 * SECOND_MS, lag_ms: None };
+        for (term, expected_ms) in [(2, 9 * SECOND_MS), (3, 3_600 * SECOND_MS)] {
+            let rig = Rig::of(Walls::Agree, last);
+            rig.leadership.note_reported_time(Term(term), 3_600 * SECOND_MS);
+            rig.is(Role::Leader, 5);
+            assert_eq!(rig.stamp_ms(), expected_ms);
+        }
+    }
+
+    #[test]
+    fn an_only_voter_does_not_take_the_error_of_its_clock_for_downtime() {
+        let mut rig = Rig::new();
+        let (clock, written_ms) = (rig.clock.clone(), rig.wall_ms());
+        let agreed = Box::new(move || Some(clock.wall() + Duration::from_secs(3_600)));
+        let last = LastStamp { term: Term(1), clock_ms: written_ms, lag_ms: Some(0) };
+        let (timings, last) = (Timings::default(), Box::new(move || last));
+        rig.leadership = Leadership::new(rig.clock.clone(), NodeId(1), timings, agreed, last);
+        let nodes = BTreeMap::from([(ReplicaId(1), RaftNode(NodeId(1)))]);
+        rig.membership = Membership::new(vec![[ReplicaId(1)].into()], nodes).unwrap();
+        rig.is(Role::Leader, 2);
+        assert_eq!(rig.stamp_ms(), written_ms);
+    }
+
+    #[test]
     fn the_lag_of_an_older_entry_does_not_count_for_a_newer_one() {
-        let rig = Rig::of(Walls::Agree, LastStamp { clock_ms: 9 * SECOND_MS, lag_ms: None });
+        let rig = Rig::of(Walls::Agree, LastStamp { clock_ms: 9 * SECOND_MS, ..<_>::default() });
         rig.leadership.applied(7 * SECOND_MS);
         rig.leadership.applied_lag(Some(0));
         rig.is(Role::Leader, 2);
@@ -581,7 +632,7 @@ mod tests {
 
     #[test]
     fn range_time_does_not_stand_still_while_a_leader_applies_what_its_log_held_before() {
-        let last = LastStamp { clock_ms: 40 * SECOND_MS, lag_ms: None };
+        let last = LastStamp { clock_ms: 40 * SECOND_MS, ..LastStamp::default() };
         let rig = Rig::of(Walls::Disagree, last);
         rig.leadership.applied(7 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(1));
@@ -594,7 +645,7 @@ mod tests {
 
     #[test]
     fn the_time_before_an_entry_arrived_is_not_added_to_its_own() {
-        let last = LastStamp { clock_ms: 650 * SECOND_MS, lag_ms: None };
+        let last = LastStamp { clock_ms: 650 * SECOND_MS, ..LastStamp::default() };
         let rig = Rig::of(Walls::Disagree, last);
         rig.leadership.applied(7 * SECOND_MS);
         rig.clock.advance(Duration::from_secs(600));

@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::admission::{Admission, Permit, room_left};
 use crate::error::ProposeError;
 use crate::gather::gather;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, REQUEST_PATIENCE};
 use crate::options::{
     BYTES_WORTH, COMMANDS_WORTH, ENTRIES_IN_FLIGHT_MAX, ENTRY_BYTES_MAX, PROPOSALS_WAITING_MAX,
 };
@@ -559,7 +559,7 @@ impl Packer {
     async fn write_entry(&mut self, answers: Answers) {
         let mut stamp = self.leadership.stamp();
         if stamp.is_none() {
-            Box::pin(self.leadership.start_clock()).await;
+            Box::pin(self.leadership.start_clock(REQUEST_PATIENCE)).await;
             stamp = self.leadership.stamp();
         }
         let Some((stamp_ms, lag_ms)) = stamp else {

@@ -9,7 +9,7 @@
 //! applied range clock plus the time since, if that is later. It adds the downtime only if that
 //! entry records how far range time was behind the wall time on which the nodes agreed, and they
 //! agree again now. A new range starts at the agreed wall time. After that the clock is slewed
-//! towards wall time by at most a thousandth of the time that passes.
+//! towards wall time by at most a thousandth of the time that passes, unless it is far behind.
 //!
 //! Invariants:
 //! * A leader's clock never goes back, and never starts before the range clock it has applied. Nor
@@ -30,6 +30,10 @@ use holdfast_model::Term;
 
 /// The most that slewing adds to or takes from passing time: one part in this many.
 const SLEW_DIVISOR: i128 = 1_000;
+
+/// The largest gap to wall time that a clock that is behind makes up for. Data expires early by as
+/// much as is made up during its life, so a larger gap stays, and entries record it as their lag.
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 /// The pace, in multiples of passing time, at which messages may take received time back: a
 /// message after a silence may have been sent before it, while messages in close
@@ -93,6 +97,11 @@ impl LeaderTime {
     /// leader's time, `reported`.
     pub(crate) fn or_newer(self, reported: Option<Self>) -> Self {
         reported.filter(|reported| reported.term > self.term).unwrap_or(self)
+    }
+
+    /// Returns the term of the leader that sent it.
+    pub(crate) fn term(&self) -> Term {
+        self.term
     }
 
     /// Returns the term of the leader that sent it, and range time at `monotonic`, milliseconds.
@@ -171,9 +180,10 @@ impl RangeTime {
         let passed = nanos(monotonic.saturating_sub(self.seen));
         self.seen = self.seen.max(monotonic);
         self.nanos += passed;
-        if let Some(wall) = wall {
+        let gap = wall.map(|wall| nanos(wall) - self.nanos);
+        if let Some(gap) = gap.filter(|gap| *gap <= nanos(CATCH_UP_MAX)) {
             let slew_max = passed / SLEW_DIVISOR;
-            self.nanos += (nanos(wall) - self.nanos).clamp(-slew_max, slew_max);
+            self.nanos += gap.clamp(-slew_max, slew_max);
         }
         millis(self.nanos)
     }
@@ -307,10 +317,17 @@ mod tests {
     #[test]
     fn a_step_of_the_wall_clock_moves_range_time_by_a_thousandth_at_most() {
         let mut time = started(1_000_000, None, 0, None);
-        let forward = time.now_ms(seconds(10), Some(seconds(1_000_000)));
+        let forward = time.now_ms(seconds(10), Some(seconds(1_012)));
         assert_eq!(forward, 1_010_010);
         let back = time.now_ms(seconds(20), Some(seconds(1)));
         assert_eq!(back, 1_020_000);
+    }
+
+    #[test]
+    fn a_clock_that_is_far_behind_does_not_run_fast() {
+        let (month, wall) = (30 * 86_400, 1_700_000_000);
+        let mut time = started(7_000, None, 0, Some(wall));
+        assert_eq!(time.now_ms(seconds(month), Some(seconds(wall + month))), 7_000 + month * 1_000);
     }
 
     #[test]

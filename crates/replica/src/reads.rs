@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::error::ReadError;
 use crate::gather::gather;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, REQUEST_PATIENCE};
 use crate::options::{READS_WAITING_MAX, Timings};
 use crate::proposer::leader_of;
 use crate::raft::Group;
@@ -166,6 +166,9 @@ impl RoundTask {
 
     async fn lead_round(&self) -> Result<ReadIndex, ReadError> {
         self.sleep.stir();
+        if !self.leadership.is_settled() {
+            Box::pin(self.leadership.start_clock(REQUEST_PATIENCE)).await;
+        }
         // Data that expired while the range had no leader must not be shown: the range clock
         // only goes on with the first entry of this term. The same holds for data that expired
         // while this process stood still.

@@ -232,7 +232,7 @@ impl Reader {
     fn read_lag_ms(&self) -> Result<Option<i64>> {
         let record = self.engine.get(Family::Meta, &APPLIED, self.point())?;
         let record = record.map(|record| unseal::<AppliedRecord>("meta", record.value));
-        Ok(record.transpose()?.and_then(|record| record.lag_ms))
+        Ok(record.transpose()?.and_then(|record| record.current_lag_ms()))
     }
 
     /// Returns the revision to which the range's history allows to compact at range time `now_ms`,

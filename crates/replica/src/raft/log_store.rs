@@ -14,6 +14,7 @@ use futures_util::Stream;
 use holdfast_env::defect;
 use holdfast_journal::{Done, GroupId, Journal, LogPosition};
 use holdfast_kv::Envelope;
+use holdfast_model::Term;
 use holdfast_runtime::{Pool, sleep};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -120,16 +121,18 @@ fn decode(entry: holdfast_journal::Entry) -> io::Result<Entry> {
 /// Returns the stamp of the newest entry that has one. The lag of an older entry does not count:
 /// range time may have lost an outage since. Waits for the disk if they are not in memory.
 pub(crate) fn last_stamp(journal: &Journal, group: GroupId, health: &Health) -> LastStamp {
-    let Some(last) = journal.log_state(group).last else { return LastStamp::default() };
+    let state = journal.log_state(group);
+    let Some(last) = state.last else { return LastStamp::default() };
+    let term = state.purged.map_or(0, |purged| purged.term);
     for index in (last.index.saturating_sub(STAMPED_ENTRIES_MAX) + 1..=last.index).rev() {
         let read = journal.read(group, index..index + 1, 1);
         let read = read.inspect_err(|error| health.judge_journal(error));
         let Some(entry) = read.ok().and_then(|mut entries| entries.pop()) else { break };
         let Ok(Payload::Normal(encoded)) = codec::decode_payload(entry.payload) else { continue };
-        let Ok(envelope) = Envelope::decode(encoded.0) else { continue };
-        return LastStamp { clock_ms: envelope.stamp_ms, lag_ms: envelope.lag_ms };
+        let Ok(Envelope { stamp_ms, lag_ms, .. }) = Envelope::decode(encoded.0) else { continue };
+        return LastStamp { term: Term(entry.position.term), clock_ms: stamp_ms, lag_ms };
     }
-    LastStamp::default()
+    LastStamp { term: Term(term), ..LastStamp::default() }
 }
 
 /// Returns the half-open interval of `range`.

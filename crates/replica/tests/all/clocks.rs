@@ -66,6 +66,16 @@ async fn downtime_that_was_not_counted_is_not_charged_to_later_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_only_voter_counts_its_downtime_although_its_node_connects_late() {
+    let mut cluster = Cluster::start(1).await;
+    put_for(&cluster, "k", 60 * SECOND).await;
+    restart(&mut cluster, &[1], HOUR, Walls::Disagree).await;
+    sleep(10 * SECOND).await;
+    *cluster.net.walls.lock() = Walls::Agree;
+    assert!(!exists(&cluster, "k").await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_step_of_all_wall_clocks_in_an_idle_range_is_not_taken_for_downtime() {
     let mut cluster = Cluster::start(3).await;
     put_for(&cluster, "k", 600 * SECOND).await;

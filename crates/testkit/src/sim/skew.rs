@@ -66,12 +66,14 @@ async fn write(client: Client, keyspace: &'static str) {
     }
 }
 
-async fn check(client: Client, keyspace: &'static str) {
+/// A range whose only voter has a clock that is behind may expire keys late.
+async fn check(client: Client, keyspace: &'static str, is_behind: bool) {
     let client = client.keyspace(keyspace);
     for n in 0..KEYS {
         for (name, is_expected) in [("long", true), ("leased", true), ("short", false)] {
             let found = client.get(format!("{name}{n}")).await.unwrap();
-            assert_eq!(found.is_some(), is_expected, "{name}{n} of {keyspace}");
+            let may_be_late = !is_expected && is_behind && keyspace == SINGLE;
+            assert!(found.is_some() == is_expected || may_be_late, "{name}{n} of {keyspace}");
         }
         let lock = client.lock(format!("lock{n}")).inspect().await.unwrap();
         assert!(lock.held, "lock{n} of {keyspace} is free");
@@ -96,7 +98,8 @@ fn script(cluster: &mut Cluster, trace: &Trace, offset_s: i64) -> Result<(), Vio
         step(cluster, correction_s);
         cluster.run_for(Duration::from_secs(8))?;
         (0..cluster.nodes()).for_each(|machine| cluster.start(machine));
-        with_clients(cluster, name, check)?;
+        let checked = async move |client, keyspace| check(client, keyspace, offset_s < 0).await;
+        with_clients(cluster, name, checked)?;
     }
     assert_eq!(reports_skew(cluster), [false; 3]);
     Ok(())

@@ -276,6 +276,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[replica("sleep", "no_key_expires_early_because_its_range_has_slept")],
     ),
     (
+        d::NAME_FREED_BEFORE_CLOSE,
+        &[testkit("names", "a_name_stays_reserved_while_a_minority_can_serve_the_dropped_keyspace")],
+    ),
+    (
         d::RANGE_TIME_STARTS_AT_ZERO,
         &[replica("clocks", "a_range_whose_clock_is_near_1970_without_a_lag_expires_nothing_early")],
     ),
