@@ -168,6 +168,11 @@ impl Encryption {
         if self.accept_plain {
             tracing::warn!("unencrypted connections are accepted as well (tls.accept_plain)");
         }
+        for (section, keyring) in self.keyrings() {
+            if let Some(revoked) = keyring.revoked() {
+                tracing::info!(section, revoked, "loaded the certificate revocation lists");
+            }
+        }
         loop {
             for ((section, keyring), warned_at) in self.keyrings().into_iter().zip(&mut warned_at) {
                 let looked_at = keyring.clone();
@@ -175,7 +180,12 @@ impl Encryption {
                 match stop.or(pool.run(move || looked_at.refresh())).await {
                     None | Some(Err(PoolError::Stopped)) => return,
                     Some(Ok(Ok(true))) => {
-                        tracing::info!(section, "new connections use the changed certificates");
+                        let revoked = keyring.revoked();
+                        tracing::info!(
+                            section,
+                            revoked,
+                            "new connections use the changed certificates"
+                        );
                         *warned_at = None;
                     }
                     Some(Ok(Err(problem))) => {

@@ -137,7 +137,7 @@ fn address(bytes: &[u8]) -> Option<String> {
 
 /// Returns the seconds since 1970 of `YYMMDDhhmmssZ`, or of the same with a year of four digits;
 /// zero for earlier times.
-fn time(tag: u8, text: &[u8]) -> Option<u64> {
+pub(super) fn time(tag: u8, text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?.strip_suffix('Z')?;
     if !text.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;

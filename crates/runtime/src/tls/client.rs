@@ -137,7 +137,8 @@ fn client_config(material: &Material, servers: Servers) -> ClientConfig {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(versions(servers.are_nodes))
         .expect("ring supports both versions")
-        .with_webpki_verifier(material.servers.clone());
+        .dangerous()
+        .with_custom_certificate_verifier(material.verifier.clone());
     let mut config = match material.key.clone() {
         Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
         None => builder.with_no_client_auth(),

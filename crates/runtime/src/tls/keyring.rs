@@ -9,14 +9,11 @@ use std::sync::{Arc, LazyLock};
 
 use holdfast_env::lock::Mutex;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
-};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, InconsistentKeys, RootCertStore};
 
@@ -24,7 +21,8 @@ use super::certificate::{Certificate, date};
 use super::looks::{Looks, stamps};
 use super::nodes::NodeNames;
 use super::open::{Open, Shown};
-use super::{Error, Files, problems};
+use super::verifier::Verifier;
+use super::{Error, Files, pem, problems, revocation};
 
 /// Largest file that is read, bytes: a list of a million revoked certificates.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -60,10 +58,9 @@ impl Demands {
 pub(super) struct Material {
     pub(super) key: Option<Arc<CertifiedKey>>,
     pub(super) nodes: NodeNames,
-    /// Judges the certificates of servers.
-    pub(super) servers: Arc<WebPkiServerVerifier>,
-    /// Judges the certificates of clients.
-    pub(super) clients: Arc<dyn ClientCertVerifier>,
+    pub(super) verifier: Arc<Verifier>,
+    /// The number of certificates on the revocation lists that count.
+    revoked: usize,
     /// The time at which the first certificate of the own chain ends, seconds since 1970.
     not_after_s: Option<u64>,
 }
@@ -162,7 +159,7 @@ impl Keyring {
         let material = self.material();
         let chain = material.key.as_ref().and_then(|key| key.cert.split_first());
         let Some((own, others)) = chain else { return Ok(()) };
-        let judged = material.clients.verify_client_cert(own, others, UnixTime::now());
+        let judged = material.verifier.verify_client_cert(own, others, UnixTime::now());
         judged.map(drop).map_err(|error| Error(problems::of_certificate(&error)))
     }
 
@@ -170,6 +167,11 @@ impl Keyring {
     /// that is earlier; seconds since 1970. `None` if there is no certificate.
     pub fn not_after_s(&self) -> Option<u64> {
         self.material().not_after_s
+    }
+
+    /// Returns the number of revoked certificates; `None` if no file with lists is configured.
+    pub fn revoked(&self) -> Option<usize> {
+        self.files.revoked.as_ref().map(|_| self.material().revoked)
     }
 
     /// Returns how often changed files could not be used.
@@ -237,28 +239,19 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     for root in certificates(ca, "holdfast cert ca")? {
         roots.add(root).map_err(|error| bad(ca, &problems::of_certificate(&error)))?;
     }
-    let revoked = match &files.revoked {
-        Some(path) => parse::<CertificateRevocationListDer<'static>>(path)?,
+    let lists = match &files.revoked {
+        Some(path) => {
+            revocation::read(&read(path)?, &roots.roots).map_err(|why| bad(path, &why))?
+        }
         None => Vec::new(),
     };
-    let roots = Arc::new(roots);
-    // An authority without a list, such as a new one, has revoked nothing.
-    let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
-        .with_crls(revoked.clone())
-        .allow_unknown_revocation_status()
-        .build();
-    let clients = WebPkiClientVerifier::builder_with_provider(roots, provider())
-        .with_crls(revoked)
-        .allow_unknown_revocation_status()
-        .build();
-    let list = files.revoked.as_ref().unwrap_or(ca);
-    let unusable = |error| bad(list, &format!("cannot be used: {error}"));
-    let servers = servers.map_err(unusable)?;
-    let clients = clients.map_err(unusable)?;
-    let judges = (&*servers, &*clients);
+    let revoked = lists.iter().map(|list| list.revoked).sum();
+    let unusable =
+        |error| bad(files.revoked.as_ref().unwrap_or(ca), &format!("cannot be used: {error}"));
+    let verifier = Arc::new(Verifier::new(&roots.roots, &lists).map_err(unusable)?);
     let (key, not_after_s) = match (&files.certificate, &files.key) {
         (Some(certificate), Some(key)) => {
-            let (key, not_after_s) = own([certificate, key], (demands, nodes), judges)?;
+            let (key, not_after_s) = own([certificate, key], (demands, nodes), &verifier)?;
             (Some(key), Some(not_after_s))
         }
         (None, None) if demands.are_of_server() => {
@@ -269,14 +262,14 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
             return Err(bad(alone, "is useless alone: a certificate and its key belong together"));
         }
     };
-    Ok(Material { key, nodes: nodes.clone(), servers, clients, not_after_s })
+    Ok(Material { key, nodes: nodes.clone(), verifier, revoked, not_after_s })
 }
 
 /// Reads the own certificate and its key; returns them with the end of their validity.
 fn own(
     [certificate, key]: [&PathBuf; 2],
     (demands, nodes): (&Demands, &NodeNames),
-    (servers, clients): (&WebPkiServerVerifier, &dyn ClientCertVerifier),
+    verifier: &Verifier,
 ) -> Result<(Arc<CertifiedKey>, u64), Error> {
     let command = match demands.are_of_server() {
         true => "holdfast cert node NAME ADDRESS…",
@@ -314,12 +307,12 @@ fn own(
         return Err(wrong(&problem));
     }
     for host in &demands.hosts {
-        let judged = judge(&certified.cert, host, demands.is_node, servers);
+        let judged = judge(&certified.cert, host, demands.is_node, verifier);
         judged.map_err(|error| wrong(&problems::of_certificate(&error)))?;
     }
     // A node shows it to the others as well.
     if let Some((own, others)) = certified.cert.split_first().filter(|_| demands.is_node) {
-        let judged = clients.verify_client_cert(own, others, now);
+        let judged = verifier.verify_client_cert(own, others, now);
         judged.map_err(|error| wrong(&problems::of_certificate(&error)))?;
     }
     Ok((Arc::new(certified), not_after_s))
@@ -331,13 +324,13 @@ fn judge(
     chain: &[CertificateDer<'static>],
     host: &str,
     is_node: bool,
-    servers: &WebPkiServerVerifier,
+    verifier: &Verifier,
 ) -> Result<(), rustls::Error> {
     let Some((own, others)) = chain.split_first() else {
         return Err(rustls::Error::NoCertificatesPresented);
     };
     let name = server_name(host).ok_or(rustls::Error::UnsupportedNameType)?;
-    match servers.verify_server_cert(own, others, &name, &[], UnixTime::now()) {
+    match verifier.verify_server_cert(own, others, &name, &[], UnixTime::now()) {
         Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if !is_node => {
             verify_server_name(&ParsedCertificate::try_from(own)?, &name)
         }
@@ -367,7 +360,7 @@ fn secret(path: &Path, command: &str) -> Result<PrivateKeyDer<'static>, Error> {
 }
 
 fn certificates(path: &Path, command: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = parse(path)?;
+    let found = pem::sections(&read(path)?, "CERTIFICATE").map_err(|why| bad(path, &why))?;
     if found.is_empty() {
         let problem = format!("holds no certificate in PEM format; `{command}` makes a good one");
         return Err(bad(path, &problem));
@@ -375,15 +368,14 @@ fn certificates(path: &Path, command: &str) -> Result<Vec<CertificateDer<'static
     Ok(found)
 }
 
-fn parse<T: PemObject>(path: &Path) -> Result<Vec<T>, Error> {
-    let items: Result<Vec<T>, _> = T::pem_slice_iter(&read(path)?).collect();
-    items.map_err(|error| bad(path, &format!("is not in PEM format: {error}")))
-}
-
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
+    let read =
+        File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| bad(path, &format!("cannot be read: {error}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(bad(path, &format!("exceeds the limit of {} MiB", FILE_BYTES_MAX >> 20)));
+    }
     Ok(bytes)
 }
 

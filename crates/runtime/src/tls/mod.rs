@@ -8,6 +8,7 @@
 //!   compared with the address from which a connection comes: proxies may change that.
 //! * A port that asks for nodes accepts only the certificates of nodes, and only nodes have these;
 //!   [`NodeNames`] distinguishes them from others.
+//! * A file counts completely or is refused: unreadable content is never taken for none.
 //! * A connection goes on when files change, unless the certificate of its other end is no longer
 //!   accepted; those that begin later use the new ones.
 
@@ -21,9 +22,12 @@ mod keyring;
 mod looks;
 mod nodes;
 mod open;
+pub mod pem;
 mod plain;
 mod problems;
+mod revocation;
 mod server;
+mod verifier;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -50,7 +54,7 @@ pub struct Files {
     pub certificate: Option<PathBuf>,
     /// The key of the certificate, not encrypted.
     pub key: Option<PathBuf>,
-    /// Lists of certificates that are no longer valid.
+    /// Lists of certificates that are no longer valid; these may also be in DER format.
     pub revoked: Option<PathBuf>,
 }
 

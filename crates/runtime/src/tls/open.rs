@@ -37,9 +37,9 @@ impl Shown {
         let Some((own, others)) = self.chain.split_first() else { return Ok(()) };
         match &self.dialled {
             Some(name) => {
-                material.servers.verify_server_cert(own, others, name, &[], self.since).map(drop)
+                material.verifier.verify_server_cert(own, others, name, &[], self.since).map(drop)
             }
-            None => material.clients.verify_client_cert(own, others, self.since).map(drop),
+            None => material.verifier.verify_client_cert(own, others, self.since).map(drop),
         }
     }
 

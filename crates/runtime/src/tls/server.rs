@@ -18,6 +18,7 @@ use super::certificate::Certificate;
 use super::encrypted::Encrypted;
 use super::keyring::{Derived, Keyring, Material, provider};
 use super::nodes::NodeNames;
+use super::verifier::Verifier;
 use super::{Protocol, complaints, plain, problems, proven, versions};
 use crate::carrier::Carrier;
 use crate::net::{BoxFuture, Ends, Listener, Net, OPENING_MAX, Stream};
@@ -147,9 +148,9 @@ fn server_config(material: &Material, rules: PortRules) -> ServerConfig {
     let judge: Arc<dyn ClientCertVerifier> = match rules.client_auth {
         ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
         client_auth => {
-            let clients = material.clients.clone();
+            let verifier = material.verifier.clone();
             let nodes = material.nodes.clone();
-            Arc::new(Judge { clients, nodes, client_auth })
+            Arc::new(Judge { verifier, nodes, client_auth })
         }
     };
     let builder = ServerConfig::builder_with_provider(provider())
@@ -168,7 +169,7 @@ fn server_config(material: &Material, rules: PortRules) -> ServerConfig {
 /// Judges the certificates of clients and nodes that connect.
 #[derive(Debug)]
 struct Judge {
-    clients: Arc<dyn ClientCertVerifier>,
+    verifier: Arc<Verifier>,
     nodes: NodeNames,
     client_auth: ClientAuth,
 }
@@ -179,7 +180,7 @@ impl ClientCertVerifier for Judge {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
+        self.verifier.of_handshakes().root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -188,7 +189,7 @@ impl ClientCertVerifier for Judge {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self.clients.verify_client_cert(certificate, others, now)?;
+        let verified = self.verifier.verify_client_cert(certificate, others, now)?;
         if self.client_auth != ClientAuth::Nodes {
             return Ok(verified);
         }
@@ -208,7 +209,7 @@ impl ClientCertVerifier for Judge {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.clients.verify_tls12_signature(message, certificate, signed)
+        self.verifier.of_handshakes().verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -217,11 +218,11 @@ impl ClientCertVerifier for Judge {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.clients.verify_tls13_signature(message, certificate, signed)
+        self.verifier.of_handshakes().verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+        self.verifier.of_handshakes().supported_verify_schemes()
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Subject<'a> {
     pub not_after_s: u64,
 }
 
-fn pem(kind: &str, der: &[u8]) -> String {
+pub fn pem(kind: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let lines = text.as_bytes().chunks(LINE).map(String::from_utf8_lossy);
     let lines: Vec<_> = lines.collect();
@@ -43,7 +43,7 @@ fn pem(kind: &str, der: &[u8]) -> String {
 }
 
 /// Puts a file into the place of another one, as tools that renew certificates do.
-pub fn write(path: &Path, text: &str) {
+pub fn write(path: &Path, text: &(impl AsRef<[u8]> + ?Sized)) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();
     fs::rename(new, path).unwrap();
@@ -51,12 +51,21 @@ pub fn write(path: &Path, text: &str) {
 
 impl Authority {
     pub fn new(name: &str) -> Self {
+        Self::below(None, name)
+    }
+
+    /// Returns an intermediate CA of `parent`, or a root.
+    pub fn below(parent: Option<&Self>, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().unwrap();
-        let certificate = pem("CERTIFICATE", params.self_signed(&key).unwrap().der());
+        let signed = match parent {
+            Some(parent) => params.signed_by(&key, &parent.issuer),
+            None => params.self_signed(&key),
+        };
+        let certificate = pem("CERTIFICATE", signed.unwrap().der());
         Self { issuer: Issuer::new(params, key), certificate }
     }
 
@@ -102,6 +111,11 @@ impl Authority {
 
     /// Returns the list of the certificates that it has revoked.
     pub fn revoke(&self, serials: &[u8]) -> String {
+        pem("X509 CRL", &self.list(1, serials))
+    }
+
+    /// Returns the same in DER, as the list with this number.
+    pub fn list(&self, number: u8, serials: &[u8]) -> Vec<u8> {
         let revocation_time = date_time_ymd(2026, 1, 1);
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from_slice(&[*serial]),
@@ -112,11 +126,11 @@ impl Authority {
         let list = CertificateRevocationListParams {
             this_update: revocation_time,
             next_update: date_time_ymd(2049, 1, 1),
-            crl_number: SerialNumber::from_slice(&[1]),
+            crl_number: SerialNumber::from_slice(&[number]),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        pem("X509 CRL", list.signed_by(&self.issuer).unwrap().der())
+        list.signed_by(&self.issuer).unwrap().der().to_vec()
     }
 }

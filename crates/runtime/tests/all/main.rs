@@ -4,4 +4,5 @@
 mod alarm;
 mod authority;
 mod memory;
+mod revocation;
 mod tls;

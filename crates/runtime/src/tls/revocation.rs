@@ -1,0 +1,170 @@
+//! Certificate revocation lists (CRL, RFC 5280 section 5): reading them, and choosing those that
+//! count.
+//!
+//! `rustls` decides whether a certificate is on a list. This module reads what is needed to give it
+//! the right lists:
+//!
+//! ```text
+//! list     { content  algorithm  signature }
+//! content  { version  algorithm  issuer  this update  next update  { entry … }?
+//!            [0] { { oid  critical?  extension } … } }
+//! ```
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use rustls::pki_types::{CertificateRevocationListDer, TrustAnchor};
+
+use super::certificate::time;
+use super::der::{SEQUENCE, Value, Values};
+use super::keyring::provider;
+use super::pem;
+
+const INTEGER: u8 = 0x02;
+const EXTENSIONS: u8 = 0xa0;
+/// 2.5.29.20
+const NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
+/// 2.5.29.28
+const DISTRIBUTION_POINT: &[u8] = &[0x55, 0x1d, 0x1c];
+/// 2.5.29.35
+const KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 0x23];
+
+/// The newest list of one CA, or of one part of its certificates.
+#[derive(Debug)]
+pub(super) struct List {
+    pub(super) der: CertificateRevocationListDer<'static>,
+    /// The name of its CA.
+    pub(super) issuer: Vec<u8>,
+    /// Distinguishes CAs of one name: the public key of a root CA. The key of an intermediate CA is
+    /// not known before a handshake, so this is the identifier in the list, if it has one.
+    pub(super) key: Vec<u8>,
+    /// The number of certificates that it revokes.
+    pub(super) revoked: usize,
+}
+
+/// The fields of a list.
+struct Fields<'a> {
+    whole: &'a [u8],
+    signed: &'a [u8],
+    algorithm: &'a [u8],
+    signature: &'a [u8],
+    issuer: &'a [u8],
+    issued_s: u64,
+    revoked: usize,
+    extensions: &'a [u8],
+}
+
+/// Returns the lists in a file that count, the newest first. The file is blank, or has lists in PEM
+/// or in DER.
+///
+/// # Errors
+/// The problem, as a sentence without the name of the file.
+pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, String> {
+    let encoded = split(file)?;
+    let all: Option<Vec<Fields<'_>>> = encoded.iter().map(|der| Fields::of(der)).collect();
+    let mut all = all.ok_or("contains something that is not a revocation list, or is damaged")?;
+    all.sort_by_key(|list| Reverse(list.recency()));
+    let mut seen = BTreeSet::new();
+    let mut lists = Vec::new();
+    for list in &all {
+        let key = list.key(roots)?;
+        if seen.insert((list.issuer, key, list.extension(DISTRIBUTION_POINT))) {
+            lists.push(List {
+                der: list.whole.to_vec().into(),
+                issuer: list.issuer.to_vec(),
+                key: key.to_vec(),
+                revoked: list.revoked,
+            });
+        }
+    }
+    Ok(lists)
+}
+
+/// Returns the encoded lists in a file.
+fn split(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+    let mut rest = Values(file);
+    let in_der: Vec<_> = rest.by_ref().map(|value| value.whole).collect();
+    let is_der = in_der.first().is_some_and(|first| Fields::of(first).is_some());
+    if is_der && rest.0.trim_ascii().is_empty() {
+        return Ok(in_der.into_iter().map(|der| der.to_vec().into()).collect());
+    }
+    let lists = pem::sections(file, "X509 CRL")?;
+    if lists.is_empty() && !file.trim_ascii().is_empty() {
+        let problem = "is not a complete revocation list in PEM or DER format; to revoke nothing, \
+                       leave the file empty";
+        return Err(problem.to_owned());
+    }
+    Ok(lists)
+}
+
+impl<'a> Fields<'a> {
+    /// Reads a list; `None` if it is damaged, or something else.
+    fn of(whole: &'a [u8]) -> Option<Self> {
+        let mut parts = Values(whole).within(SEQUENCE)?;
+        let signed = parts.next()?;
+        let algorithm = parts.within(SEQUENCE)?.0;
+        let signature = bits(parts.next()?)?;
+        let mut content = Values(signed.content).peekable();
+        content.next_if(|version| version.tag == INTEGER);
+        content.next_if(|algorithm| algorithm.tag == SEQUENCE)?;
+        let issuer = content.next_if(|issuer| issuer.tag == SEQUENCE)?.content;
+        let issued = content.next()?;
+        let issued_s = time(issued.tag, issued.content)?;
+        let rest: Vec<Value<'a>> = content.collect();
+        let field = |tag| rest.iter().find(|field| field.tag == tag).map(|field| field.content);
+        let revoked = Values(field(SEQUENCE).unwrap_or_default()).count();
+        let extensions = match field(EXTENSIONS) {
+            Some(extensions) => Values(extensions).within(SEQUENCE)?.0,
+            None => &[],
+        };
+        let signed = signed.whole;
+        Some(Self { whole, signed, algorithm, signature, issuer, issued_s, revoked, extensions })
+    }
+
+    /// Returns the value of an extension; empty if the list does not have it.
+    fn extension(&self, id: &[u8]) -> &'a [u8] {
+        let found = Values(self.extensions).find_map(|extension| {
+            let mut parts = Values(extension.content);
+            parts.next().filter(|name| name.content == id).and(parts.last())
+        });
+        found.map(|value| value.content).unwrap_or_default()
+    }
+
+    /// Returns a value that is greater for a newer list of the same CA. In DER, the order of
+    /// integers that are not negative is that of their encodings.
+    fn recency(&self) -> (&'a [u8], u64, usize) {
+        (self.extension(NUMBER), self.issued_s, self.revoked)
+    }
+
+    /// Returns [`List::key`].
+    fn key<'k>(&self, roots: &'k [TrustAnchor<'_>]) -> Result<&'k [u8], String>
+    where
+        'a: 'k,
+    {
+        let named = roots.iter().filter(|root| root.subject.as_ref() == self.issuer);
+        let mut keys = named.map(|root| root.subject_public_key_info.as_ref()).peekable();
+        if keys.peek().is_none() {
+            return Ok(self.extension(KEY_IDENTIFIER));
+        }
+        let problem = "has a list with the name of a trusted CA but without its signature: replace \
+                       the list if it is damaged, or remove it if its CA is no longer trusted";
+        keys.find(|key| self.is_signed_with(key)).ok_or_else(|| problem.to_owned())
+    }
+
+    /// Whether the signature is that of a public key, given with its algorithm.
+    fn is_signed_with(&self, key: &[u8]) -> bool {
+        let mut parts = Values(key);
+        let Some(kind) = parts.within(SEQUENCE) else { return false };
+        let Some(key) = parts.next().and_then(bits) else { return false };
+        provider().signature_verification_algorithms.all.iter().any(|algorithm| {
+            algorithm.signature_alg_id().as_ref() == self.algorithm
+                && algorithm.public_key_alg_id().as_ref() == kind.0
+                && algorithm.verify_signature(key, self.signed, self.signature).is_ok()
+        })
+    }
+}
+
+/// Returns the content of a bit string that consists of whole bytes.
+fn bits(value: Value<'_>) -> Option<&[u8]> {
+    value.content.strip_prefix(&[0])
+}
