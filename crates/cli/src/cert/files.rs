@@ -9,6 +9,7 @@ use anyhow::{Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use holdfast_runtime::tls::Certificate;
+use holdfast_runtime::tls::pem::sections;
 use rcgen::KeyPair;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -43,9 +44,7 @@ pub type Whole = (Certificate, CertificateDer<'static>);
 pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
     let text = text(path)?;
     let mut certificates = Vec::new();
-    for der in CertificateDer::pem_slice_iter(&text) {
-        // The error repeats lines of the file, which may hold a key as well.
-        let der = der.map_err(|_| "is not in PEM format, or cut off")?;
+    for der in sections::<CertificateDer<'static>>(&text, "CERTIFICATE")? {
         let facts = Certificate::read(&der).ok_or("holds a damaged certificate")?;
         certificates.push((facts, der));
     }

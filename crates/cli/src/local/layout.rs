@@ -253,6 +253,32 @@ impl Layout {
         self.folder(i).join("settings")
     }
 
+    /// Checks that the saved settings and process records of all nodes can be read. Otherwise a
+    /// node would start without its settings, such as its certificates, or count as stopped while
+    /// it runs.
+    ///
+    /// # Errors
+    /// The file, its problem and the remedy.
+    pub fn check_records(&self) -> Result<(), String> {
+        let read = |path: &Path| match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            read => read.map_err(|error| {
+                format!("cannot read {}: {error}; repair or delete it", path.display())
+            }),
+        };
+        for i in self.numbers() {
+            read(&self.settings_file(i))?;
+            // A power failure can leave the record empty.
+            let record = read(&self.pid_file(i))?;
+            if !record.is_empty() && Recorded::parse(&record).is_none() {
+                let path = self.pid_file(i);
+                let path = path.display();
+                return Err(format!("{path} is damaged; stop node {i} if it runs, then delete it"));
+            }
+        }
+        Ok(())
+    }
+
     /// The `--set` arguments of node `i`: the saved ones, overridden by those in `settings`.
     pub fn settings_of(&self, i: u16) -> Vec<String> {
         let kept = fs::read_to_string(self.settings_file(i)).unwrap_or_default();
@@ -490,6 +516,21 @@ mod tests {
         let deleted = Command::new("sh").arg(script).arg(dir.path()).output().unwrap();
         assert!(deleted.status.success(), "{deleted:?}");
         assert_eq!(left(files), left_by_program);
+    }
+
+    #[test]
+    fn unreadable_settings_and_process_records_are_not_taken_for_none() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::standard(dir.path(), 1).unwrap();
+        layout.prepare(1).unwrap();
+        let settings: &[u8] = b"tls.dir=certs\n\xff";
+        for (file, damaged) in [(layout.settings_file(1), settings), (layout.pid_file(1), b"4711")]
+        {
+            assert_eq!(layout.check_records(), Ok(()));
+            fs::write(&file, damaged).unwrap();
+            assert!(layout.check_records().unwrap_err().contains(file.to_str().unwrap()));
+            fs::write(&file, "").unwrap();
+        }
     }
 
     #[test]

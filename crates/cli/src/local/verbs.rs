@@ -63,6 +63,9 @@ fn layout(arguments: &LocalArgs) -> Result<Layout> {
     if let Some(port_base) = arguments.port_base {
         layout.port_base = port_base;
     }
+    if layout.is_cluster() {
+        layout.check_records().map_err(refused)?;
+    }
     layout.read_addresses();
     layout.is_encrypted |= arguments.tls && !layout.is_cluster();
     layout.settings.clone_from(&arguments.settings);
