@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use holdfast_gateway::api::{AnswerHeld, ApiError};
 use holdfast_runtime::request::{Contained, Panicked, RequestId, contained};
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use tonic::Status;
 
@@ -25,6 +25,8 @@ pub(super) type Answer = BoxFuture<'static, Result<Response<tonic::body::Body>, 
 pub(super) struct Serving {
     request: RequestId,
     answer: Result<Contained<Answer>, Panicked>,
+    /// Whether the client expects plain HTTP, and would take the status 200 of gRPC for success.
+    is_page: bool,
 }
 
 impl Serving {
@@ -32,12 +34,24 @@ impl Serving {
     pub(super) fn begin(service: impl FnOnce() -> Answer) -> Self {
         let request = RequestId::current_or_new();
         let answer = contained(request, service).map(|answer| Contained::new(request, answer));
-        Self { request, answer }
+        Self { request, answer, is_page: false }
+    }
+
+    /// Marks the request as one that is not gRPC.
+    pub(super) fn of_page(self) -> Self {
+        Self { is_page: true, ..self }
     }
 
     /// Returns an answer to this request that consists of `status`.
     pub(super) fn refused(&self, status: Status) -> Response<Answered> {
-        status.into_http().map(|body| Answered::new(self.request, body, None))
+        let code = match status.code() {
+            _ if !self.is_page => StatusCode::OK,
+            tonic::Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            _ => StatusCode::GATEWAY_TIMEOUT,
+        };
+        let mut response = status.into_http().map(|body| Answered::new(self.request, body, None));
+        *response.status_mut() = code;
+        response
     }
 }
 
@@ -161,6 +175,12 @@ mod tests {
             let response = serving.await;
             is_defect(&Status::from_header_map(response.headers()).unwrap());
         }
+    }
+
+    #[tokio::test]
+    async fn a_page_that_panics_has_an_http_error_status() {
+        let response = Serving::begin(|| panic!("at once")).of_page().await;
+        assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[tokio::test]

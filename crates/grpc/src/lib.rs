@@ -47,7 +47,7 @@ pub use port::{Direct, Port};
 /// Adds services of a gateway to the others.
 pub type Mount = Arc<dyn Fn(&Gateway, Routes) -> Routes + Send + Sync>;
 
-/// Makes the routes that answer HTTP/1.1 requests on a client port.
+/// Makes the routes that answer the requests on a client port that are not gRPC.
 pub type Pages = Arc<dyn Fn(&Gateway) -> Routes + Send + Sync>;
 
 /// Makes services of a gateway that are called without the general router.
@@ -62,7 +62,7 @@ pub struct Adapter {
     pub directly: Directly,
     /// Adds the others; likewise.
     pub mount: Mount,
-    /// Makes the routes for HTTP/1.1; likewise. Only those of the first adapter are served.
+    /// Makes the routes for plain HTTP; likewise. Only those of the first adapter are served.
     pub pages: Pages,
     /// Their descriptors, for the reflection service.
     pub descriptors: &'static [u8],

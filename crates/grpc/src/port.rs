@@ -4,9 +4,9 @@
 //! are called directly. The others go through tonic's general router, which matches paths and boxes
 //! every service and answer once more.
 //!
-//! gRPC is HTTP/2. Requests over HTTP/1.1 go to the pages of another protocol, if there is one, and
-//! never to a service. Calls over HTTP/2 have to say that they are gRPC: a browser lets any web
-//! page post anything else to any server.
+//! A call of a service is HTTP/2 and has the content type of gRPC. All other requests go to the
+//! pages of another protocol, if there is one, and never to a service: a browser lets any web page
+//! post them to any server.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -73,7 +73,7 @@ pub struct Port {
     gateway: Gateway,
     direct: Vec<Box<dyn Direct>>,
     others: Routes,
-    /// The routes for HTTP/1.1.
+    /// The routes for requests that are not gRPC.
     pages: Option<Routes>,
     /// Shared, because cloning a [`Stop`] takes a lock.
     stop: Arc<Stop>,
@@ -124,14 +124,12 @@ impl std::fmt::Debug for Port {
     }
 }
 
-/// Whether a browser may send the request for any web page, without asking this server first: it
-/// has a body, and does not say that it is gRPC. The health checks of proxies have none.
-fn may_be_of_page<B>(request: &Request<B>) -> bool {
+/// Whether a request is a gRPC call.
+fn is_grpc<B>(request: &Request<B>) -> bool {
     const KIND: &[u8] = b"application/grpc";
     let kind = request.headers().get(header::CONTENT_TYPE);
     let kind = kind.and_then(|kind| kind.as_bytes().get(..KIND.len()));
-    let is_grpc = kind.is_some_and(|kind| kind.eq_ignore_ascii_case(KIND));
-    request.method() == Method::POST && !is_grpc
+    request.version() >= Version::HTTP_2 && kind.is_some_and(|kind| kind.eq_ignore_ascii_case(KIND))
 }
 
 /// Service and method of a path (`/package.Service/Method`).
@@ -159,26 +157,33 @@ impl Router {
 
     /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
     pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
-        Serving::begin(|| self.route(request))
+        match is_grpc(&request) {
+            true => Serving::begin(|| self.route(request)),
+            false => Serving::begin(|| self.page(request)).of_page(),
+        }
+    }
+
+    /// Answers a request that is not gRPC.
+    fn page(&mut self, request: Request<Incoming>) -> Answer {
+        if let Some(pages) = &mut self.port.pages {
+            let answer = pages.call(with_ends(request, &self.ends));
+            return self.port.until_stop(answer);
+        }
+        // The health checks of proxies have no body, and so no content type.
+        if request.method() != Method::POST {
+            return self.route(request);
+        }
+        let mut refused = Response::new(Body::empty());
+        *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+        Box::pin(ready(Ok(refused)))
     }
 
     /// Calls the service that a request names.
     fn route(&mut self, request: Request<Incoming>) -> Answer {
         let Self { port, ends, kv } = self;
-        if request.version() < Version::HTTP_2
-            && let Some(pages) = &mut port.pages
-        {
-            let answer = pages.call(with_ends(request, ends));
-            return port.until_stop(answer);
-        }
         if !port.gateway.roles().serve(request.uri().path()) {
             let refused = Status::unimplemented("no rule says who may call this method");
             return Box::pin(ready(Ok(refused.into_http())));
-        }
-        if may_be_of_page(&request) {
-            let mut refused = Response::new(Body::empty());
-            *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
-            return Box::pin(ready(Ok(refused)));
         }
         if let Some((service, method)) = parts_of(request.uri().path()) {
             if service == Kv::NAME {
@@ -219,22 +224,23 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_browser_would_post_for_any_page_is_not_taken_for_a_call() {
-        let may_be = |method: Method, kind: Option<&str>| {
-            let request = Request::builder().method(method).uri("/holdfast.v1.Kv/Put");
+    fn a_call_has_the_content_type_of_grpc_and_uses_http2() {
+        let is_call = |version: Version, kind: Option<&str>| {
+            let request = Request::post("/holdfast.v1.Kv/Put").version(version);
             let request =
                 kind.into_iter().fold(request, |all, kind| all.header("content-type", kind));
-            may_be_of_page(&request.body(Body::empty()).unwrap())
+            is_grpc(&request.body(Body::empty()).unwrap())
         };
         for kind in
             ["application/grpc", "application/grpc+proto", "Application/GRPC; charset=utf-8"]
         {
-            assert!(!may_be(Method::POST, Some(kind)), "{kind}");
+            assert!(is_call(Version::HTTP_2, Some(kind)), "{kind}");
+            assert!(!is_call(Version::HTTP_11, Some(kind)), "{kind}");
         }
         for kind in ["", "text/plain", "text/plain; application/grpc", "application/grp"] {
-            assert!(may_be(Method::POST, Some(kind)), "{kind}");
+            assert!(!is_call(Version::HTTP_2, Some(kind)), "{kind}");
         }
-        assert!(may_be(Method::POST, None) && !may_be(Method::GET, None));
+        assert!(!is_call(Version::HTTP_2, None));
     }
 
     #[test]
