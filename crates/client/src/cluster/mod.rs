@@ -208,7 +208,7 @@ impl Cluster {
         let kind = Kind::Recognised;
         let answer = self.ask(&seed, &method::CLUSTER_INIT, &request, kind).await?;
         let cluster = ClusterId::from_bytes(&answer.cluster_id)
-            .ok_or_else(|| Error::Malformed("cluster id is not 16 bytes".to_owned()))?;
+            .ok_or_else(|| unreadable("cluster id is not 16 bytes"))?;
         Ok(Founded { cluster, already: answer.already })
     }
 
@@ -436,8 +436,13 @@ fn judge(failure: &Failure, kind: Kind) -> (Error, bool) {
 }
 
 fn descriptor(keyspace: Option<v1::Keyspace>) -> Result<KeyspaceDescriptor, Error> {
-    let keyspace = keyspace.ok_or_else(|| Error::Malformed("no keyspace".to_owned()))?;
-    KeyspaceDescriptor::try_from(keyspace).map_err(|e| Error::Malformed(e.to_string()))
+    let keyspace = keyspace.ok_or_else(|| unreadable("no keyspace"))?;
+    KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)
+}
+
+/// Returns the error of a change whose response cannot be understood, although it reports success.
+fn unreadable(problem: impl std::fmt::Display) -> Error {
+    Error::Unknown(format!("malformed answer: {problem}"))
 }
 
 impl From<v1::StatusResponse> for NodeStatus {
@@ -498,5 +503,10 @@ mod tests {
         }
         let refused = Failure::Status(Status::permission_denied("no"));
         assert!(!judge(&refused, Kind::Recognised).0.is_unknown());
+    }
+
+    #[test]
+    fn a_change_with_a_malformed_response_has_an_unknown_outcome() {
+        assert!(descriptor(None).unwrap_err().is_unknown());
     }
 }

@@ -86,7 +86,7 @@ impl Cluster {
             to_node_id: to.map_or(0, |node| node.0),
         };
         let answer = self.change(&method::CLUSTER_MOVE_REPLICA, &request, Kind::Once).await?;
-        let planned = answer.wished.ok_or_else(|| Error::Malformed("no move".to_owned()))?;
+        let planned = answer.wished.ok_or_else(|| super::unreadable("no move"))?;
         Ok(planned.into())
     }
 
