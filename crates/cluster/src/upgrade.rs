@@ -43,6 +43,12 @@ impl Records {
 }
 
 impl System {
+    /// Returns the version that the cluster is at, as far as this node knows. The node itself
+    /// follows a moment later.
+    pub fn cluster_version(&self) -> u32 {
+        self.records.load().cluster_version().max(self.versions().current())
+    }
+
     /// Keeps this node at the cluster's version until the node stops.
     pub(super) async fn follow_version(self: Arc<Self>, stop: Stop) {
         let mut rounds = self.rounds.follow();
