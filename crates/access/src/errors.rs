@@ -185,9 +185,13 @@ pub enum ApiError {
     /// has examined it and clears the alarm.
     #[error("an alarm says that the data of a replica are corrupt")]
     Corrupt,
-    /// A defect or damaged data; never retried.
+    /// A defect or damaged data, met before anything was changed; never retried.
     #[error("internal error: {0}")]
     Internal(String),
+    /// The request was executed, and its result is missing or cannot be understood. The change it
+    /// asked for may have happened.
+    #[error("internal error: {0}")]
+    BadResult(String),
     /// The request panicked. The change it asked for may have happened.
     #[error("internal error: request {0} hit a bug in this node; its log has the details")]
     Defect(RequestId),
@@ -206,7 +210,7 @@ impl ApiError {
         let mut names = answer.split(|c: char| !c.is_alphanumeric());
         // Wrappers say nothing about the answer.
         let kind = names.find(|name| !matches!(*name, "" | "Some" | "Ok")).unwrap_or_default();
-        Self::Internal(format!("a {what} operation was answered with {kind}"))
+        Self::BadResult(format!("a {what} operation was answered with {kind}"))
     }
 
     /// Whether the same request may be sent again unchanged and might then succeed.
@@ -279,7 +283,7 @@ impl ApiError {
     /// Whether a mutation may have happened anyway.
     pub fn is_unknown(&self) -> bool {
         match self {
-            Self::OutcomeUnknown { .. } | Self::Defect(_) => true,
+            Self::OutcomeUnknown { .. } | Self::BadResult(_) | Self::Defect(_) => true,
             Self::Forwarded(info) => info.outcome_unknown,
             _ => false,
         }
@@ -370,7 +374,7 @@ impl ApiError {
             Self::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
             Self::Forwarded(info) => info.code(),
             Self::Corrupt => ErrorCode::Corrupt,
-            Self::Internal(_) | Self::Defect(_) => ErrorCode::Internal,
+            Self::Internal(_) | Self::BadResult(_) | Self::Defect(_) => ErrorCode::Internal,
         }
     }
 

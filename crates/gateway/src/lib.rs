@@ -15,10 +15,10 @@ mod forward;
 mod map;
 mod router;
 
-use holdfast_access::{arrivals, errors, hot_keys, rates};
+use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 
-pub use arrivals::{Arrival, Arrivals};
+pub use arrivals::{Arrival, Arrivals, discard};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
-pub use holdfast_access::{audit, auth, limits, origin, roles, users};
+pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
 pub use router::{READ_THREADS, READS_MAX, answer_by};

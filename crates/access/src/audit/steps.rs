@@ -150,6 +150,11 @@ fn word(error: &ApiError) -> &'static str {
 type Visit<'v> = &'v mut dyn FnMut(&Step<'_>, Verdict);
 
 impl Steps {
+    /// The steps of an HTTP request to `path` that is refused before its body names them.
+    pub fn unread(path: &str) -> Self {
+        Self::Whole(Class::Check, "post", path.to_owned())
+    }
+
     /// Calls `visit` for each step, in order. A transaction that ran has only the steps of one
     /// branch.
     pub fn each(&self, ended: &Ended<'_>, visit: Visit<'_>) {

@@ -46,6 +46,15 @@ enum Caller<'a> {
     OfCluster { rules: Arc<Rules>, who: &'a Identity, keyspace: String },
 }
 
+/// The users under which a watch began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AllowedBy {
+    /// Those of the cluster, or none.
+    Cluster,
+    /// Those that the keyspace has itself.
+    Keyspace,
+}
+
 impl Gateway {
     /// Authorizes `command` for `replica` and stamps it with its user.
     ///
@@ -136,7 +145,8 @@ impl Gateway {
         }
     }
 
-    /// Checks that `who` may watch the keys of `interval` at `replica`.
+    /// Checks that `who` may watch the keys of `interval` at `replica`. Returns whose users have
+    /// allowed it.
     ///
     /// # Errors
     /// As [`Gateway::allow_command`].
@@ -145,16 +155,17 @@ impl Gateway {
         replica: &Replica,
         who: &Identity,
         interval: &Interval,
-    ) -> Result<(), ApiError> {
+    ) -> Result<AllowedBy, ApiError> {
         let auth = replica.reader().auth().map_err(engine_error)?;
-        match self.checked_caller(replica.options().range, &auth, who)? {
-            Some(caller) => caller.watches(interval),
-            None => Ok(()),
+        if let Some(caller) = self.checked_caller(replica.options().range, &auth, who)? {
+            caller.watches(interval)?;
         }
+        Ok(if auth.is_enabled() { AllowedBy::Keyspace } else { AllowedBy::Cluster })
     }
 
     /// Checks that `who` may still watch, after the rules of the cluster have changed. A keyspace
-    /// with users of its own judges a watch only when it begins, as etcd does.
+    /// with users of its own judges a watch only when it begins, as etcd does. So a watch that
+    /// began before it had them stays under the rules of the cluster.
     ///
     /// # Errors
     /// As [`Gateway::allow_command`].
@@ -163,11 +174,14 @@ impl Gateway {
         replica: &Replica,
         who: &Identity,
         interval: &Interval,
+        allowed_by: AllowedBy,
     ) -> Result<(), ApiError> {
-        match replica.reader().auth().map_err(engine_error)?.is_enabled() {
-            true => Ok(()),
-            false => self.allow_watch(replica, who, interval),
+        let has_own_users = replica.reader().auth().map_err(engine_error)?.is_enabled();
+        if who.is_system() || (allowed_by == AllowedBy::Keyspace && has_own_users) {
+            return Ok(());
         }
+        let caller = self.caller_of_cluster(replica.options().range, who)?;
+        caller.map_or(Ok(()), |caller| caller.watches(interval))
     }
 
     /// Waits until the rules of the cluster change so that `who` may no longer take the lock

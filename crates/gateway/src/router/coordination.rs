@@ -23,6 +23,7 @@ use crate::api::{
 use crate::audit::{Class, Ended, Steps};
 use crate::auth::{Keys, Verb};
 use crate::limits;
+use crate::lock_owners::{differ_in_mark, shown};
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
 const LEASE_DRAWS_MAX: usize = 8;
@@ -223,24 +224,30 @@ impl Gateway {
         limits::ttl(request.ttl_ms)?;
         let place = self.place_of_lock(call, &request.lock)?;
         self.refuse_in_etcd(&request.lock.keyspace, "locks; use leases and keys")?;
+        let user = call.identity.name();
         let operation = AcquireCommand {
             name: request.lock.name.clone(),
-            owner: request.lock.owner.clone(),
+            owner: self.stored_owner(request.lock.owner.clone(), user),
             ttl_ms: request.ttl_ms,
             lease: 0,
             wait: request.wait,
             value: request.value,
         };
-        let (header, lock) = if request.wait {
-            self.acquire_waiting(call, place, operation).await?
+        let (mut header, mut lock) = if request.wait {
+            self.acquire_waiting(call, place, operation.clone()).await?
         } else {
-            lock_outcome(self.execute_operation(call, place, None, operation).await?)?
+            lock_outcome(self.execute_operation(call, place, None, operation.clone()).await?)?
         };
+        if differ_in_mark(&lock.state.owner, &operation.owner) {
+            let again = AcquireCommand { owner: lock.state.owner, wait: false, ..operation };
+            (header, lock) = lock_outcome(self.execute_operation(call, place, None, again).await?)?;
+        }
         let token = match lock.standing {
             kv::LockStanding::Held { token } => token.0,
             kv::LockStanding::Waiting { .. } | kv::LockStanding::Absent => 0,
         };
-        Ok(Answer { header, value: LockAcquired { token, state: lock.state } })
+        let state = shown(&request.lock.name, lock.state, user);
+        Ok(Answer { header, value: LockAcquired { token, state } })
     }
 
     async fn lock_keep_alive(
@@ -250,11 +257,19 @@ impl Gateway {
     ) -> Result<Answer<u64>, ApiError> {
         self.enter(call, &request.lock.keyspace).await?;
         let place = self.place_of_lock(call, &request.lock)?;
-        let name = request.lock.name.clone();
-        let owner = request.lock.owner.clone();
-        let operation = KeepCommand { name, owner, token: request.token };
-        let (header, lock) =
-            lock_outcome(self.execute_operation(call, place, None, operation).await?)?;
+        let name = &request.lock.name;
+        let owner = self.stored_owner(request.lock.owner.clone(), call.identity.name());
+        let renew = |owner| {
+            let operation = KeepCommand { name: name.clone(), owner, token: request.token };
+            self.execute_operation(call, place, None, operation)
+        };
+        let mut renewed = renew(owner.clone()).await;
+        if matches!(renewed, Err(ApiError::LockNotHeld))
+            && let Some(holder) = self.holder_with_secret(call, place, name, &owner).await?
+        {
+            renewed = renew(holder).await;
+        }
+        let (header, lock) = lock_outcome(renewed?)?;
         let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
         match lock.standing {
             kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
@@ -269,17 +284,22 @@ impl Gateway {
     ) -> Result<Answer<bool>, ApiError> {
         self.enter(call, &request.lock.keyspace).await?;
         let place = self.place_of_lock(call, &request.lock)?;
-        let name = request.lock.name.clone();
-        let owner = request.lock.owner.clone();
-        let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
-        match self.execute_operation(call, place, None, operation).await {
-            Ok(answer) => {
-                let (header, lock) = lock_outcome(answer)?;
-                Ok(Answer { header, value: lock.changed })
+        let owner = self.stored_owner(request.lock.owner.clone(), call.identity.name());
+        let release = |owner| {
+            let name = request.lock.name.clone();
+            let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
+            self.execute_operation(call, place, None, operation)
+        };
+        let (mut header, mut lock) = match release(owner.clone()).await {
+            Err(ApiError::LockNotHeld) => {
+                return Ok(Answer { header: self.plain_header(), value: false });
             }
-            Err(ApiError::LockNotHeld) => Ok(Answer { header: self.plain_header(), value: false }),
-            Err(error) => Err(error),
+            released => lock_outcome(released?)?,
+        };
+        if !lock.changed && differ_in_mark(&lock.state.owner, &owner) {
+            (header, lock) = lock_outcome(release(lock.state.owner).await?)?;
         }
+        Ok(Answer { header, value: lock.changed })
     }
 
     async fn lock_inspect(
@@ -294,9 +314,12 @@ impl Gateway {
         self.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
         let place = Place::Position { keyspace, position: position(&name) };
         let spec = self.spec(place, &read, None);
-        let served = self.read(call, place, &spec, &Query::Lock(name)).await?;
+        let served = self.read(call, place, &spec, &Query::Lock(name.clone())).await?;
         match served.reply {
-            Reply::Lock(value) => Ok(Answer { header: served.header, value }),
+            Reply::Lock(state) => {
+                let value = shown(&name, state, call.identity.name());
+                Ok(Answer { header: served.header, value })
+            }
             other => Err(unexpected("lock", &other)),
         }
     }

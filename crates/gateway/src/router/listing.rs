@@ -18,6 +18,7 @@ use crate::api::{
 };
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
+use crate::lock_owners::shown;
 
 /// Minimum number of locks that each range is asked for.
 const PART_LOCKS_MIN: usize = 16;
@@ -51,7 +52,11 @@ impl Gateway {
             let served = served.map_err(|error| of_later_release("a list of locks", error))?;
             parts.push(locks_of(served)?);
         }
-        Ok(Answer { header: self.plain_header(), value: merged(parts, part, limit) })
+        let mut value = merged(parts, part, limit);
+        for lock in &mut value.locks {
+            lock.state = shown(&lock.name, std::mem::take(&mut lock.state), call.identity.name());
+        }
+        Ok(Answer { header: self.plain_header(), value })
     }
 
     /// Lists leases; see [`crate::api::Lease::remaining`].

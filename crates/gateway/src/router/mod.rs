@@ -28,6 +28,8 @@ mod leaderless;
 mod listing;
 mod lock_wait;
 mod outcome;
+mod owners;
+mod pinned;
 mod rates;
 mod read;
 mod recorded;
@@ -113,6 +115,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// # Errors
     /// [`ApiError::NotReady`] while it starts, is empty, or drains.
     fn admit(&self) -> Result<(), ApiError>;
+
+    /// The version of the cluster, as far as this node knows it; all nodes support it.
+    fn version(&self) -> u32 {
+        0
+    }
 
     /// Whether the disk of this node has written nothing for a moment although data waits.
     fn is_disk_silent(&self) -> bool {
@@ -287,6 +294,11 @@ impl Gateway {
     /// This node; id 0 before it belongs to a cluster.
     pub fn node(&self) -> NodeId {
         self.parts.local.node()
+    }
+
+    /// The version of the cluster, as far as this node knows it; all nodes support it.
+    pub fn version(&self) -> u32 {
+        self.parts.local.version()
     }
 
     /// Whether a node of the cluster is configured to be reached under the host name `name`.

@@ -114,7 +114,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
         kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
             let text = "outcome of a range's own operation was forwarded";
-            Kind::Refused(ApiError::Internal(text.into()).info())
+            Kind::Refused(ApiError::BadResult(text.into()).info())
         }
     }
 }
@@ -122,7 +122,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
 /// Decodes an item's result from another node.
 pub(crate) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
     let Some(kind) = message.kind else {
-        return Err(ApiError::Internal("a forwarded outcome of an unknown kind".into()));
+        return Err(ApiError::BadResult("a forwarded outcome of an unknown kind".into()));
     };
     Ok(match kind {
         Kind::Applied(m) => kv::Outcome::Applied(kv::Mutation {
@@ -210,7 +210,7 @@ fn step_from(message: peer::ForwardTxnResult) -> Result<kv::TxnResult, ApiError>
             results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
         },
         Kind::Unspecified => {
-            return Err(ApiError::Internal("a forwarded step of an unknown kind".into()));
+            return Err(ApiError::BadResult("a forwarded step of an unknown kind".into()));
         }
     })
 }
@@ -282,7 +282,7 @@ fn etcd_step_from(message: peer::ForwardEtcdResult) -> Result<kv::EtcdResult, Ap
             results: message.results.into_iter().map(etcd_step_from).collect::<Result<_, _>>()?,
         },
         Kind::Unspecified => {
-            return Err(ApiError::Internal("a forwarded step of an unknown kind".into()));
+            return Err(ApiError::BadResult("a forwarded step of an unknown kind".into()));
         }
     })
 }
@@ -293,7 +293,7 @@ fn alarm_message(alarm: kv::Alarm) -> peer::ForwardAlarm {
 }
 
 fn alarm_from(message: peer::ForwardAlarm) -> Result<kv::Alarm, ApiError> {
-    let unknown = || ApiError::Internal("a forwarded alarm of an unknown kind".into());
+    let unknown = || ApiError::BadResult("a forwarded alarm of an unknown kind".into());
     let kind = i32::try_from(message.kind).ok();
     let kind = kind.and_then(|kind| EtcdAlarmKind::try_from(kind).ok()).ok_or_else(unknown)?;
     Ok(kv::Alarm { kind, member: message.member_id })
@@ -330,7 +330,7 @@ fn auth_from(message: peer::ForwardAuth) -> Result<kv::AuthAnswer, ApiError> {
         }
         Kind::Names => kv::AuthAnswer::Names(names),
         Kind::Unspecified => {
-            return Err(ApiError::Internal("a forwarded answer of an unknown kind".into()));
+            return Err(ApiError::BadResult("a forwarded answer of an unknown kind".into()));
         }
     })
 }
@@ -342,7 +342,7 @@ fn permission_message(permission: AuthPermission) -> peer::ForwardPermission {
 
 fn permission_from(message: peer::ForwardPermission) -> Result<AuthPermission, ApiError> {
     let peer::ForwardPermission { verb, key, range_end } = message;
-    let unknown = |_| ApiError::Internal("a forwarded permission of an unknown kind".into());
+    let unknown = |_| ApiError::BadResult("a forwarded permission of an unknown kind".into());
     Ok(AuthPermission { verb: i32::try_from(verb).map_err(unknown)?, key, range_end })
 }
 

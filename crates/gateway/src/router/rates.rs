@@ -4,6 +4,8 @@
 //! Invariants:
 //! * What frees or keeps something is never refused: deletions, releases, renewals, sessions. It is
 //!   charged, but never more than what is left.
+//! * Keys and values in a response are always charged in full, and an operation that has only read
+//!   them gets them only within the rate.
 //! * If no keyspace has a rate, an operation costs a comparison of two numbers.
 
 use std::sync::Arc;
@@ -14,9 +16,13 @@ use holdfast_replica::grows;
 use prost::Message;
 
 use super::Gateway;
+use super::outcome::ItemResult;
 use super::serve::{Query, ReadSpec, Reply};
 use crate::api::ApiError;
 use crate::auth::Identity;
+use crate::charges::{
+    bytes_of_entries, bytes_of_etcd_results, bytes_of_outcome, is_read, was_read,
+};
 use crate::rates::{Admitted, Budget, Exceeded};
 
 /// Returns the operations in a command, and their bytes.
@@ -32,27 +38,21 @@ fn operations_of(query: &Query) -> u64 {
 /// Returns the bytes of keys and values in an answer.
 fn bytes_of(reply: &Reply) -> usize {
     match reply {
-        Reply::Get(entry) => entry.as_ref().map_or(0, bytes_of_entry),
-        Reply::GetMany(entries) => entries.iter().flatten().map(bytes_of_entry).sum(),
-        Reply::Page(page) => page.entries.iter().map(bytes_of_entry).sum(),
+        Reply::Get(entry) => bytes_of_entries(entry),
+        Reply::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),
+        Reply::Page(page) => bytes_of_entries(&page.entries),
         Reply::Versions(versions) => {
-            versions.events.iter().map(|event| bytes_of_entry(&event.entry)).sum()
+            bytes_of_entries(versions.events.iter().map(|event| &event.entry))
         }
-        Reply::Etcd(Ok(ran)) => ran.results.iter().map(bytes_of_result).sum(),
+        Reply::Lease(Some(lease)) => lease.keys.iter().map(bytes::Bytes::len).sum(),
+        Reply::Etcd(Ok(ran)) => bytes_of_etcd_results(&ran.results),
         _ => 0,
     }
 }
 
-fn bytes_of_entry(entry: &kv::Entry) -> usize {
-    entry.key.len() + entry.value.len()
-}
-
-fn bytes_of_result(result: &kv::EtcdResult) -> usize {
-    match result {
-        kv::EtcdResult::Range { entries, .. } => entries.iter().map(bytes_of_entry).sum(),
-        kv::EtcdResult::Txn { results, .. } => results.iter().map(bytes_of_result).sum(),
-        kv::EtcdResult::Put { .. } | kv::EtcdResult::DeleteRange { .. } => 0,
-    }
+/// Whether a command is refused while its keyspace has used up its rate.
+fn is_refusable(command: &kv::Command) -> bool {
+    grows(command) || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
 }
 
 impl Gateway {
@@ -90,7 +90,7 @@ impl Gateway {
         budget: Option<&Arc<Budget>>,
         command: &kv::Command,
     ) -> Result<Option<Admitted>, ApiError> {
-        let budget = budget.filter(|_| grows(command));
+        let budget = budget.filter(|_| is_refusable(command));
         budget.map(|budget| self.admit(budget, amounts_of(command))).transpose()
     }
 
@@ -108,9 +108,29 @@ impl Gateway {
         budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
     }
 
-    /// Charges for a command that was carried out.
-    pub(super) fn charge_command(&self, budget: &Budget, command: &kv::Command) {
-        self.charge(budget, amounts_of(command), grows(command));
+    /// Charges for a command that was carried out with these `results`. A delete is admitted
+    /// beyond the rate, but if its condition fails it has only read, and is refused after all.
+    pub(super) fn charge_command(
+        &self,
+        budget: &Arc<Budget>,
+        command: &kv::Command,
+        results: &mut [ItemResult],
+    ) {
+        let is_refusable = is_refusable(command);
+        let has_read = |result: &ItemResult| result.as_ref().is_ok_and(was_read);
+        if !is_refusable
+            && results.iter().any(has_read)
+            && let Err(refusal) = self.admit(budget, [0, 0])
+        {
+            for result in results.iter_mut().filter(|result| has_read(result)) {
+                *result = Err(refusal.clone());
+            }
+        }
+        self.charge(budget, amounts_of(command), is_refusable);
+        let returned: usize = results.iter().flatten().map(bytes_of_outcome).sum();
+        if returned > 0 {
+            self.charge(budget, [0, returned as u64], true);
+        }
     }
 
     /// Charges for a query that was answered.

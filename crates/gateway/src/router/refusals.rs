@@ -16,8 +16,9 @@ use std::time::Duration;
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
 
 use super::Gateway;
-use crate::api::ApiError;
-use crate::auth::Identity;
+use crate::api::{ApiError, Call};
+use crate::audit::Steps;
+use crate::auth::{Access, Identity};
 
 /// Shortest wait.
 const WAIT_MIN: Duration = Duration::from_millis(1);
@@ -29,6 +30,30 @@ const WAIT_SPREAD_ASKED_US: u64 = 12_000;
 const REPLICAS_ASKED: Duration = Duration::from_millis(5);
 
 impl Gateway {
+    /// Refuses a caller who is a user neither of the cluster nor of `keyspace`, as its call would.
+    /// Adapters check this before they read the body of a request. `describe` returns what is known
+    /// of the request by then, for the audit log.
+    ///
+    /// # Errors
+    /// The refusal, or [`ApiError::NotReady`] if this node cannot tell.
+    pub async fn authenticate_early(
+        &self,
+        call: &Call,
+        keyspace: Option<&str>,
+        describe: impl FnOnce() -> Steps,
+    ) -> Result<(), ApiError> {
+        let Err(mut error) = self.permit(&call.identity, Access::Observe) else { return Ok(()) };
+        let refused_from = self.refused_from(&call.identity);
+        if let Some(keyspace) = keyspace {
+            match Box::pin(self.enter(call, keyspace)).await {
+                Ok(()) => return Ok(()),
+                Err(refusal) => error = refusal,
+            }
+        }
+        self.record(call, self.audited(call, keyspace, describe), &Err::<(), _>(error.clone()));
+        self.refuse(error, refused_from).await
+    }
+
     /// Returns the time before which `who` must not learn that the call that begins now is refused;
     /// `None` if there is none.
     #[inline]
@@ -72,7 +97,7 @@ mod tests {
     use holdfast_wire::{peer::v1 as peer, v1};
 
     use super::*;
-    use crate::api::{Call, Get, Scan};
+    use crate::api::{Get, Scan};
     use crate::forward::{ForwardError, ForwardSender};
     use crate::router::tests::{call, gateway_hiding};
     use crate::users::Password;

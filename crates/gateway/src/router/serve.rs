@@ -62,7 +62,7 @@ impl Proposed {
 
     /// The outcome of a command of one item, and the header at its revision.
     pub fn single(self) -> Result<(Header, kv::Outcome), ApiError> {
-        let missing = || Err(ApiError::Internal("a command came back without its outcome".into()));
+        let missing = || Err(ApiError::BadResult("a command came back without its outcome".into()));
         let outcome = self.items.into_iter().next().unwrap_or_else(missing)?;
         Ok((with_revision(self.header, &outcome), outcome))
     }
@@ -218,11 +218,11 @@ pub(crate) async fn write(
         gateway.allow_command(replica, who, command, deadline).await?;
         let _admitted = gateway.admit_command(budget.as_ref(), command)?;
         judged += 1;
-        let proposed = propose_or_renew(gateway, replica, command, deadline).await?;
+        let mut proposed = propose_or_renew(gateway, replica, command, deadline).await?;
         if judged >= JUDGED_MAX || !proposed.is_outdated() {
             gateway.count_command(replica.options().range, who, command, &proposed.items);
             if let Some(budget) = &budget {
-                gateway.charge_command(budget, command);
+                gateway.charge_command(budget, command, &mut proposed.items);
             }
             return Ok(proposed);
         }

@@ -108,7 +108,7 @@ impl Gateway {
         self.execute(call, place, command).await?.single()
     }
 
-    fn allow_operation(
+    pub(super) fn allow_operation(
         &self,
         call: &Call,
         keyspace: &str,
@@ -420,7 +420,7 @@ impl Gateway {
             }
             Ok(proposed) => {
                 let text = format!("{} outcomes of {} items", proposed.items.len(), members.len());
-                vec![Err(ApiError::Internal(text)); members.len()]
+                vec![Err(ApiError::BadResult(text)); members.len()]
             }
             Err(error) => vec![Err(error); members.len()],
         };
@@ -509,7 +509,7 @@ pub(super) fn with_revision(header: Header, outcome: &kv::Outcome) -> Header {
 }
 
 /// The key of a single operation.
-fn key_of(operation: &kv::Operation) -> Result<&Bytes, ApiError> {
+pub(super) fn key_of(operation: &kv::Operation) -> Result<&Bytes, ApiError> {
     match operation {
         kv::Operation::Put(put) => Ok(&put.key),
         kv::Operation::Delete(delete) => Ok(&delete.key),

@@ -49,6 +49,10 @@ impl LocalNode for ThisNode {
         }
     }
 
+    fn version(&self) -> u32 {
+        self.system.cluster_version()
+    }
+
     fn is_disk_silent(&self) -> bool {
         self.registry.is_disk_silent()
     }

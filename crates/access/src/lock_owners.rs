@@ -1,0 +1,53 @@
+//! The owner of a lock: a secret that renews and releases it, and that only its user may see.
+//!
+//! Programs recognize their own lock by the owner in its state, so the state cannot hide it from
+//! everybody. The stored owner is therefore the secret followed by a mark of the user who acquired
+//! the lock. Ranges treat both as one opaque value. The mark only decides who sees the secret: any
+//! caller who knows the secret may use it.
+//!
+//! An owner without a mark is that of an anonymous caller, or of an earlier release. It is shown to
+//! all.
+
+use bytes::Bytes;
+use holdfast_kv::LockState;
+use sha2::{Digest, Sha256};
+
+/// Size of a secret, of a mark, and of a pseudonym, bytes.
+const PART_BYTES: usize = 16;
+
+/// A name for [`marked`] that no caller has, so that the secret is shown to none.
+pub const NOBODY: &str = "\0nobody";
+
+/// Returns the owner to store for `secret` of `user`. One that has a mark already keeps it.
+pub fn marked(secret: Bytes, user: &str) -> Bytes {
+    if user.is_empty() || secret.len() != PART_BYTES {
+        return secret;
+    }
+    [&secret[..], &mark(user)].concat().into()
+}
+
+/// Whether two owners have the same secret, but not the same mark.
+pub fn differ_in_mark(one: &[u8], other: &[u8]) -> bool {
+    let secret = one.get(..PART_BYTES);
+    one != other && secret.is_some() && secret == other.get(..PART_BYTES)
+}
+
+/// Returns the state of the lock `name` as `user` may see it. The owner of another user is replaced
+/// with a pseudonym of the grant. That is not derived from the secret, which may be easy to guess.
+pub fn shown(name: &[u8], state: LockState, user: &str) -> LockState {
+    let owner = match state.owner.get(PART_BYTES..) {
+        None | Some([]) => return state,
+        Some(found) if *found == *mark(user) => state.owner.slice(..PART_BYTES),
+        Some(_) => digest([&state.token.0.to_be_bytes(), name]),
+    };
+    LockState { owner, ..state }
+}
+
+fn mark(user: &str) -> Bytes {
+    digest([b"user of a lock", user.as_bytes()])
+}
+
+fn digest([first, second]: [&[u8]; 2]) -> Bytes {
+    let digest = Sha256::new().chain_update(first).chain_update(second).finalize();
+    digest.into_iter().take(PART_BYTES).collect()
+}
