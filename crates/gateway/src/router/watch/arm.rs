@@ -19,6 +19,7 @@ use super::forwarded::{self, Remote};
 use super::last_revision;
 use crate::api::{ApiError, Call, Header};
 use crate::auth::Identity;
+use crate::router::allow::AllowedBy;
 use crate::router::attempt::not_hosted;
 use crate::router::backoff::Backoff;
 use crate::router::interval::Interval;
@@ -468,6 +469,7 @@ pub(super) struct Local {
     replica: Replica,
     who: Identity,
     interval: Interval,
+    allowed_by: AllowedBy,
     stream: WatchStream,
     leadership: Leadership,
     /// Signals changes of what the users of the cluster may do.
@@ -488,13 +490,13 @@ impl Local {
         filter: &Filter,
     ) -> Result<Self, ApiError> {
         let roles = gateway.parts.roles.changes();
-        gateway.allow_watch(&replica, who, &filter.interval)?;
+        let allowed_by = gateway.allow_watch(&replica, who, &filter.interval)?;
         let opened = replica.watch(filter.of_replica(from));
         let stream = opened.map_err(|error| watch_error(replica.options().range, error))?;
         let (leadership, who, interval) =
             (Leadership::of(&replica), who.clone(), filter.interval.clone());
         let (stays, held) = (None, None);
-        Ok(Self { replica, who, interval, stream, leadership, roles, stays, held })
+        Ok(Self { replica, who, interval, allowed_by, stream, leadership, roles, stays, held })
     }
 
     /// First revision that has not been delivered.
@@ -563,7 +565,8 @@ impl Local {
                 }
                 () = self.leadership.lost() => return Err(no_leader(range)),
                 Ok(()) = self.roles.changed() => {
-                    gateway.still_allow_watch(&self.replica, &self.who, &self.interval)?;
+                    let Self { replica, who, interval, allowed_by, .. } = &*self;
+                    gateway.still_allow_watch(replica, who, interval, *allowed_by)?;
                     continue;
                 }
                 () = asked(progress) => {}
