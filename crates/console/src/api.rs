@@ -3,14 +3,15 @@
 
 use std::sync::{Arc, OnceLock};
 
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::body::{Body, to_bytes};
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Cluster, Gateway};
+use holdfast_gateway::audit::Steps;
 use holdfast_gateway::{answer_by, origin};
 use holdfast_runtime::net::{Ends, Net};
 use holdfast_wire::v1::TransferLeaderRequest;
@@ -74,7 +75,6 @@ impl Console {
             .route("/ranges", get(ranges))
             .route("/hot-keys", get(hot_keys))
             .route("/leader", post(hand_over))
-            .layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX))
             .with_state(self.clone());
         Router::new()
             .route("/", get(pages::index))
@@ -124,18 +124,23 @@ async fn hot_keys(State(console): State<Arc<Console>>, head: Parts) -> Answer {
 }
 
 /// Hands the leadership of a range to a node.
-async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Bytes) -> Answer {
+async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Body) -> Answer {
     if !console.may_write {
         let text = "the console is read-only; `console.write = true` in the configuration allows \
                     changes";
         return Err(Problem::of(StatusCode::FORBIDDEN, text));
     }
     let (gateway, call) = console.admit(&head)?;
+    gateway.authenticate_early(&call, None, || Steps::unread("/console/api/leader")).await?;
     let kind = head.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
     if kind != Some(b"application/json") {
         let text = "the content type must be application/json";
         return Err(Problem::of(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
+    let body = to_bytes(body, REQUEST_BYTES_MAX).await.map_err(|_| {
+        let text = format!("the body is incomplete or exceeds {REQUEST_BYTES_MAX} bytes");
+        Problem::of(StatusCode::PAYLOAD_TOO_LARGE, text)
+    })?;
     let asked: HandOver = serde_json::from_slice(&body)
         .map_err(|error| Problem::of(StatusCode::BAD_REQUEST, error.to_string()))?;
     let request = TransferLeaderRequest { range_id: asked.range, to_node_id: asked.node };

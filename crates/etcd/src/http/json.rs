@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
 use holdfast_gateway::api::{AnswerHeld, ApiError};
+use holdfast_gateway::excerpt::Quoting;
 use holdfast_grpc::Leaving;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::spawn;
@@ -146,7 +147,7 @@ fn messages(method: &Method, body: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
     let mut found = Vec::new();
     let mut text = Deserializer::from_slice(body);
     while text.end().is_err() {
-        found.push(Reading(method.request).deserialize(&mut text).map_err(bad)?);
+        found.push(Reading(method.request).deserialize(Quoting(&mut text)).map_err(bad)?);
     }
     if found.is_empty() && !method.takes_stream {
         found.push(Vec::new());
@@ -221,6 +222,14 @@ fn error_of(status: &Status) -> Value {
 pub(super) fn refusal(status: &Status) -> Response {
     let code = StatusCode::from_u16(http_code(status.code())).unwrap_or_default();
     (code, axum::Json(error_of(status))).into_response()
+}
+
+/// Returns the refusal of a call of `method` as its service would: in a stream, as a line.
+pub(super) fn refusal_of(method: &Method, status: &Status) -> Response {
+    match method.returns_stream {
+        true => ([(header::CONTENT_TYPE, "application/json")], last_line(status)).into_response(),
+        false => refusal(status),
+    }
 }
 
 fn http_code(code: Code) -> u16 {

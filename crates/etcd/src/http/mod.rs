@@ -1,4 +1,4 @@
-//! The pages that etcd serves over HTTP/1.1: `/health`, `/version`, and the API as JSON. They are
+//! The pages that etcd serves over plain HTTP: `/health`, `/version`, and the API as JSON. They are
 //! served on the HTTP port and, besides gRPC, on every client port for the keyspace of that port:
 //! clients that speak JSON use the addresses in the list of members.
 
@@ -14,24 +14,27 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use axum::extract::{Query, Request, State};
+use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Cluster as _, Gateway, Get};
+use holdfast_gateway::audit::Steps;
 use holdfast_gateway::auth::Identity;
-use holdfast_gateway::origin;
+use holdfast_gateway::{discard, origin};
 use holdfast_kv::command::EtcdAlarmKind;
 use holdfast_runtime::net::Ends;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
+use holdfast_wire::names::Method;
 use serde::Serialize;
 use tonic::Status;
 use tonic::service::Routes;
 
-use crate::Options;
 use crate::call::read_options;
 use crate::maintenance::alarm_name;
+use crate::{Options, Service};
 
 /// The key that is read to check that keys can be read; it need not exist.
 const HEALTH_KEY: &[u8] = b"health";
@@ -127,6 +130,25 @@ impl Pages {
             .with_state(self.clone())
     }
 
+    /// Refuses a request without valid credentials by its head alone, if the cluster has users.
+    async fn authenticate(
+        &self,
+        gateway: &Gateway,
+        method: &Method,
+        head: &Parts,
+    ) -> Result<(), Status> {
+        if !gateway.roles().are_enabled() || method.name == "Authenticate" {
+            return Ok(());
+        }
+        let mut request = tonic::Request::from_http(json::request_of(method, &head.headers, &[])?);
+        *request.extensions_mut() = head.extensions.clone();
+        let asked = Service::new(gateway.clone(), self.options.clone()).asked(&request)?;
+        drop(request);
+        let steps = || Steps::unread(head.uri.path());
+        let checked = gateway.authenticate_early(&asked.call, Some(&asked.keyspace), steps).await;
+        checked.map_err(|error| crate::error_of(&error))
+    }
+
     /// Checks that no alarm is raised, apart from excluded ones, and that keys can be read.
     async fn check(&self, asked: &HealthQuery) -> Result<(), String> {
         let has = |name: &str, value: &str| asked.iter().any(|(n, v)| n == name && v == value);
@@ -192,6 +214,10 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     if let Err(foreign) = origin::check_posted(&head.headers, &head.uri, has_name) {
         return json::refusal(&foreign.into());
     }
+    if let Err(refused) = pages.authenticate(&node.gateway, method, &head).await {
+        discard(&head.headers, body);
+        return json::refusal_of(method, &refused);
+    }
     // Base64 turns three bytes into four.
     let bytes_max = 2 * pages.options.message_bytes_max();
     let (body, arrival) = match node.gateway.arrivals().read(body, bytes_max).await {
@@ -217,6 +243,9 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     match (&mut serving.0).await {
         Ok(Ok(response)) => response,
         Ok(Err(Panicked(id))) => json::refusal(&crate::error_of(&ApiError::Defect(id))),
-        Err(_) => json::refusal(&Status::unavailable("the node is stopping")),
+        Err(_) => {
+            let reason = "the node is stopping".to_owned();
+            json::refusal(&crate::error_of(&ApiError::OutcomeUnknown { reason, deadline: false }))
+        }
     }
 }

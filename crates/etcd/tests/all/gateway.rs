@@ -161,3 +161,24 @@ async fn each_port_answers_for_its_own_keyspace() {
     assert_eq!(Answer::of(&main, "/nothing", None).await.status, 404);
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_that_runs_out_of_time_has_an_http_error_status() {
+    let running = Running::start().await;
+    let mut stream = soon(RealNet.connect(&running.address(CLIENT_PORT))).await.unwrap();
+    let head = "POST /v3/kv/put HTTP/1.1\r\ngrpc-timeout: 10m\r\nContent-Length: 9\r\n\r\n";
+    soon(stream.write_all(head.as_bytes())).await.unwrap();
+    soon(stream.flush()).await.unwrap();
+    assert_eq!(line(&mut BufReader::new(stream)).await, "HTTP/1.1 504 Gateway Timeout");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_sends_a_large_body_first_still_receives_its_refusal() {
+    let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
+    super::cluster_users::enable_users(&running).await;
+    let base = format!("http://{}", running.address(CLIENT_PORT));
+    let body = json!({ "value": "A".repeat(16 << 20) });
+    assert_eq!(Answer::of(&base, "/v3/kv/put", Some(body)).await.status, 401);
+    running.stop().await;
+}

@@ -144,3 +144,22 @@ async fn a_node_that_is_not_there_yet_is_unhealthy_and_says_so() {
     let response = post(&pages, "/v3/kv/range", "{}").await;
     assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_error_quotes_only_the_beginning_of_a_long_string() {
+    let running = Running::start().await;
+    let pages = pages(&running);
+    let long = "\x7f".repeat(1 << 18);
+    for (path, body) in [
+        ("/v3/kv/put", r#""LONG""#),
+        ("/v3/kv/put", r#"{"prev_kv": "LONG"}"#),
+        ("/v3/kv/txn", r#"{"success": "LONG"}"#),
+        ("/v3/kv/txn", r#"{"success": [{"request_put": "LONG"}]}"#),
+    ] {
+        let response = post(&pages, path, &body.replace("LONG", &long)).await;
+        assert_eq!(response.status(), StatusCode::BAD_REQUEST);
+        let bytes = json_of(response).await["message"].as_str().unwrap().len();
+        assert!(bytes < 1_024, "{body}: {bytes} bytes");
+    }
+    running.stop().await;
+}

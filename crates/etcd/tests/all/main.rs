@@ -3,10 +3,12 @@
 
 mod archives;
 mod audit;
+mod cluster_users;
 mod elections;
 mod gateway;
 mod harness;
 mod health;
+mod http2;
 mod json;
 mod keys;
 mod keyspaces;

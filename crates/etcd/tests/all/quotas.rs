@@ -6,8 +6,9 @@ use holdfast_etcd::archive::Archive;
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::{
-    AlarmType, CompactionRequest, DeleteRangeRequest, StatusRequest,
+    AlarmType, CompactionRequest, DeleteRangeRequest, StatusRequest, TxnRequest,
 };
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::v1::kv_client::KvClient;
@@ -23,6 +24,7 @@ use super::gateway::get;
 use super::harness::{
     CLIENT_PORT, PATIENCE, Running, all, delete, one, put, put_request, range, soon,
 };
+use super::keys::step;
 use super::maintenance::{alarm, raised, snapshot};
 
 async fn set_quota(running: &Running, quota_bytes: u64) {
@@ -265,6 +267,24 @@ async fn a_large_range_is_admitted_as_a_whole() {
     assert_eq!(range(&mut kv, all()).await.kvs.len(), KEYS);
     let refused = soon(kv.range(all())).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: too many requests");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn values_that_writes_return_are_charged() {
+    let running = Running::start().await;
+    let mut kv = running.kv().await;
+    put(&mut kv, "large", &"x".repeat(1_000_000)).await;
+    set_rate(&running, 10_000).await;
+    let success = vec![
+        step(Step::RequestPut(put_request("small", "1"))),
+        step(Step::RequestRange(one("large"))),
+    ];
+    let txn = TxnRequest { success, ..Default::default() };
+    soon(kv.txn(txn.clone())).await.unwrap();
+    let refused = soon(kv.txn(txn)).await.map(drop).unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: too many requests");
+    assert_eq!(delete(&mut kv, "large").await, 1);
     running.stop().await;
 }
 

@@ -1,0 +1,41 @@
+//! The pages of a client port over HTTP/2, which curl negotiates on TLS connections.
+
+use std::future::poll_fn;
+
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, Version};
+use serde_json::Value;
+use tower_service::Service;
+
+use super::cluster_users::enable_users;
+use super::harness::{Running, soon};
+
+/// Sends `METHOD PATH`; returns the status and the JSON of the response, null if it has none.
+async fn ask(running: &Running, what: &str, headers: &[(&str, &str)], body: Body) -> (u16, Value) {
+    let (method, path) = what.split_once(' ').unwrap();
+    let request = Request::builder().version(Version::HTTP_2).method(method).uri(path);
+    let request = headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
+    let request = request.body(tonic::body::Body::new(body)).unwrap();
+    let mut channel = running.channel().await;
+    poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+    let (head, body) = soon(channel.call(request)).await.unwrap().into_parts();
+    let body = soon(to_bytes(Body::new(body), 1 << 20)).await.unwrap_or_default();
+    (head.status.as_u16(), serde_json::from_slice(&body).unwrap_or_default())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_that_are_not_grpc_reach_the_pages_over_http2() {
+    let running = Running::start().await;
+    let put = || Body::from(r#"{"key": "aw==", "value": "dg=="}"#);
+    let (status, health) = ask(&running, "GET /health", &[], Body::empty()).await;
+    assert_eq!((status, &health["health"]), (200, &"true".into()));
+    assert_eq!(ask(&running, "GET /nothing", &[], Body::empty()).await.0, 404);
+    assert_eq!(ask(&running, "POST /v3/kv/put", &[], put()).await.1["header"]["revision"], "2");
+    let text = [("content-type", "text/plain")];
+    assert_eq!(ask(&running, "POST /etcdserverpb.KV/Put", &text, put()).await.0, 404);
+    let [root, ..] = enable_users(&running).await;
+    assert_eq!(ask(&running, "POST /v3/kv/put", &[], put()).await.0, 401);
+    let (_, stored) = ask(&running, "POST /v3/kv/put", &[("authorization", &root)], put()).await;
+    assert_eq!(stored["header"]["revision"], "3");
+    running.stop().await;
+}
