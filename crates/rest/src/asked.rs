@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, ReadLevel, ReadOptions};
 use holdfast_gateway::{Arrival, answer_by};
+use holdfast_runtime::Deadline;
 use holdfast_runtime::net::Ends;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -52,11 +53,15 @@ pub(crate) fn once_only(headers: &HeaderMap, name: &HeaderName) -> Result<(), Pr
 impl ApiRequest {
     /// Returns the call that a request with this head and these parameters makes.
     pub fn call(gateway: &Gateway, head: &Parts, parameters: &Parameters) -> Result<Call, Problem> {
-        let time = parameters.duration("timeout")?;
-        let deadline = answer_by(gateway.limits().deadline(time));
+        let deadline = Self::deadline(gateway, parameters)?;
         let shown = head.headers.get(header::AUTHORIZATION).map(HeaderValue::as_bytes);
         let identity = gateway.caller(head.extensions.get::<Ends>(), shown);
         Ok(Call { identity, deadline, direct: false })
+    }
+
+    /// Returns the deadline of a call with these parameters that begins now.
+    pub fn deadline(gateway: &Gateway, parameters: &Parameters) -> Result<Deadline, Problem> {
+        Ok(answer_by(gateway.limits().deadline(parameters.duration("timeout")?)))
     }
 
     /// Takes the body out of the request. Handlers drop it once they have read it, so that neither

@@ -9,8 +9,8 @@ use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use holdfast_gateway::api::Staleness;
+use holdfast_gateway::excerpt::Quoting;
 use holdfast_kv::Entry;
-use holdfast_model::Revision;
 use serde::de::{
     Deserialize, DeserializeOwned, Deserializer, Error as _, IgnoredAny, SeqAccess, Visitor,
 };
@@ -111,7 +111,9 @@ pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
 /// Reads a request in JSON. An empty body stands for an object without fields.
 pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
-    serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("the body: {error}")))
+    let mut parser = serde_json::Deserializer::from_slice(body);
+    let read = T::deserialize(Quoting(&mut parser)).and_then(|read| parser.end().map(|()| read));
+    read.map_err(|error| Problem::invalid(format!("the body: {error}")))
 }
 
 /// A list of at most `MOST` items in a request. Those beyond are counted and not kept: empty ones
@@ -192,14 +194,10 @@ pub(crate) fn token_from(text: Option<&str>) -> Result<Bytes, Problem> {
     bytes.map(Bytes::from).map_err(|_| Problem::invalid("page: not a token of an earlier answer"))
 }
 
-/// Returns the entity tag of a revision.
-pub(crate) fn tag(revision: Revision) -> HeaderValue {
-    let quoted = format!("\"{revision}\"");
-    HeaderValue::from_str(&quoted).unwrap_or_else(|_| revision.0.into())
-}
-
 #[cfg(test)]
 mod tests {
+    use holdfast_model::Revision;
+
     use super::*;
 
     #[test]

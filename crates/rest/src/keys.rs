@@ -13,6 +13,7 @@ use crate::asked::{ApiRequest, is_json};
 use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
 use crate::serve::keeping;
+use crate::tags::Tag;
 
 /// Header: revision of an entry.
 pub(crate) const REVISION: &str = "holdfast-revision";
@@ -39,11 +40,13 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
     let Found { entry, now_ms, staleness, held } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };
     let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
-    let mut headers = headers_of(&entry, now_ms, staleness);
-    if has_current(&asked.headers, entry.revision) {
+    let as_json = is_json(&asked.headers, header::ACCEPT);
+    let tag = Tag::of(&asked, &answer.header, entry.revision, as_json);
+    let mut headers = headers_of(&entry, tag, now_ms, staleness);
+    if has_current(&asked.headers, tag) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
-    if is_json(&asked.headers, header::ACCEPT) {
+    if as_json {
         let ahead_ms = asked.gateway.ahead_ms(now_ms);
         let shown = EntryJson { staleness, ahead_ms, ..EntryJson::of(&entry) };
         return Ok(keeping(held, (headers, forms::json(&shown)?).into_response()));
@@ -57,9 +60,9 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
 }
 
 /// Returns the headers of an entry; `now_ms` is the time of its range.
-fn headers_of(entry: &Entry, now_ms: u64, staleness: Option<Staleness>) -> HeaderMap {
+fn headers_of(entry: &Entry, tag: Tag, now_ms: u64, staleness: Option<Staleness>) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(8);
-    headers.insert(header::ETAG, forms::tag(entry.revision));
+    headers.insert(header::ETAG, tag.header());
     headers.insert(header::VARY, HeaderValue::from_static("accept"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(REVISION, entry.revision.0.into());
@@ -74,17 +77,17 @@ fn headers_of(entry: &Entry, now_ms: u64, staleness: Option<Staleness>) -> Heade
     headers
 }
 
-/// Whether the client already has this revision, as it says in `If-None-Match`.
-fn has_current(headers: &HeaderMap, revision: Revision) -> bool {
+/// Whether the client already has this value, as it says in `If-None-Match`.
+fn has_current(headers: &HeaderMap, current: Tag) -> bool {
     if !headers.contains_key(header::IF_NONE_MATCH) {
         return false;
     }
-    let current = forms::tag(revision);
     let values = headers.get_all(header::IF_NONE_MATCH).iter();
     let mut tags = values.filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
     tags.any(|tag| {
         let tag = tag.trim();
-        tag == "*" || current == tag.strip_prefix("W/").unwrap_or(tag)
+        let known = Tag::parse(tag.strip_prefix("W/").unwrap_or(tag));
+        tag == "*" || known == Some(current) || known == Some(Tag::bare(current.revision))
     })
 }
 
@@ -185,7 +188,7 @@ mod tests {
     fn a_client_has_the_current_version_if_one_of_its_tags_says_so() {
         let has = |value: &str| {
             let headers = [(header::IF_NONE_MATCH, value.parse().unwrap())].into_iter().collect();
-            has_current(&headers, Revision(7))
+            has_current(&headers, Tag::bare(Revision(7)))
         };
         assert!(has("\"7\"") && has("\"6\", W/\"7\"") && has("*"));
         assert!(!has("\"77\"") && !has("7") && !has(""));

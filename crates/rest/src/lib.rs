@@ -15,6 +15,7 @@
 
 mod asked;
 mod batch;
+mod body;
 mod forms;
 mod keys;
 mod locks;
@@ -23,6 +24,7 @@ mod parameters;
 mod problem;
 mod routes;
 mod serve;
+mod tags;
 mod txn;
 mod watch;
 mod write;

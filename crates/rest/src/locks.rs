@@ -1,7 +1,8 @@
 //! Locks and leases.
 //!
 //! The owner of a lock is known by a secret text, which the client chooses or is given. The cluster
-//! stores only a digest of it, so that users who may look at a lock cannot release it.
+//! stores only a digest of it and shows that to no caller, so that users who may inspect a lock
+//! cannot release it.
 
 use std::time::Duration;
 
@@ -85,7 +86,7 @@ fn owner_id(owner: &str) -> Result<Bytes, Problem> {
 fn lock_of(asked: &ApiRequest, owner: &str) -> Result<LockName, Problem> {
     let keyspace = asked.keyspace.clone();
     let name = asked.subject.clone();
-    Ok(LockName { keyspace, name, owner: owner_id(owner)? })
+    Ok(LockName { keyspace, name, owner: asked.gateway.hidden_owner(owner_id(owner)?) })
 }
 
 /// Reads the body of a request of the owner.

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_gateway::excerpt::excerpt;
 
 use crate::problem::Problem;
 
@@ -74,7 +75,8 @@ pub(crate) fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
     } else {
         sum_of_parts(text)
     };
-    let wrong = || Problem::invalid(format!("{name}: a time like 30s or 1h30m, given {text:?}"));
+    let given = excerpt(text);
+    let wrong = || Problem::invalid(format!("{name}: a time like 30s or 1h30m, given {given:?}"));
     time.map(Duration::from_millis).ok_or_else(wrong)
 }
 

@@ -141,6 +141,14 @@ impl Problem {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "TooLarge", error.to_string())
     }
 
+    /// A body with a content coding, such as gzip.
+    pub fn encoded() -> Self {
+        let text = "Content-Encoding is not supported; send the body without this header";
+        let mut problem = Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Invalid", text);
+        problem.0.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        problem
+    }
+
     /// A request that a foreign web page may have caused.
     pub fn foreign(foreign: &Foreign) -> Self {
         let (status, code) = match foreign {
@@ -311,6 +319,18 @@ mod tests {
         let problem = Problem::of(&idle, Effect::Each).0;
         assert_eq!((problem.status, problem.retry), (503, Retry::Safe));
         assert!(!problem.may_have_happened && problem.headers.contains_key("retry-after"));
+    }
+
+    #[test]
+    fn a_defect_after_a_write_was_executed_leaves_its_outcome_unknown() {
+        let panic = ApiError::Defect(holdfast_runtime::request::RequestId::current_or_new());
+        for error in [panic, ApiError::unexpected("put", &Some(7))] {
+            for error in [ApiError::from_info(error.info()), error] {
+                let problem = Problem::of(&error, Effect::Each).0;
+                assert_eq!((problem.status, problem.retry), (500, Retry::Unknown), "{error}");
+                assert!(problem.may_have_happened && error.info().outcome_unknown);
+            }
+        }
     }
 
     #[test]

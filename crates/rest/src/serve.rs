@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Gateway};
-use holdfast_gateway::{Arrival, answer_by, limits, origin};
+use holdfast_gateway::{Arrival, answer_by, discard, limits, origin};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on};
 use tokio::sync::Semaphore;
@@ -112,14 +112,26 @@ impl Api {
         if effect != Effect::None && !is_conditional(route.endpoint) {
             write::check_unconditional(&head.headers)?;
         }
+        let mut call = ApiRequest::call(gateway, &head, &parameters)?;
+        let keyspace = parameters.text("keyspace")?.unwrap_or_default().to_owned();
         let body = match body_bytes_max(route.endpoint, gateway.limits(), &head) {
             0 => Default::default(),
-            most => read_body(gateway, body, most).await?,
+            most => {
+                let target = (route.endpoint, keyspace.as_str(), &subject);
+                if let Err(refused) = crate::body::admit(gateway, &call, &head, target).await {
+                    discard(&head.headers, body);
+                    return Err(refused);
+                }
+                let body = read_body(gateway, body, most).await?;
+                // The time limit does not include the upload.
+                call.deadline = ApiRequest::deadline(gateway, &parameters)?;
+                body
+            }
         };
         let asked = ApiRequest {
             gateway: gateway.clone(),
-            call: ApiRequest::call(gateway, &head, &parameters)?,
-            keyspace: parameters.text("keyspace")?.unwrap_or_default().to_owned(),
+            call,
+            keyspace,
             subject,
             parameters,
             headers: head.headers,

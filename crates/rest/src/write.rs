@@ -11,7 +11,7 @@ use holdfast_gateway::api::{
 };
 use holdfast_kv::command::{Condition, Delete, Increment, Put};
 use holdfast_kv::{self as kv, Entry, Outcome};
-use holdfast_model::{ClientId, LeaseId};
+use holdfast_model::{ClientId, LeaseId, RangeId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -22,6 +22,7 @@ use crate::forms;
 use crate::keys::{REVISION, VERSION};
 use crate::parameters::duration;
 use crate::problem::{Effect, Problem};
+use crate::tags::Tag;
 
 /// Number of the only write of a session. Batches count up from here.
 pub(crate) const FIRST: u64 = 1;
@@ -39,7 +40,7 @@ enum Precondition {
     /// `If-Match: *`.
     Exists,
     /// `If-Match: "7"`.
-    Revision(u64),
+    Tag(Tag),
 }
 
 impl Precondition {
@@ -56,13 +57,8 @@ impl Precondition {
             (Some(_), Some(_)) => Err(Problem::invalid("If-Match and If-None-Match: not both")),
             (Some("*"), None) => Ok(Self::Exists),
             (Some(tag), None) => {
-                let revision = tag.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-                let revision = revision.and_then(|revision| revision.parse().ok());
-                let text = "If-Match: * or one revision in quotes, like \"7\"";
-                match revision {
-                    Some(0) | None => Err(Problem::invalid(text)),
-                    Some(revision) => Ok(Self::Revision(revision)),
-                }
+                let text = "If-Match: * or one entity tag, like \"7\"";
+                Tag::parse(tag).map(Self::Tag).ok_or_else(|| Problem::invalid(text))
             }
         }
     }
@@ -72,9 +68,14 @@ impl Precondition {
         match self {
             Self::None => Some(None),
             Self::Absent => Some(Some(Condition::IfAbsent(()))),
-            Self::Revision(revision) => Some(Some(Condition::IfRevision(revision))),
+            Self::Tag(tag) => Some(Some(Condition::IfRevision(tag.revision.0))),
             Self::Exists => None,
         }
+    }
+
+    /// Returns the only range in which it can hold, if it names one.
+    fn range(self, asked: &ApiRequest) -> Option<RangeId> {
+        if let Self::Tag(tag) = self { tag.range(asked) } else { None }
     }
 
     /// Whether it holds for the current entry.
@@ -83,7 +84,7 @@ impl Precondition {
             Self::None => true,
             Self::Absent => entry.is_none(),
             Self::Exists => entry.is_some(),
-            Self::Revision(revision) => entry.is_some_and(|entry| entry.revision.0 == revision),
+            Self::Tag(tag) => entry.is_some_and(|entry| entry.revision == tag.revision),
         }
     }
 }
@@ -139,9 +140,11 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
     }
     let put =
         Put { key: asked.subject.clone(), value: value_of(&mut asked)?, ttl_ms, ..Put::default() };
-    let outcome = match condition.direct().filter(|_| !keeps_ttl) {
+    let range = condition.range(&asked);
+    let answer = match condition.direct().filter(|_| !keeps_ttl) {
         Some(condition) => {
-            write(&asked, Operation::Put, &put.key.clone(), Put { condition, ..put }).await?.value
+            write_in(&asked, Operation::Put, &asked.subject, range, Put { condition, ..put })
+                .await?
         }
         None => {
             replace(&asked, Operation::Put, condition, |present, now_ms| {
@@ -158,10 +161,11 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
             .await?
         }
     };
-    match outcome {
+    match answer.value {
         Outcome::Applied(done) => {
+            let tag = Tag::of(&asked, &answer.header, done.revision, false);
             let mut headers = HeaderMap::with_capacity(4);
-            headers.insert(header::ETAG, forms::tag(done.revision));
+            headers.insert(header::ETAG, tag.header());
             headers.insert(REVISION, done.revision.0.into());
             headers.insert(VERSION, done.version.into());
             let revision = done.revision;
@@ -189,10 +193,11 @@ fn with_ttl_of(entry: &Entry, now_ms: u64, put: Put) -> Put {
 pub(crate) async fn delete(asked: ApiRequest) -> Result<Response, Problem> {
     let condition = Precondition::of(&asked.headers)?;
     let delete = Delete { key: asked.subject.clone(), ..Delete::default() };
-    let outcome = match condition.direct() {
+    let range = condition.range(&asked);
+    let answer = match condition.direct() {
         Some(condition) => {
-            let key = delete.key.clone();
-            write(&asked, Operation::Delete, &key, Delete { condition, ..delete }).await?.value
+            let delete = Delete { condition, ..delete };
+            write_in(&asked, Operation::Delete, &asked.subject, range, delete).await?
         }
         None => {
             replace(&asked, Operation::Delete, condition, |present, _| {
@@ -203,7 +208,7 @@ pub(crate) async fn delete(asked: ApiRequest) -> Result<Response, Problem> {
             .await?
         }
     };
-    match outcome {
+    match answer.value {
         Outcome::Applied(done) => {
             forms::json(&json!({ "deleted": done.count, "revision": done.revision.0 }))
         }
@@ -247,11 +252,25 @@ pub(crate) async fn write(
     key: &Bytes,
     operation: impl Into<kv::Operation>,
 ) -> Result<Answer<Outcome>, Problem> {
+    write_in(asked, kind, key, None, operation).await
+}
+
+/// Does the same. If `range` is given and does not hold the key, the operation's condition fails.
+async fn write_in(
+    asked: &ApiRequest,
+    kind: Operation,
+    key: &Bytes,
+    range: Option<RangeId>,
+    operation: impl Into<kv::Operation>,
+) -> Result<Answer<Outcome>, Problem> {
     let started = asked.gateway.now();
     let operation = operation.into();
     let session = session(asked, &[key]).await?;
     let write = Write { keyspace: asked.keyspace.clone(), operation, session };
-    let answer = asked.gateway.write(&asked.call, write).await;
+    let answer = match range {
+        Some(range) => asked.gateway.write_in_range(&asked.call, write, range).await,
+        None => asked.gateway.write(&asked.call, write).await,
+    };
     asked.done(kind, None, started, answer)
 }
 
@@ -262,7 +281,7 @@ async fn replace(
     kind: Operation,
     condition: Precondition,
     operation: impl Fn(Option<&Entry>, u64) -> kv::Operation,
-) -> Result<Outcome, Problem> {
+) -> Result<Answer<Outcome>, Problem> {
     if asked.once()?.is_some() {
         // The second attempt of the client would be another write.
         let text = "Idempotency-Key: not together with keep_ttl or If-Match: *";
@@ -275,16 +294,17 @@ async fn replace(
         let found = asked.gateway.get(&asked.call, get).await;
         let Answer { header, value } = found.map_err(|error| asked.problem(&error))?;
         let present = value.entry.as_ref();
-        if !condition.holds(present) {
+        let is_elsewhere = condition.range(asked).is_some_and(|range| range != header.range);
+        if is_elsewhere || !condition.holds(present) {
             return Err(Problem::condition(present.map(|entry| entry.revision)));
         }
         let now_ms = asked.gateway.range_time_ms(&header, value.now_ms);
         let operation = operation(present, now_ms);
-        match write(asked, kind, &asked.subject, operation).await {
+        match write_in(asked, kind, &asked.subject, Some(header.range), operation).await {
             Ok(Answer { value: Outcome::ConditionFailed { .. }, .. }) => {}
             // The lease of the entry has ended meanwhile, and the entry ends with it.
             Err(problem) if problem.is("LeaseNotFound") => {}
-            settled => return settled.map(|answer| answer.value),
+            settled => return settled,
         }
     }
     let reason = format!("the key changed {ATTEMPTS_MAX} times meanwhile");
@@ -374,7 +394,8 @@ mod tests {
     fn a_condition_is_understood_or_refused_and_never_ignored() {
         let (is, is_not) = (header::IF_MATCH, header::IF_NONE_MATCH);
         assert_eq!(condition(&[]), Some(Precondition::None));
-        assert_eq!(condition(&[(is.clone(), "\"7\"")]), Some(Precondition::Revision(7)));
+        let seventh = Precondition::Tag(Tag::bare(7.into()));
+        assert_eq!(condition(&[(is.clone(), "\"7\"")]), Some(seventh));
         assert_eq!(condition(&[(is.clone(), "*")]), Some(Precondition::Exists));
         assert_eq!(condition(&[(is_not.clone(), "*")]), Some(Precondition::Absent));
         for tag in ["7", "\"0\"", "W/\"7\"", "\"7\", \"8\"", "\"x\"", ""] {

@@ -32,6 +32,8 @@ const LOOK_MAX: Duration = Duration::from_secs(30);
 struct Events {
     text: Vec<u8>,
     count: usize,
+    /// Whether changes that have happened may be missing.
+    more: bool,
 }
 
 impl Events {
@@ -67,7 +69,7 @@ impl Events {
     }
 }
 
-/// Returns the next changes; none if there are none by `until`, and none from before the request.
+/// Returns all changes from before the request that fit, or else the next ones until `until`.
 /// `ahead_ms` returns the time by which the wall clock is ahead of the range that sends a header.
 ///
 /// # Errors
@@ -85,7 +87,7 @@ async fn next_events(
     while !events.is_full() {
         // Changes that are ready are told together.
         let item = match events.count {
-            0 if reported.len() < behind => look.limit(source.next()).await.ok(),
+            _ if reported.len() < behind => look.limit(source.next()).await.ok(),
             0 => until.limit(source.next()).await.ok(),
             _ => source.next().now_or_never(),
         };
@@ -106,6 +108,7 @@ async fn next_events(
             Some(Err(error)) => return Err(error),
         }
     }
+    events.more = events.is_full() || reported.len() < behind;
     Ok(events)
 }
 
@@ -130,8 +133,9 @@ pub(super) async fn answer(
     let events = next_events(&mut source, &question, until, ahead_ms).await;
     let events = events.map_err(|error| asked.problem(&error))?;
     let id = source.place.id();
-    let text =
-        [&b"{\"events\":["[..], &events.text, b"],\"id\":\"", id.as_bytes(), b"\"}\n"].concat();
+    let more = if events.more { ",\"more\":true" } else { "" };
+    let end = format!("],\"id\":\"{id}\"{more}}}\n");
+    let text = [&b"{\"events\":["[..], &events.text, end.as_bytes()].concat();
     let kind = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
     // A shell reads a header more easily than JSON.
     Ok((kind, [(LAST_HEADER, id)], text).into_response())

@@ -158,6 +158,17 @@ impl Running {
         }
     }
 
+    /// Waits until the cluster is at the newest version, which it reaches soon after bootstrap.
+    pub async fn at_newest_version(&self) {
+        // Roles need a version above the first, and the cluster skips those in between.
+        let change = v1::ChangeUsersRequest { change: Some(Change::AddRole("any".to_owned())) };
+        let deadline = Deadline::after(PATIENCE);
+        while let Err(refused) = self.gateway().change_users(&self.call(), change.clone()).await {
+            assert!(!deadline.has_passed(), "{refused}");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
     /// Sends `METHOD PATH` with `headers` and `body`; returns the answer as it comes.
     pub async fn open(
         &self,
@@ -206,7 +217,7 @@ impl Running {
         answer.expect(200).json()["revision"].as_u64().unwrap()
     }
 
-    fn call(&self) -> Call {
+    pub fn call(&self) -> Call {
         let deadline = Deadline::after(PATIENCE);
         Call { identity: Identity::ANONYMOUS, deadline, direct: false }
     }

@@ -2,6 +2,7 @@
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod batches;
+mod bodies;
 mod declared;
 mod guards;
 mod harness;
@@ -9,4 +10,7 @@ mod keys;
 mod listings;
 mod locks;
 mod once;
+mod owners;
+mod rates;
+mod tags;
 mod watches;

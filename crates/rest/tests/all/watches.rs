@@ -127,6 +127,29 @@ async fn a_poll_that_does_not_wait_returns_what_has_happened() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_poll_returns_the_changes_of_all_ranges_and_reports_when_it_is_full() {
+    let running = Running::start().await;
+    let begun = running.json("GET /v1/watch?wait=0").await;
+    let after = format!("after={}", begun["id"].as_str().unwrap());
+    for number in 0..40 {
+        running.put(&format!("k{}", number % 20), "v").await;
+    }
+    for start in [after.as_str(), "from=2"].repeat(10) {
+        let all = running.json(&format!("GET /v1/watch?wait=0&{start}")).await;
+        assert_eq!((all["events"].as_array().unwrap().len(), all.get("more")), (40, None));
+    }
+    let entries = (0..1_000).map(|number| json!({ "key": format!("m{number}"), "value": "" }));
+    let entries = json!({ "entries": entries.collect::<Vec<_>>() });
+    running.ask("POST /v1/mset", entries.to_string()).await.expect(200);
+    let full = running.json(&format!("GET /v1/watch?wait=0&{after}")).await;
+    assert_eq!((full["events"].as_array().unwrap().len(), &full["more"]), (1_000, &json!(true)));
+    let id = full["id"].as_str().unwrap();
+    let rest = running.json(&format!("GET /v1/watch?wait=0&after={id}")).await;
+    assert_eq!((rest["events"].as_array().unwrap().len(), rest.get("more")), (40, None));
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_id_is_not_taken_for_none() {
     let running = Running::start().await;
     for id in ["é", "AV5j", "?"] {
