@@ -137,6 +137,9 @@ impl Error {
     }
 
     fn sorted(action: &'static str, path: &Path, source: io::Error, fatal: bool) -> Self {
+        if crate::sector::is_bad(&source) {
+            return Self::corrupt(path, 0, "the disk cannot read a part of the file");
+        }
         let path = path.to_path_buf();
         if !fatal && holdfast_env::lacks_room(&source) {
             return Self::NoSpace { path, source };
@@ -147,7 +150,7 @@ impl Error {
 }
 
 /// Whether `error` is EIO, which has no `ErrorKind` of its own.
-fn is_device_failure(error: &io::Error) -> bool {
+pub(crate) fn is_device_failure(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     error.raw_os_error() == Some(EIO)
 }

@@ -45,6 +45,7 @@ mod rows;
 #[cfg(all(test, shuttle))]
 mod schedules;
 mod scrub;
+mod sector;
 mod shared;
 mod sink;
 mod snapshot;

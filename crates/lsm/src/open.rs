@@ -33,6 +33,7 @@ use crate::manifest::{
 use crate::memtable::{Memtable, Seal};
 use crate::options::EngineOptions;
 use crate::point::PublishedPoint;
+use crate::sector;
 use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
@@ -121,7 +122,7 @@ pub(crate) fn load_version(
 ) -> Result<Version> {
     let disk = home.disk.as_ref();
     let path = dir.join(MANIFEST_NAME);
-    let bytes = disk.read(&path).map_err(|e| match e.kind() {
+    let bytes = sector::read(disk, &path, || disk.read(&path)).map_err(|e| match e.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(&path, 0, "manifest is missing"),
         _ => Error::unreferenced("read", &path, e),
     })?;
@@ -160,7 +161,15 @@ fn open_tables(home: &Home, generation: &Generation, base: &Edit) -> Result<Vec<
 fn current_generation(disk: &dyn Disk, entropy: &dyn Entropy, dir: &Path) -> Result<u64> {
     disk.create_dir_all(dir).map_err(|e| Error::unreferenced("create", dir, e))?;
     let current = dir.join(CURRENT_NAME);
-    match read_current(disk, &current)? {
+    let named = match read_current(disk, &current) {
+        Err(error) if error.is_fatal() => {
+            let probed = sector::read(disk, &current, || disk.read(&current));
+            probed.map_err(|e| Error::unreferenced("read", &current, e))?;
+            read_current(disk, &current)
+        }
+        named => named,
+    };
+    match named? {
         Some(number) => Ok(number),
         None => found(disk, entropy, dir, &current),
     }

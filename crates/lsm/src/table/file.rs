@@ -9,6 +9,7 @@ use holdfast_env::{Disk, File, OpenMode};
 
 use crate::error::{Error, Result};
 use crate::graveyard::{Grave, Graveyard};
+use crate::sector::Probed;
 use crate::shared::Shared;
 use crate::table::parts::missing_is_corrupt;
 
@@ -53,10 +54,11 @@ impl Home {
                 self.disk.open(path, OpenMode::Read)
             });
         }
-        opened.map_err(|error| match self.is_destroyed() {
+        let file = opened.map_err(|error| match self.is_destroyed() {
             true => Error::Void,
             false => missing_is_corrupt(error, path, "open"),
-        })
+        })?;
+        Ok(Arc::new(Probed { file, disk: self.disk.clone(), path: path.to_path_buf() }))
     }
 
     /// Returns the outcome of a read. If it has failed after the engine was destroyed,

@@ -69,7 +69,7 @@ fn damage_of_any_file_is_found_though_nobody_reads_it() {
 fn file_that_could_not_be_read_is_tried_again() {
     let world = filled();
     let mut scrubber = world.engine.scrubber();
-    let fault = Fault::new(Operation::Read, Effect::Eio).after(3);
+    let fault = Fault::new(Operation::Read, Effect::Eio).after(3).forever();
     world.disk.inject(fault);
     assert!(round(&mut scrubber, 1_000).is_err());
     world.disk.remove_faults();
@@ -84,9 +84,38 @@ fn bad_sector_keeps_no_other_file_from_being_read() {
     let tables = files_of(&world.disk, &world.dir, ".tbl");
     world.disk.mark_bad(&tables[0], 60, 1).unwrap();
     let mut scrubber = world.engine.scrubber();
-    assert!(round(&mut scrubber, 1_000).unwrap_err().is_fatal());
+    assert!(round(&mut scrubber, 1_000).unwrap_err().is_corruption());
     round(&mut scrubber, 1_000).unwrap();
     assert!(round(&mut scrubber, 1_000).is_err(), "the next round meets it again");
+    assert!(files_of(&world.disk, &world.dir, ".tmp").is_empty(), "the probe file is removed");
+}
+
+#[test]
+fn read_error_is_no_damage_if_the_disk_fails_its_probe() {
+    let faults = [
+        (Operation::Read, Effect::Eio),
+        (Operation::Write, Effect::Eio),
+        (Operation::Sync, Effect::SyncFails),
+    ];
+    for (operation, effect) in faults {
+        // The disk fails at the first probe, or at the second.
+        for after in [0, 1] {
+            let world = filled();
+            world.disk.mark_bad(&files_of(&world.disk, &world.dir, ".tbl")[0], 60, 1).unwrap();
+            let fault = Fault::new(operation, effect).on(|path| path.ends_with("probe.tmp"));
+            world.disk.inject(fault.after(after).forever());
+            let error = round(&mut world.engine.scrubber(), 1_000).unwrap_err();
+            assert!(error.is_fatal() && !error.is_corruption(), "{operation:?}: {error}");
+        }
+    }
+}
+
+#[test]
+fn read_that_fails_once_is_repeated() {
+    let world = filled();
+    let fault = world.disk.inject(Fault::new(Operation::Read, Effect::Eio).after(3).times(1));
+    round(&mut world.engine.scrubber(), 1_000).unwrap();
+    assert_eq!(world.disk.fault_struck(fault), 1);
 }
 
 #[test]

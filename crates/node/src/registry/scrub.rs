@@ -76,8 +76,9 @@ impl Scrub {
         None
     }
 
-    /// Reports an error of the device. It does not end the process, since every start would meet
-    /// it again. Nor does it retire the replica: a disk that is gone for a while would lose all.
+    /// Reports an error of a disk that has also failed its probe. It does not end the process,
+    /// since no request depends on this read. Nor does it retire the replica: a disk that is gone
+    /// for a while would lose all.
     fn log_unreadable(&self, state: &mut State, error: &Error) {
         let now = self.clock.monotonic();
         if now >= state.next_line {
@@ -108,7 +109,7 @@ mod tests {
 
     use bytes::Bytes;
     use holdfast_env::Disk;
-    use holdfast_env::sim::{SimClock, SimDisk, SimEntropy};
+    use holdfast_env::sim::{Effect, Fault, Operation, SimClock, SimDisk, SimEntropy};
     use holdfast_lsm::{Batch, EngineOptions, Family, ReadPoint, Shared, SharedOptions};
     use holdfast_model::{LogIndex, RangeId, ReplicaId, Revision};
 
@@ -196,18 +197,20 @@ mod tests {
     }
 
     #[test]
-    fn bad_sector_retires_no_replica_and_hides_no_damage_behind_it() {
+    fn bad_sector_retires_its_replica_and_a_disk_that_is_gone_retires_none() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
-        let engines: Engines = Mutex::new([engine(&disk, 1)].into());
-        add_table(&engines.lock()[&group(1)], 2);
+        let engines: Engines = Mutex::new((1..=3).map(|n| engine(&disk, n)).collect());
         let clock = Arc::new(SimClock::default());
         let scrub = Scrub::new(10_000, clock.clone());
-        let tables = tables(&disk, 1);
-        disk.mark_bad(&tables[0], 100, 1).unwrap();
+        for operation in [Operation::Read, Operation::Write] {
+            disk.inject(Fault::new(operation, Effect::Eio).forever());
+        }
         assert_eq!(first_damaged(&scrub, &clock, &engines), None);
-        disk.flip_bit(&tables[1], 100, 1).unwrap();
-        assert_eq!(first_damaged(&scrub, &clock, &engines), Some(group(1)));
+        disk.remove_faults();
+        assert_eq!(first_damaged(&scrub, &clock, &engines), None);
+        disk.mark_bad(&tables(&disk, 2)[0], 100, 1).unwrap();
+        assert_eq!(first_damaged(&scrub, &clock, &engines), Some(group(2)));
     }
 
     #[test]
