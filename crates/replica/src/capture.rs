@@ -97,6 +97,12 @@ impl Replica {
     pub fn distrust(&self, is_distrusted: bool) {
         self.inner.leadership.note_distrusted(is_distrusted);
     }
+
+    /// Whether nothing that this replica computes may reach a client: its content is known to
+    /// differ, and another replica leads. Cost: two atomic loads.
+    pub fn is_distrusted(&self) -> bool {
+        self.inner.leadership.is_distrusted() && !self.is_leader()
+    }
 }
 
 #[cfg(test)]

@@ -222,8 +222,9 @@ impl Replica {
     }
 
     /// Follows [`Replica::is_led`], as of the last call of [`Replica::tend`]; also false while the
-    /// replica is [stalled](crate::ReplicationState::Stalled). If a leader was known when the
-    /// replica was opened, it counts as heard from at that moment.
+    /// replica is [stalled](crate::ReplicationState::Stalled) or
+    /// [distrusted](Replica::is_distrusted). If a leader was known when the replica was opened, it
+    /// counts as heard from at that moment.
     pub fn led_watch(&self) -> watch::Receiver<bool> {
         self.inner.led.subscribe()
     }
@@ -346,7 +347,7 @@ impl Replica {
         self.inner.leadership.note_heard(is_heard);
         let is_stalled = self.is_stalled(info.role);
         self.inner.leadership.note_stalled(is_stalled);
-        let is_led = info.leader.is_some() && is_heard && !is_stalled;
+        let is_led = info.leader.is_some() && is_heard && !is_stalled && !self.is_distrusted();
         self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
         let is_quiet = info.role == Role::Follower && info.leader.is_some();
         let fresh = self.inner.unheard_for() < self.inner.sleep.silence_max();

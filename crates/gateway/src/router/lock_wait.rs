@@ -164,6 +164,8 @@ impl Gateway {
             place.kept = true;
             *is_queued = true;
             match ended? {
+                // The leader knows whether the lock was really granted.
+                Ended::Granted(_) if replica.is_distrusted() => {}
                 Ended::Granted(grant) => {
                     let clock_ms = replica.reader().point().clock_ms;
                     return Ok(granted(proposed, &acquire, &grant, clock_ms));

@@ -328,7 +328,7 @@ impl Arm {
     fn note_quiet(&mut self) {
         let Source::Local(local) = &self.source else { return };
         let next = local.resume();
-        if next > self.next {
+        if next > self.next && !local.is_distrusted() {
             (self.next, self.left_behind) = (next, None);
         }
     }
@@ -476,6 +476,8 @@ pub(super) struct Local {
     stays: Option<Deadline>,
     /// Taken from the stream while looking for more events, not returned yet.
     held: Option<Found>,
+    /// Whether an item was dropped because the replica is distrusted.
+    has_dropped: bool,
 }
 
 impl Local {
@@ -494,12 +496,28 @@ impl Local {
         let (leadership, who, interval) =
             (Leadership::of(&replica), who.clone(), filter.interval.clone());
         let (stays, held) = (None, None);
-        Ok(Self { replica, who, interval, stream, leadership, roles, stays, held })
+        Ok(Self {
+            replica,
+            who,
+            interval,
+            stream,
+            leadership,
+            roles,
+            stays,
+            held,
+            has_dropped: false,
+        })
     }
 
     /// First revision that has not been delivered.
     pub fn resume(&self) -> Revision {
         self.stream.resume()
+    }
+
+    /// Whether the replica's content is known to differ, so that neither its events nor its
+    /// progress count.
+    fn is_distrusted(&self) -> bool {
+        self.has_dropped || self.replica.is_distrusted()
     }
 
     /// Requests an item of progress, which follows all events up to now.
@@ -515,7 +533,7 @@ impl Local {
 
     /// Returns the next item, with the events that are ready after it. Asks the replica for
     /// progress at every beat without an item, and when the caller does. Fails once the caller may
-    /// no longer watch.
+    /// no longer watch, or the replica is distrusted.
     pub async fn next(
         &mut self,
         gateway: &Gateway,
@@ -523,9 +541,16 @@ impl Local {
         beat: &mut Beat,
     ) -> Result<ArmItem, ApiError> {
         let found = match self.held.take() {
-            Some(found) => Some(found),
-            None => self.wait(gateway, progress, beat).await?,
+            Some(found) => Ok(Some(found)),
+            None => self.wait(gateway, progress, beat).await,
         };
+        if self.is_distrusted() {
+            self.has_dropped = true;
+            let range = self.replica.options().range.0;
+            let why = format!("this node's replica of range {range} differs from the others");
+            return Err(ApiError::NotHere(why));
+        }
+        let found = found?;
         beat.reset();
         match found {
             Some(Found::Events(events)) => {
