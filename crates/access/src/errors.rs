@@ -117,6 +117,9 @@ pub enum ApiError {
     /// The disk is (almost) full; reads and deletes still work.
     #[error("the disk of the range's leader is almost full; only deletes are accepted")]
     DiskFull,
+    /// The disks of these nodes are (almost) full, and the request needs one of them.
+    #[error("{} almost full; only deletes are accepted", disks_of(.0))]
+    DisksFull(Vec<NodeId>),
     /// The keyspace has used up its quota; reads and deletes still work.
     #[error(
         "keyspace {keyspace:?} has reached its quota: it uses {used} of {quota} {unit}; only \
@@ -359,7 +362,7 @@ impl ApiError {
             Self::Auth(refusal) => code_of(*refusal),
             Self::Unimplemented(_) => ErrorCode::Unimplemented,
             Self::Overloaded { .. } => ErrorCode::Overloaded,
-            Self::DiskFull | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
+            Self::DiskFull | Self::DisksFull(_) | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NoQuorum(_) => ErrorCode::NoQuorum,
             Self::NotHere(_) => ErrorCode::NotHere,
@@ -426,7 +429,7 @@ impl ApiError {
             ErrorCode::LeaseNotFound => ApiError::LeaseNotFound,
             ErrorCode::LockNotHeld => ApiError::LockNotHeld,
             ErrorCode::PermissionDenied => ApiError::PermissionDenied,
-            ErrorCode::DiskFull if info.bound == 0 => ApiError::DiskFull,
+            ErrorCode::DiskFull if info.message == Self::DiskFull.to_string() => Self::DiskFull,
             ErrorCode::Corrupt => ApiError::Corrupt,
             ErrorCode::Behind => ApiError::Behind { revision: info.bound },
             ErrorCode::DuplicateKey => ApiError::DuplicateKey,
@@ -468,6 +471,15 @@ fn brief(mut message: String) -> String {
         message.push_str(&format!("… ({bytes} bytes)"));
     }
     message
+}
+
+/// Returns the subject and the verb of a sentence about the disks of `nodes`.
+fn disks_of(nodes: &[NodeId]) -> String {
+    let ids: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
+    match ids.as_slice() {
+        [one] => format!("the disk of node {one} is"),
+        _ => format!("the disks of nodes {} are", ids.join(", ")),
+    }
 }
 
 #[cfg(test)]
