@@ -76,6 +76,8 @@ pub struct Space {
     pub is_journal_full: bool,
     /// Whether logs do not advance because the journal has no room.
     pub do_logs_stand_still: bool,
+    /// The time for which they have not advanced; zero if they do.
+    pub logs_stand_still_for: Duration,
     /// Whether the disk does not answer.
     pub does_disk_hang: bool,
     /// Whether it has not answered for a moment. Then it keeps what is led here, and gets no more.

@@ -71,9 +71,7 @@ impl System {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
-        if self.is_out_of_room() {
-            return Err(ApiError::DiskFull);
-        }
+        self.check_room()?;
         let store = self.store()?;
         let mut heard = NodeReports::default();
         if self.records.load().allows_moves() {

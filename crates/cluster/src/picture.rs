@@ -72,6 +72,7 @@ impl NodeReports {
 
     fn node(&self, id: NodeId, record: &NodeRecord) -> Node {
         let described = record.node.clone().unwrap_or_default();
+        let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
         Node {
             state: recorded::node_state(record),
@@ -83,7 +84,8 @@ impl NodeReports {
             maintained_until: (!maintained_until.is_zero()).then_some(maintained_until),
             silent_for: self.silences.get(&id).copied().unwrap_or_default(),
             is_heard_by_others: self.is_heard_by_others(id),
-            room_bytes: self.reports.get(&id).map_or(ROOM_UNKNOWN, |report| report.room_bytes),
+            stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
+            room_bytes: report.map_or(ROOM_UNKNOWN, |report| report.room_bytes),
         }
     }
 }

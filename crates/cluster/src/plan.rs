@@ -194,6 +194,7 @@ fn empty(nodes: &[v1::Node]) -> Picture {
         maintained_until: None,
         silent_for: Duration::ZERO,
         is_heard_by_others: true,
+        stalled_for: Duration::ZERO,
         room_bytes: u64::MAX,
     };
     Picture {

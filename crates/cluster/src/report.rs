@@ -24,8 +24,10 @@ impl System {
         let hosted = self.registry.hosted();
         let led = hosted.values().filter(|hosted| hosted.leads());
         let Slots { incoming, outgoing } = self.transport.free_slots();
+        let space = self.registry.space();
         NodeReport {
-            room_bytes: reported_room(self.registry.space().room_bytes),
+            room_bytes: reported_room(space.room_bytes),
+            stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
             damaged_replica_ids: self.registry.retired().iter().map(|id| id.replica.0).collect(),
             led: led.map(|hosted| led_range(hosted, &connected)).collect(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use holdfast_gateway::api::Usage;
+use holdfast_gateway::api::{ApiError, Usage};
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{Hosted, MembershipInfo};
 use holdfast_wire::peer::v1::Room;
@@ -52,11 +52,22 @@ impl System {
         self.transport.connected().into_iter().chain([self.node()]).collect()
     }
 
-    /// Whether most of the nodes that answer have no room.
-    pub(super) fn is_out_of_room(&self) -> bool {
+    /// Checks that at least half of the nodes that answer have room.
+    pub(super) fn check_room(&self) -> Result<(), ApiError> {
         let answering = self.answering();
-        let full = answering.iter().filter(|node| self.room(**node) == Room::None).count();
-        2 * full > answering.len()
+        let full = answering.iter().copied().filter(|node| self.room(*node) == Room::None);
+        let full: Vec<NodeId> = full.collect();
+        if 2 * full.len() > answering.len() { Err(ApiError::DisksFull(full)) } else { Ok(()) }
+    }
+
+    /// Returns the nodes with a voter of `range` whose disks are full. If there is none, growth was
+    /// refused by this node's journal, and this node is returned.
+    pub fn full_disks(&self, range: RangeId) -> Vec<NodeId> {
+        let hosted = self.registry.hosted();
+        let mut voters = hosted.get(&range).map(|hosted| other_voters(hosted)).unwrap_or_default();
+        voters.insert(self.node());
+        voters.retain(|node| self.room(*node) == Room::None);
+        if voters.is_empty() { vec![self.node()] } else { voters.into_iter().collect() }
     }
 
     /// Whether `node` has less room than this node, so that a range is better led here.

@@ -6,7 +6,7 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{candidates, is_in_new_zone};
 use crate::plan::Planner;
-use crate::{Cause, Range};
+use crate::{Cause, Range, silence};
 
 /// The replicas that a range should get and lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +57,17 @@ impl Planner<'_> {
         range.voters().iter().filter_map(|id| Some((self.trouble(range, *id)?, *id))).min()
     }
 
+    /// Whether the replicas of `host` are replaced because its logs stand still.
+    pub fn is_stuck(&self, host: NodeId) -> bool {
+        self.picture.nodes.get(&host).is_some_and(|node| silence::is_stuck(self.picture, node))
+    }
+
     fn trouble(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
         let host = range.copy.members.get(&replica)?;
         if range.retired.contains(&replica) {
             return Some(Cause::Damaged);
         }
-        if self.replaced.contains(host) {
+        if self.replaced.contains(host) || self.is_stuck(*host) {
             return Some(Cause::Lost);
         }
         let is_leaving = self.picture.nodes.get(host).is_none_or(crate::Node::is_leaving);

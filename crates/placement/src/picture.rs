@@ -38,6 +38,8 @@ pub struct Node {
     pub silent_for: Duration,
     /// Whether another node has heard of it lately.
     pub is_heard_by_others: bool,
+    /// The time for which its logs have not advanced because its journal is full.
+    pub stalled_for: Duration,
     /// The bytes that it has for more ranges.
     pub room_bytes: u64,
 }
@@ -55,9 +57,18 @@ impl Node {
         !self.silent_for.is_zero() && self.silent_for >= dead_after && !self.is_heard_by_others
     }
 
+    /// Whether it responds, but its logs have not advanced for as long as `dead_after`. Its votes
+    /// are of no more use to a write than those of a dead node.
+    pub(crate) fn is_stalled(&self, dead_after: Duration) -> bool {
+        self.silent_for.is_zero() && !self.stalled_for.is_zero() && self.stalled_for >= dead_after
+    }
+
     /// Whether it may hold replicas, now or soon.
     pub(crate) fn takes_replicas(&self, dead_after: Duration) -> bool {
-        self.state == NodeState::Active && !self.is_leaving() && !self.is_dead(dead_after)
+        self.state == NodeState::Active
+            && !self.is_leaving()
+            && !self.is_dead(dead_after)
+            && !self.is_stalled(dead_after)
     }
 }
 

@@ -145,6 +145,14 @@ impl<'a> Planner<'a> {
         }
         let add = match self.newcomers(id, range, need) {
             Err(_) if need.cause == Cause::Damaged && self.has_no_other_place(range) => Vec::new(),
+            Err(
+                reason
+                @ (Reason::TooFewNodes { .. } | Reason::NoOtherNode | Reason::NoRoomAnywhere),
+            ) => {
+                let mut hosts = need.remove.iter().filter_map(|id| range.copy.members.get(id));
+                let stuck = hosts.find(|host| self.is_stuck(**host));
+                return Err(stuck.map_or(reason, |host| Reason::Stalled(*host)));
+            }
             found => found?,
         };
         self.plan_move(id, range, need.cause, &need.remove, &add);

@@ -50,6 +50,8 @@ pub enum Reason {
     NoOtherNode,
     /// Every node that could take a replica lacks room.
     NoRoomAnywhere,
+    /// The logs of the node stand still, and no other node can take its replica.
+    Stalled(NodeId),
     /// Other ranges are served first.
     Queued,
     /// Remains of an earlier move are being removed.
@@ -84,6 +86,10 @@ impl fmt::Display for Reason {
         let sentence = match self {
             Self::NoRoom(NodeId(node)) => {
                 return write!(f, "node {node} has no room for the range");
+            }
+            Self::Stalled(NodeId(node)) => {
+                let problem = "has stopped replicating, and no other node can take its replica";
+                return write!(f, "node {node} {problem}: free disk space on it, or add a node");
             }
             Self::TargetIsBusy(NodeId(node)) => {
                 return write!(f, "node {node} receives other snapshots first");

@@ -83,7 +83,7 @@ impl ReplicaRecord {
 pub enum Cause {
     /// A replica's data is damaged.
     Damaged,
-    /// A replica's node has been silent for too long.
+    /// A replica's node has been silent, or its log has stood still, for too long.
     Lost,
     /// A replica's node is leaving.
     Drain,

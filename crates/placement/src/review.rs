@@ -155,7 +155,8 @@ impl Planner<'_> {
                 let nodes = &self.picture.nodes;
                 let is_lost = |node: &crate::Node| silence::is_lost(self.picture, node);
                 planned_move.add.keys().any(|id| range.copy.is_learner(*id))
-                    || of_removed().any(|id| nodes.get(id).is_none_or(is_lost))
+                    || of_removed()
+                        .any(|id| nodes.get(id).is_none_or(is_lost) || self.is_stuck(*id))
                     || of_removed().next().is_none()
             }
             Cause::Drain => {

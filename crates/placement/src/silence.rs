@@ -79,6 +79,11 @@ pub(crate) fn is_lost(picture: &Picture, node: &Node) -> bool {
     node.is_dead(picture.dead_after) && !is_maintained(node, picture.now)
 }
 
+/// Whether the replicas of `node` are replaced because its logs stand still.
+pub(crate) fn is_stuck(picture: &Picture, node: &Node) -> bool {
+    node.is_stalled(picture.dead_after) && !is_maintained(node, picture.now)
+}
+
 fn is_maintained(node: &Node, now: Duration) -> bool {
     node.maintained_until.is_some_and(|until| now < until)
 }

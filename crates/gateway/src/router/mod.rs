@@ -124,6 +124,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
         false
     }
 
+    /// The nodes whose full disks make this node's replica of `range` refuse growth.
+    fn full_disks(&self, _range: RangeId) -> Vec<NodeId> {
+        vec![self.node()]
+    }
+
     /// The space that `keyspace` uses, if it has a quota.
     fn usage(&self, _keyspace: KeyspaceId) -> Option<Usage> {
         None

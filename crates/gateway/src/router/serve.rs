@@ -332,7 +332,7 @@ fn no_growth(gateway: &Gateway, range: RangeId) -> ApiError {
             range.0
         ));
     }
-    ApiError::DiskFull
+    ApiError::DisksFull(gateway.parts.local.full_disks(range))
 }
 
 /// The reason why a range led by this node takes no writes until its disk has caught up.

@@ -57,6 +57,10 @@ impl LocalNode for ThisNode {
         self.system.is_leaving_for_room(range)
     }
 
+    fn full_disks(&self, range: RangeId) -> Vec<NodeId> {
+        self.system.full_disks(range)
+    }
+
     fn usage(&self, keyspace: KeyspaceId) -> Option<Usage> {
         self.system.usage(keyspace)
     }

@@ -61,6 +61,7 @@ impl LocalReplicas for Registry {
             available_bytes: self.available_bytes(),
             is_journal_full: self.is_journal_full(),
             do_logs_stand_still: self.do_logs_stand_still(),
+            logs_stand_still_for: self.logs_stand_still_for(),
             does_disk_hang: self.does_disk_hang(),
             is_disk_silent: self.is_disk_silent(),
         }

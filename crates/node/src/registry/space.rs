@@ -57,6 +57,11 @@ impl Lasting {
         self.0.store(since, Ordering::Relaxed);
     }
 
+    /// Returns the time for which the condition has held; zero if it does not hold.
+    fn lasted(&self, now: Duration) -> Duration {
+        Duration::from_millis(millis(now).saturating_sub(self.0.load(Ordering::Relaxed)))
+    }
+
     fn has_lasted(&self, time: Duration, now: Duration) -> bool {
         let until = self.0.load(Ordering::Relaxed).saturating_add(millis(time));
         until != u64::MAX && until <= millis(now)
@@ -100,6 +105,11 @@ impl Registry {
     /// Whether logs have not advanced for some seconds because the journal has no room.
     pub fn do_logs_stand_still(&self) -> bool {
         self.inner.space.logs_stand_still.has_lasted(MOMENT, self.now())
+    }
+
+    /// Returns the time for which logs have not advanced because the journal has no room.
+    pub fn logs_stand_still_for(&self) -> Duration {
+        self.inner.space.logs_stand_still.lasted(self.now())
     }
 
     /// Whether the disk has written nothing to the journal for some seconds while data waited.

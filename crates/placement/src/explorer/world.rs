@@ -129,6 +129,7 @@ impl World {
             maintained_until: None,
             silent_for: Duration::from_secs(u64::from(!self.is_up(NodeId(id)))),
             is_heard_by_others: false,
+            stalled_for: Duration::ZERO,
             has_joined: false,
             room_bytes: u64::MAX,
         };

@@ -25,6 +25,7 @@ pub fn node(zone: &str, weight_milli: u32) -> Node {
         maintained_until: None,
         silent_for: Duration::ZERO,
         is_heard_by_others: false,
+        stalled_for: Duration::ZERO,
         has_joined: false,
         room_bytes: u64::MAX / 2,
     }

@@ -77,6 +77,27 @@ fn no_node_is_replaced_that_others_reach_or_that_is_maintained_or_in_a_minority(
 }
 
 #[test]
+fn a_node_whose_logs_stand_still_is_replaced_after_as_long_as_a_silent_one() {
+    let mut cluster = one_range(4);
+    cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT / 2;
+    cluster.settle();
+    assert_eq!(cluster.hosts(1), [1, 2, 3].into());
+    cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT;
+    cluster.node_mut(3).maintained_until = Some(cluster.picture.now + Duration::from_secs(1));
+    assert!(plan_moves(&cluster.picture).decisions.is_empty(), "it is under maintenance");
+    cluster.node_mut(3).maintained_until = None;
+    cluster.settle();
+    assert_eq!(cluster.hosts(1), [1, 2, 4].into());
+}
+
+#[test]
+fn a_stalled_replica_that_no_node_can_take_names_its_node() {
+    let mut cluster = one_range(3);
+    cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT;
+    assert_eq!(waits(&cluster, 1), Some(Reason::Stalled(NodeId(3))));
+}
+
+#[test]
 fn silent_nodes_without_replicas_do_not_prevent_repairs() {
     let mut cluster = one_range(8);
     (5..=8).for_each(|id| silence(&mut cluster, id, DEAD_AFTER_DEFAULT * 2));

@@ -128,6 +128,9 @@ pub struct NodeReport {
     pub free_incoming: u32,
     #[prost(uint32, tag = "6")]
     pub free_outgoing: u32,
+    /// Time for which its logs have not advanced because the journal is full; 0 = they advance.
+    #[prost(uint64, tag = "7")]
+    pub stalled_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedRange {
