@@ -3,7 +3,7 @@
 //! The node implements these traits. The loops of this crate see nothing else of it, so that they
 //! can run without sockets and disks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,6 +142,16 @@ pub struct Slots {
     pub outgoing: u32,
 }
 
+/// The nodes that this node and its peers cannot reach over the connections that they open.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// The nodes that this node cannot reach.
+    pub unreachable: BTreeSet<NodeId>,
+    /// All other nodes, each with those that it cannot reach; `None` if its release does not report
+    /// them.
+    pub reported: BTreeMap<NodeId, Option<BTreeSet<NodeId>>>,
+}
+
 /// An answer to come from another node: the outer error says that the node cannot be asked, the
 /// inner one that it gave no answer.
 pub type Asked<T> = Result<BoxFuture<'static, Result<T, String>>, String>;
@@ -187,6 +197,9 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Whether the disk of `node` does not answer, as last reported. Nodes of an earlier release do
     /// not report it.
     fn does_disk_hang(&self, node: NodeId) -> bool;
+
+    /// The nodes that this node and its peers cannot reach, as last reported.
+    fn reach(&self) -> Reach;
 
     /// The sizes of ranges led by other nodes, as last reported.
     fn sizes(&self) -> BTreeMap<RangeId, LiveData>;

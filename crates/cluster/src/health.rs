@@ -94,6 +94,7 @@ impl System {
             self.want_of_room(),
             self.standstill(),
             self.hang(),
+            self.poor_connection(),
             self.silence(),
             self.unfinished_change(),
         ];

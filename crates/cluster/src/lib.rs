@@ -40,6 +40,7 @@ mod orders;
 mod picture;
 mod plan;
 mod quota;
+mod reach;
 mod record;
 mod recorded;
 mod refound;
@@ -82,7 +83,9 @@ use waits::Waits;
 
 pub use admin::{Admin, VERSION};
 pub use check::CheckOptions;
-pub use deps::{Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, Slots, Space, SystemHandler};
+pub use deps::{
+    Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach, Slots, Space, SystemHandler,
+};
 pub use figures::MoveFigures;
 pub use members::other_voters;
 pub use quota::LimitedKeyspace;
@@ -191,6 +194,8 @@ pub struct System {
     unfounded: refound::Unfounded,
     checks: check::Checks,
     rounds: rounds::Rounds,
+    /// The broken links between nodes. Locked because the transport asks from any reactor.
+    links: holdfast_env::lock::Mutex<reach::Links>,
     /// Wakes the steward when range 0 changes.
     changed: Notify,
     founding: Arc<tokio::sync::Mutex<()>>,
@@ -230,6 +235,7 @@ impl System {
             unfounded: refound::Unfounded::default(),
             checks: check::Checks::new(deps.checks),
             rounds: rounds::Rounds::default(),
+            links: holdfast_env::lock::Mutex::default(),
             changed: Notify::new(),
             founding: Arc::default(),
         })
@@ -349,7 +355,9 @@ impl SystemHandler for Arc<System> {
     }
 
     fn can_lead_more(&self) -> bool {
-        self.state() != State::Stopping && !self.registry.space().is_disk_silent
+        self.state() != State::Stopping
+            && !self.registry.space().is_disk_silent
+            && !self.repels_leaderships()
     }
 
     fn transfer_leadership(

@@ -1,5 +1,5 @@
-//! Moves leaderships away from disks that are full or hang: a leader that cannot write stops its
-//! range for all clients, a follower stops none.
+//! Moves leaderships away from disks that are full or hang, and from nodes that are poorly
+//! connected: a leader that cannot write or be reached stops its range, a follower stops none.
 
 use std::collections::BTreeSet;
 
@@ -15,9 +15,25 @@ use super::{System, other_voters, recorded};
 
 /// Maximum number of leaderships that a node without room hands over at once.
 const LEAVING_AT_ONCE: usize = 8;
+/// The same for a node that is poorly connected: its ranges are unavailable until they have left.
+const UNREACHABLE_LEAVING_AT_ONCE: usize = 128;
 
-/// Whether a disk hangs, and the room on it.
-pub(super) type Strain = (bool, Room);
+/// The obstacles that keep a node from leading, the worst first. Less is better: a disk that is
+/// almost full still writes everything, a poorly connected node serves some clients, a full disk
+/// writes only removals, and one that hangs writes nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Strain {
+    does_disk_hang: bool,
+    is_disk_full: bool,
+    is_poorly_connected: bool,
+    room: Room,
+}
+
+impl Strain {
+    fn new(does_disk_hang: bool, is_poorly_connected: bool, room: Room) -> Self {
+        Self { does_disk_hang, is_disk_full: room == Room::None, is_poorly_connected, room }
+    }
+}
 
 impl System {
     /// Returns the room on the disk of `node`, as far as this node knows.
@@ -25,15 +41,13 @@ impl System {
         if node == self.node() { self.registry.room() } else { self.transport.room(node) }
     }
 
-    /// Returns whether the disk of `node` hangs, and the room on it, as far as this node knows. The
-    /// smaller this is, the better for the ranges that are led there: one that is almost full still
-    /// writes everything, a full one writes removals, and one that hangs writes nothing.
+    /// Returns the obstacles that keep `node` from leading, as far as this node knows.
     pub(super) fn strain(&self, node: NodeId) -> Strain {
         let hangs = match node == self.node() {
             true => self.registry.space().does_disk_hang,
             false => self.transport.does_disk_hang(node),
         };
-        (hangs, self.room(node))
+        Strain::new(hangs, self.is_poorly_connected(node), self.room(node))
     }
 
     /// Whether growth is refused because the disk is full.
@@ -42,7 +56,7 @@ impl System {
     }
 
     /// Returns the nodes that may be given ranges to lead: of those that answer, the ones with the
-    /// best disks.
+    /// least [`Strain`].
     pub(super) fn able_to_lead(&self) -> BTreeSet<NodeId> {
         roomiest(self.answering().into_iter().map(|node| (self.strain(node), node)).collect())
     }
@@ -106,9 +120,8 @@ impl System {
         })
     }
 
-    /// Hands over the ranges that this node leads if other nodes have more room on their disks, or
-    /// if its own hangs. Unlike balancing, this does not wait until nodes have settled: writes are
-    /// being refused, or wait.
+    /// Hands over the ranges that this node leads if other nodes have less [`Strain`]. Unlike
+    /// balancing, this does not wait until nodes have settled: requests are being refused, or wait.
     pub(super) async fn leave_for_room(&self) {
         let able = self.able_to_lead();
         let leads_any = || self.registry.hosted().values().any(|hosted| hosted.leads());
@@ -130,7 +143,10 @@ impl System {
         // Start at a different range each time: the first ones may have no node that can take them.
         let turn = self.clock.monotonic().as_millis() % leaving.len().max(1) as u128;
         leaving.rotate_left(usize::try_from(turn).unwrap_or_default());
-        leaving.truncate(LEAVING_AT_ONCE);
+        leaving.truncate(match self.is_poorly_connected(self.node()) {
+            true => UNREACHABLE_LEAVING_AT_ONCE,
+            false => LEAVING_AT_ONCE,
+        });
         join_all(leaving.iter().map(|(hosted, target)| self.leave(hosted, *target))).await;
     }
 
@@ -163,6 +179,9 @@ impl System {
             done => done,
         };
         match left {
+            Ok(to) if self.is_poorly_connected(self.node()) => {
+                tracing::info!(%range, %to, "leadership moved because connections are broken");
+            }
             Ok(to) => tracing::info!(%range, %to, "leadership moved because disk space is low"),
             Err(error) => tracing::debug!(%range, %error, "leadership stays without room"),
         }
@@ -264,6 +283,14 @@ mod tests {
             assert_eq!(asked, [Some(two)], "{room:?}");
         }
         assert_eq!(by_room(hangs, vec![(hangs, two)]), [None]);
+    }
+
+    #[test]
+    fn a_poorly_connected_node_leads_only_if_the_disks_of_the_others_are_full_or_hang() {
+        let poor = Strain::new(false, true, Room::Unspecified);
+        assert!(Strain::new(false, false, Room::Scarce) < poor);
+        assert!(poor < Strain::new(false, false, Room::None));
+        assert!(poor < Strain::new(true, false, Room::Scarce));
     }
 
     #[test]

@@ -105,7 +105,7 @@ struct Sight {
     /// The revision of its map, which may come from another node.
     map: Revision,
     apply_version: u32,
-    /// The nodes that answer, this one included, with the state of their disks.
+    /// The nodes that answer, this one included, with the state of their disks and links.
     nodes: Vec<(NodeId, Strain)>,
     /// The sizes of ranges led elsewhere, of keyspaces with a quota.
     sizes: BTreeMap<RangeId, LiveData>,
@@ -188,6 +188,7 @@ impl System {
         while stop.or(self.rest(LOOK)).await.is_some() {
             // Cleared before the look, so that work left over afterwards counts for the next one.
             let goes_on = self.rounds.goes_on.swap(false, Ordering::AcqRel);
+            self.look_at_links();
             let has_changed = self.look_at_replicas(&mut standings);
             if pace.is_due(self.sight(), goes_on || has_changed) {
                 self.rounds.due.send_replace(());

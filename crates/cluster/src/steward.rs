@@ -185,7 +185,7 @@ impl System {
     }
 
     /// Hands a range led here to node `to` (0: any), at the request of another node or of this one,
-    /// unless its members change or `to` has less room on its disk.
+    /// unless its members change, or `to` is poorly connected or has less room on its disk.
     pub(super) async fn hand_over(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         if let Some(hosted) = self.registry.hosted().get(&range) {
             let refused = |why| Err(ApiError::FailedPrecondition(why));
@@ -195,6 +195,9 @@ impl System {
             }
             if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
                 return refused(format!("node {} has no replica of range {}", to.0, range.0));
+            }
+            if self.is_poorly_connected(to) && self.strain(to) > self.strain(self.node()) {
+                return refused(format!("node {} has lost its connection to other nodes", to.0));
             }
             if self.has_less_room(to) {
                 return refused(format!("node {} has no room on its disk", to.0));

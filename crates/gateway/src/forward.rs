@@ -34,12 +34,17 @@ pub trait ForwardSender: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<ForwardResponse, ForwardError>>;
 
-    /// Opens a watch at `to`. The stream ends when the connection does.
+    /// Opens a watch at `to`. The stream ends when the connection does, or the node falls silent.
     fn watch(
         &self,
         to: NodeId,
         request: ForwardWatchRequest,
     ) -> BoxFuture<'static, Result<BoxStream<'static, ForwardWatchResponse>, ForwardError>>;
+
+    /// Whether `to` answers now.
+    fn is_connected(&self, _to: NodeId) -> bool {
+        true
+    }
 
     /// Whether `to` answers, or has ceased to only a moment ago.
     fn reaches(&self, _to: NodeId) -> bool {

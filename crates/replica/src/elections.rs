@@ -2,9 +2,11 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
@@ -40,6 +42,8 @@ const TRANSFER_MAX: Duration = Duration::from_secs(2);
 const TRANSFER_REPEAT: Duration = Duration::from_millis(500);
 /// Interval at which a waiting transfer looks for a voter that has caught up.
 const TRANSFER_POLL: Duration = Duration::from_millis(20);
+/// Interval at which a leader that hands over asks the other voters whether one of them leads.
+const SUCCESSOR_POLL: Duration = Duration::from_millis(100);
 /// The problem of a transfer after which this replica still leads, or none does.
 const NOT_TAKEN: &str = "the successor did not take over";
 /// The problem of a transfer that openraft's core cannot begin, because it waits for its log.
@@ -179,6 +183,53 @@ pub(crate) async fn campaign_quickly(inner: Arc<Inner>, lost: NodeId, loss: u64)
 
 /// Hands leadership to the voter on `to`, or to the most up-to-date one.
 pub(crate) async fn transfer(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
+    tokio::select! {
+        biased;
+        ended = hand_over(inner, to) => ended,
+        never = look_for_successor(inner) => match never {},
+    }
+}
+
+/// Asks the other voters whether one of them leads, and steps down if so.
+///
+/// A leader that hands over sends no heartbeats, so it learns of its successor only from that one's
+/// messages. If the successor cannot connect to this node, none arrives, and this replica would
+/// take itself for the leader for as long as that lasts.
+async fn look_for_successor(inner: &Inner) -> Infallible {
+    loop {
+        sleep(SUCCESSOR_POLL).await;
+        let asked = other_voters(inner).into_iter();
+        join_all(asked.map(|(id, node)| follow_if_leader(inner, id, node))).await;
+    }
+}
+
+/// Returns the other voters with their nodes.
+fn other_voters(inner: &Inner) -> Vec<(ReplicaId, NodeId)> {
+    let metrics = inner.raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    let others = membership.voter_ids().filter(|id| *id != inner.options.replica);
+    others.filter_map(|id| Some((id, membership.get_node(&id)?.0))).collect()
+}
+
+/// Follows the member `id` if a quorum confirms that it leads in a later term.
+async fn follow_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) {
+    let asked = inner.network.peers.read_index(&inner.network.address(id, node), TRANSFER_REPEAT);
+    let Some(confirmed) = asked.await.ok().and_then(|answer| answer.log_id) else { return };
+    if confirmed.leader != id.0 || confirmed.term <= inner.leadership.info().term.0 {
+        return;
+    }
+    // The heartbeat that this leader sends to a member of whose log it knows nothing: it carries
+    // the vote alone.
+    let vote = Some(peer::Vote { term: confirmed.term, node: id.0, committed: true });
+    let heartbeat = peer::AppendRequest { vote, ..peer::AppendRequest::default() };
+    if let Ok(heartbeat) = convert::append_from_wire(heartbeat) {
+        // An error means that the replica has stopped, which ends the transfer too.
+        let _ = inner.raft.append_entries(heartbeat).await;
+    }
+}
+
+async fn hand_over(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     let late = |_| Error::Timeout("no other voter has caught up and answers");
     let chosen = timeout(TRANSFER_MAX, choose(inner, to)).await.map_err(late)??;
     inner.sleep.leave();

@@ -105,6 +105,10 @@ impl OtherNodes for Network {
 
     fn note_address(&self, _: NodeId, _: &str) {}
 
+    fn reach(&self) -> crate::Reach {
+        crate::Reach::default()
+    }
+
     fn maps(&self) -> Vec<(u64, String)> {
         Vec::new()
     }

@@ -1,5 +1,6 @@
 //! Attempts at one operation on one range, until a replica has served it or its deadline passes.
 
+use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -158,9 +159,9 @@ impl Gateway {
     ) -> Result<ReadAnswer, ApiError> {
         match destination? {
             Destination::Local(replica) if call.direct => {
-                let read =
-                    pin!(serve::read(self, &replica, &call.identity, spec, query, call.deadline));
-                apart(read).await
+                let who = &call.identity;
+                let read = serve::read(self, &replica, who, spec, query, call.deadline, pending());
+                apart(pin!(read)).await
             }
             Destination::Local(replica) => {
                 self.read_here(&replica, &call.identity, spec, query, call.deadline).await
@@ -177,8 +178,9 @@ impl Gateway {
         }
     }
 
-    /// Reads from a voter of this node. One that hears no leader or does not keep up soon gives up
-    /// a linearizable read, with an error after which the caller asks another voter.
+    /// Reads from a voter of this node. One that hears no leader, cannot reach it or does not keep
+    /// up soon gives up a read that has to wait, with an error after which the caller asks another
+    /// voter.
     pub(super) async fn read_here(
         &self,
         replica: &Replica,
@@ -193,7 +195,9 @@ impl Gateway {
             true => deadline.min(Deadline::after(CUT_OFF_MAX)),
             false => deadline,
         };
-        let served = apart(pin!(serve::read(self, replica, who, spec, query, limit))).await;
+        let stranded = self.stranded(replica, spec);
+        let served =
+            apart(pin!(serve::read(self, replica, who, spec, query, limit, stranded))).await;
         served.map_err(|error| match error {
             ApiError::Deadline(reason) if waits_for_leader && !deadline.has_passed() => {
                 ApiError::NoQuorum(reason)
@@ -291,10 +295,11 @@ impl Gateway {
     }
 
     /// Chooses another node that hosts a voter of the range: usually its leader according to the
-    /// map, otherwise a random one.
+    /// map, otherwise a random one. Nodes that are connected are preferred.
     pub(super) fn any_host(&self, target: &Target) -> Result<NodeId, ApiError> {
         let here = self.parts.local.node();
-        if let Some(leader) = target.leader.filter(|node| *node != here) {
+        let is_connected = |node: &NodeId| self.parts.forward.is_connected(*node);
+        if let Some(leader) = target.leader.filter(|node| *node != here && is_connected(node)) {
             // One attempt in four looks elsewhere, since the hint may name a dead node.
             if !self.parts.entropy.u64().is_multiple_of(4) {
                 return Ok(leader);
@@ -305,7 +310,10 @@ impl Gateway {
         let voters = replicas.unwrap_or_default().iter();
         let voters = voters.filter(|replica| replica.role == ReplicaRole::Voter);
         let nodes = voters.map(|replica| replica.node);
-        let nodes: Vec<NodeId> = nodes.filter(|node| *node != here).collect();
+        let mut nodes: Vec<NodeId> = nodes.filter(|node| *node != here).collect();
+        if nodes.iter().any(is_connected) {
+            nodes.retain(is_connected);
+        }
         let count = nodes.len().max(1) as u64;
         let chosen = usize::try_from(self.parts.entropy.u64() % count).unwrap_or_default();
         nodes.get(chosen).copied().ok_or_else(|| not_hosted(target.range))

@@ -38,6 +38,7 @@ mod seen_revisions;
 mod serve;
 mod together;
 mod token;
+mod unreachable;
 mod users;
 mod watch;
 mod write;

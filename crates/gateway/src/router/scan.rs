@@ -418,7 +418,7 @@ impl Merge {
                 },
             };
             async move {
-                let served = gateway.read(call, place, &spec, &query).await;
+                let served = gateway.read_for_scan(call, place, &spec, &query).await;
                 (index, served, gateway.now())
             }
         });

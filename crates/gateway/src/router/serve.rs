@@ -355,7 +355,8 @@ fn stopped(range: RangeId) -> ApiError {
     ApiError::NotHere(format!("the replica of range {} on this node has stopped", range.0))
 }
 
-/// Answers `query` of `who` from `replica`.
+/// Answers `query` of `who` from `replica`. If `gives_up` returns while the read waits for the
+/// leader or for entries, it fails with that error.
 pub(crate) async fn read(
     gateway: &Gateway,
     replica: &Replica,
@@ -363,6 +364,7 @@ pub(crate) async fn read(
     spec: &ReadSpec,
     query: &Query,
     deadline: Deadline,
+    gives_up: impl Future<Output = ApiError>,
 ) -> Result<ReadAnswer, ApiError> {
     let request = ReadRequest {
         level: spec.level,
@@ -373,7 +375,12 @@ pub(crate) async fn read(
     let budget = gateway.budget(replica.options().range, who);
     let _admitted = gateway.admit_query(budget.as_ref(), spec, query)?;
     await_revision(replica, spec, query, deadline).await;
-    let view = match gateway.permission(replica, &request).await {
+    let permitted = tokio::select! {
+        biased;
+        permitted = gateway.permission(replica, &request) => permitted,
+        error = gives_up => return Err(error),
+    };
+    let view = match permitted {
         Ok(view) => view,
         Err(error) => return Err(read_error(gateway, replica.options().range, error, spec)),
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
-use holdfast_cluster::{Asked, Digests, OtherNodes, Slots};
+use holdfast_cluster::{Asked, Digests, OtherNodes, Reach, Slots};
 use holdfast_kv::LiveData;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
@@ -61,6 +61,10 @@ impl OtherNodes for Transport {
 
     fn does_disk_hang(&self, node: NodeId) -> bool {
         self.does_disk_hang(node)
+    }
+
+    fn reach(&self) -> Reach {
+        self.reach()
     }
 
     fn sizes(&self) -> BTreeMap<RangeId, LiveData> {

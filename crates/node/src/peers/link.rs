@@ -11,7 +11,7 @@ use holdfast_model::NodeId;
 use holdfast_replica::PeerError;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
-use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, Room};
+use holdfast_wire::peer::v1::{Frame, Hello, KeyspacePort, RangeSize, Reach, Room};
 use tokio::sync::{Notify, watch};
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};
@@ -50,6 +50,8 @@ pub(super) struct PeerNode {
     pub(super) room: AtomicI32,
     /// Whether that disk does not answer, as last reported.
     pub(super) disk_hangs: AtomicBool,
+    /// The nodes that it cannot reach, as last reported; `None` from an earlier release.
+    pub(super) reach: Mutex<Option<Reach>>,
     /// Its client ports that serve other protocols, as last reported.
     pub(super) ports: Mutex<Vec<KeyspacePort>>,
     /// The sizes of the ranges it leads, of keyspaces with a quota, as last reported.
@@ -290,7 +292,7 @@ async fn read(
     let mut heard = HeardEnd::default();
     loop {
         match holdfast_runtime::timeout(wait, frames.message()).await {
-            Ok(Ok(Some(frame))) => {
+            Ok(Ok(Some(mut frame))) => {
                 if silences > 0 && is_lead {
                     inner.set_present(node, true);
                 }
@@ -298,6 +300,7 @@ async fn read(
                 if is_lead {
                     node.room.store(frame.room, Ordering::Relaxed);
                     node.disk_hangs.store(frame.disk_hangs, Ordering::Relaxed);
+                    *node.reach.lock() = frame.reach.take();
                 }
                 if let Some(hello) = &frame.hello {
                     heard = inner.identity.hear(node.id, hello.boot_id);

@@ -32,6 +32,7 @@ use tonic::Status;
 
 use super::credits::SESSION_CREDITS;
 use super::inbound::{InboundHandler, Route, busy};
+use super::link::is_lead;
 use super::outbox::{Envelope, FRAME_BYTES, Filling};
 
 /// Requests of one stream that may be in progress at once.
@@ -40,6 +41,10 @@ const REQUESTS_MAX: usize = 8_192;
 const ANSWER_BYTES_MAX: usize = PEER_MESSAGE_BYTES_MAX - 4096;
 /// Frames read before answers get a turn.
 const FRAMES_PER_TURN: usize = 8;
+/// Ping intervals without a frame of the caller, after which it gets no more pings on the stream
+/// that shows whether nodes answer. It sends one at least every second interval. If only its
+/// packets are lost, pings would make it believe that its requests arrive.
+const UNHEARD_PINGS_MAX: u32 = 4;
 
 type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -129,6 +134,10 @@ pub(super) struct Serve<S> {
     ping: Duration,
     ping_timer: Timer,
     has_sent_since_ping: bool,
+    /// Ping intervals that have ended since the last frame of the caller.
+    unheard_pings: u32,
+    /// Whether this stream shows whether nodes answer. On the others, one frame may take seconds.
+    is_lead: bool,
 }
 
 impl<S> Serve<S>
@@ -153,10 +162,12 @@ where
             requests: FuturesUnordered::new(),
             ready: VecDeque::new(),
             arrived_bytes: 0,
+            is_lead: is_lead(hello.from_reactor as usize, hello.class()),
             hello: Some(hello),
             ping,
             ping_timer: Box::pin(holdfast_runtime::sleep(ping)),
             has_sent_since_ping: false,
+            unheard_pings: 0,
         }
     }
 
@@ -166,6 +177,7 @@ where
             match Pin::new(&mut self.frames).poll_next(context) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Some(Ok(frame))) => {
+                    self.unheard_pings = 0;
                     self.arrived_bytes = self.arrived_bytes.max(frame.sent_bytes);
                     frame.messages.into_iter().for_each(|message| self.dispatch(message));
                 }
@@ -310,7 +322,9 @@ where
 
     fn poll_ping(&mut self, context: &mut Context<'_>, frame: &mut Filling) {
         while self.ping_timer.as_mut().poll(context).is_ready() {
-            if !self.has_sent_since_ping {
+            self.unheard_pings = self.unheard_pings.saturating_add(1);
+            let is_unheard = self.is_lead && self.unheard_pings > UNHEARD_PINGS_MAX;
+            if !self.has_sent_since_ping && !is_unheard {
                 frame.force();
             }
             self.has_sent_since_ping = false;

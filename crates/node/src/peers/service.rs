@@ -248,7 +248,11 @@ impl Peer for PeerService {
         let frames = frames.inspect_ok(move |frame| heard.note(frame.journal_end));
         let ping = self.inner.ping(reactor, class);
         let served = Serve::new(frames, handlers, node, answer, ping);
-        let served = served.map_ok(move |frame| introduce::signed(frame, &*inbound));
+        let reporter = link::is_lead(reactor, class).then(|| self.inner.clone());
+        let served = served.map_ok(move |frame| {
+            let reach = reporter.as_ref().map(|inner| inner.own_reach());
+            introduce::signed(wire::Frame { reach, ..frame }, &*inbound)
+        });
         if self.inner.reactors.len() == 1 {
             return Ok(Response::new(Box::pin(served)));
         }

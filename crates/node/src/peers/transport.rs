@@ -9,8 +9,8 @@ use arc_swap::ArcSwap;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use holdfast_cluster::Slots;
 use holdfast_cluster::versions::{AnnouncedVersions, Versions};
+use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
 use holdfast_gateway::{ForwardError, ForwardSender};
@@ -215,6 +215,13 @@ impl Inner {
         }
     }
 
+    /// Returns the nodes that this one cannot reach, for the other nodes.
+    pub(super) fn own_reach(&self) -> wire::Reach {
+        let nodes = self.nodes.load();
+        let absent = nodes.values().filter(|node| !node.is_present.load(Ordering::Acquire));
+        wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect() }
+    }
+
     fn now_ms(&self) -> u64 {
         u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX)
     }
@@ -385,6 +392,7 @@ impl Transport {
             changed_at_ms: AtomicU64::new(self.inner.now_ms()),
             room: AtomicI32::default(),
             disk_hangs: AtomicBool::default(),
+            reach: Mutex::default(),
             ports: Mutex::default(),
             sizes: Mutex::default(),
             map_revision: AtomicU64::default(),
@@ -466,6 +474,21 @@ impl Transport {
     pub fn does_disk_hang(&self, node: NodeId) -> bool {
         let nodes = self.inner.nodes.load();
         nodes.get(&node).is_some_and(|node| node.disk_hangs.load(Ordering::Relaxed))
+    }
+
+    /// Returns the nodes that this one cannot reach, and what the others report about themselves.
+    pub fn reach(&self) -> Reach {
+        let mut reach = Reach::default();
+        for (id, node) in self.inner.nodes.load().iter() {
+            if !node.is_present.load(Ordering::Acquire) {
+                reach.unreachable.insert(*id);
+                continue;
+            }
+            let ids =
+                |of: &wire::Reach| of.unreachable_node_ids.iter().copied().map(NodeId).collect();
+            reach.reported.insert(*id, node.reach.lock().as_ref().map(ids));
+        }
+        reach
     }
 
     /// Creates a client for the node at `address`, for calls of founding and administration. Its
@@ -713,24 +736,30 @@ impl ForwardSender for Transport {
     ) -> BoxFuture<'static, Result<BoxStream<'static, wire::ForwardWatchResponse>, ForwardError>>
     {
         let range = RangeId(request.range_id);
-        let client =
-            self.present(to).and_then(|(node, _)| self.forward_client(&node, range, WATCH_WINDOWS));
+        let client = self.present(to).and_then(|(node, silences)| {
+            Ok((self.forward_client(&node, range, WATCH_WINDOWS)?, silences))
+        });
         (request.cluster_id, request.from_node) = self.signature();
         let limit = self.inner.options.connect_timeout;
         Box::pin(async move {
-            let mut client = client?;
+            let (mut client, silences) = client?;
             let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
             match opened {
                 Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
                 Ok(Err(status)) => Err(forward_error(to, &status)),
                 Ok(Ok(response)) => {
-                    let items = response.into_inner();
+                    // The watch can continue elsewhere long before this connection times out.
+                    let items = response.into_inner().take_until(silence(silences));
                     // An error ends the stream, as the contract of `watch` requires.
                     let items = items.take_while(|item| std::future::ready(item.is_ok()));
                     Ok(items.filter_map(|item| std::future::ready(item.ok())).boxed())
                 }
             }
         })
+    }
+
+    fn is_connected(&self, to: NodeId) -> bool {
+        Self::is_connected(self, to)
     }
 
     fn reaches(&self, to: NodeId) -> bool {

@@ -286,6 +286,16 @@ pub struct Frame {
     /// Whether the disk of the sender does not answer. `room` is then scarce at least.
     #[prost(bool, tag = "7")]
     pub disk_hangs: bool,
+    /// The connectivity of the sender; sent by the answering side of the first control stream.
+    /// Absent from nodes of earlier releases.
+    #[prost(message, optional, tag = "8")]
+    pub reach: ::core::option::Option<Reach>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reach {
+    /// The other nodes that do not respond on the connections that the sender opens.
+    #[prost(uint64, repeated, tag = "1")]
+    pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hello {

@@ -1,0 +1,90 @@
+//! Ends reads that wait in vain for another node, so that they can be served elsewhere.
+//!
+//! A connection can fail in one direction only. A replica may then obtain a read index and never
+//! receive the entries up to it, or receive entries and be unable to ask for a read index.
+
+use std::time::Duration;
+
+use holdfast_model::{RangeId, ReplicaRole};
+use holdfast_replica::{Replica, ReplicationState};
+use holdfast_runtime::sleep;
+
+use super::serve::{Query, ReadAnswer, ReadSpec};
+use super::{Gateway, Place};
+use crate::api::{ApiError, Call, ReadLevel};
+
+/// Interval at which a waiting read checks whether it can still succeed.
+const LOOK: Duration = Duration::from_millis(500);
+/// Time for which a scan waits for a range even if none of its other voters is connected.
+const SCAN_PATIENCE: Duration = Duration::from_secs(2);
+
+impl Gateway {
+    /// Returns once `replica` cannot get what a read waits for; never if it waits for nothing.
+    pub(super) async fn stranded(&self, replica: &Replica, spec: &ReadSpec) -> ApiError {
+        loop {
+            sleep(LOOK).await;
+            let receives = replica.replication_state() == ReplicationState::Current;
+            let is_stranded = match spec.level {
+                ReadLevel::Follower => !receives && lacks_point(replica, spec),
+                _ => !receives || !self.reaches_leader(replica),
+            };
+            if is_stranded {
+                let range = replica.options().range.0;
+                let why = "this node is not connected to its leader";
+                return ApiError::NoQuorum(format!("range {range} cannot confirm the read: {why}"));
+            }
+        }
+    }
+
+    /// Whether this node is connected to the leader that `replica` knows, if it knows one.
+    fn reaches_leader(&self, replica: &Replica) -> bool {
+        let leader = replica.leader().leader.map(|(_, node)| node);
+        let remote = leader.filter(|node| *node != self.parts.local.node());
+        remote.is_none_or(|node| self.parts.forward.is_connected(node))
+    }
+
+    /// Like [`Gateway::read`], but fails once the read needs another voter and none is connected. A
+    /// page of a scan may take long for good reasons, so clients wait for it for most of their
+    /// deadline before they ask another node.
+    pub(super) async fn read_for_scan(
+        &self,
+        call: &Call,
+        place: Place<'_>,
+        spec: &ReadSpec,
+        query: &Query,
+    ) -> Result<ReadAnswer, ApiError> {
+        let unreachable = async {
+            sleep(SCAN_PATIENCE).await;
+            loop {
+                sleep(LOOK).await;
+                let Ok(range) = self.resolve(place).map(|target| target.range) else { continue };
+                let is_local = spec.level == ReadLevel::Follower
+                    && self.voter(range).is_some_and(|replica| !lacks_point(&replica, spec));
+                if !is_local && self.reaches_no_voter(range) {
+                    return format!("this node reaches no other replica of range {}", range.0);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.read(call, place, spec, query) => answer,
+            reason = unreachable => Err(ApiError::NoQuorum(reason)),
+        }
+    }
+
+    /// Whether `range` needs voters on other nodes, and this node is connected to none of them.
+    fn reaches_no_voter(&self, range: RangeId) -> bool {
+        let here = self.parts.local.node();
+        let map = self.parts.map.peek();
+        let replicas = map.ranges.get(&range).into_iter().flat_map(|range| &range.replicas);
+        let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
+        let mut nodes = voters.map(|replica| replica.node).filter(|node| *node != here).peekable();
+        nodes.peek().is_some() && nodes.all(|node| !self.parts.forward.is_connected(node))
+    }
+}
+
+/// Whether `replica` has not reached the oldest point that a read accepts.
+fn lacks_point(replica: &Replica, spec: &ReadSpec) -> bool {
+    let point = replica.reader().point();
+    spec.min.is_some_and(|min| point.revision < min.revision || point.clock_ms < min.clock_ms)
+}
