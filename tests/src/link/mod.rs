@@ -84,6 +84,8 @@ struct State {
     /// Nodes that have a proxy.
     opened: BTreeSet<usize>,
     rules: BTreeMap<(usize, usize), Rule>,
+    /// The pairs whose first node cannot connect to the second.
+    blocked: BTreeSet<(usize, usize)>,
     lines: BTreeMap<(usize, usize), Arc<Line>>,
     counts: BTreeMap<(usize, usize), Count>,
     /// The number of breaks of a pair's connections, and the kind of the last one.
@@ -163,11 +165,13 @@ impl Links {
 
     async fn connect(&self, from: usize, to: usize, near: TcpStream, inside: &str) {
         let mut version = self.version.subscribe();
-        if self.rule(from, to).cut || self.rule(to, from).cut {
+        // Establishing a connection requires both directions.
+        let waits =
+            || self.rule(from, to).cut || self.rule(to, from).cut || self.is_blocked(from, to);
+        if waits() {
             self.count(from, to, |count| count.unanswered += 1);
         }
-        // Establishing a connection requires both directions.
-        while self.rule(from, to).cut || self.rule(to, from).cut {
+        while waits() {
             if version.changed().await.is_err() {
                 return;
             }
@@ -197,6 +201,20 @@ impl Links {
         let mut rule = self.rule(from, to);
         change(&mut rule);
         self.set(from, to, rule);
+    }
+
+    /// Sets whether the connections that `from` opens to `to` hang, the existing ones included, as
+    /// behind a firewall. Those that `to` opens to `from` are not affected.
+    pub fn block_dialing(&self, from: usize, to: usize, is_blocked: bool) {
+        self.with(|state| match is_blocked {
+            true => state.blocked.insert((from, to)),
+            false => state.blocked.remove(&(from, to)),
+        });
+        self.version.send_modify(|version| *version += 1);
+    }
+
+    fn is_blocked(&self, from: usize, to: usize) -> bool {
+        self.with(|state| state.blocked.contains(&(from, to)))
     }
 
     /// Breaks all connections that `from` has opened to `to`.

@@ -34,6 +34,8 @@ struct Way {
     links: Links,
     from: usize,
     to: usize,
+    /// The node that has opened the connection, and the one that has accepted it.
+    dialed: (usize, usize),
 }
 
 /// Forwards both directions of a connection that `from` opened, until it ends or is broken.
@@ -46,8 +48,8 @@ pub(super) async fn carry(links: &Links, from: usize, to: usize, near: TcpStream
     let version = links.version.subscribe();
     let (near_in, mut near_out) = near.into_split();
     let (far_in, mut far_out) = far.into_split();
-    let forth = Way { links: links.clone(), from, to };
-    let back = Way { links: links.clone(), from: to, to: from };
+    let forth = Way { links: links.clone(), from, to, dialed: (from, to) };
+    let back = Way { links: links.clone(), from: to, to: from, dialed: (from, to) };
     let work = async {
         tokio::join!(forth.carry(near_in, &mut far_out), back.carry(far_in, &mut near_out))
     };
@@ -121,6 +123,10 @@ impl Way {
         self.links.rule(self.from, self.to)
     }
 
+    fn is_cut(&self) -> bool {
+        self.rule().cut || self.links.is_blocked(self.dialed.0, self.dialed.1)
+    }
+
     /// Reads pieces and decides when each arrives.
     async fn take(&self, mut from: OwnedReadHalf, to: mpsc::Sender<Piece>) {
         let mut random = Random::new(self.from as u64 * 64 + self.to as u64);
@@ -182,10 +188,10 @@ impl Way {
 
     /// Waits while the link is cut; returns false if the network was dropped.
     async fn passes(&self, length: u64, version: &mut watch::Receiver<u64>) -> bool {
-        if self.rule().cut {
+        if self.is_cut() {
             self.links.count(self.from, self.to, |count| count.held += length);
         }
-        while self.rule().cut {
+        while self.is_cut() {
             if version.changed().await.is_err() {
                 return false;
             }

@@ -31,6 +31,7 @@ mod locks;
 mod logs;
 mod metrics;
 mod minority;
+mod one_way;
 mod overheard;
 mod panics;
 mod pauses;

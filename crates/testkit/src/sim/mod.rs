@@ -33,6 +33,8 @@ mod members;
 mod nemesis;
 mod net;
 mod offices;
+#[cfg(test)]
+mod one_way;
 mod options;
 mod panics;
 mod process;
@@ -50,6 +52,8 @@ mod trace;
 #[cfg(test)]
 mod transfers;
 mod turnover;
+#[cfg(test)]
+mod unfit;
 mod verdict;
 mod zones;
 
