@@ -40,6 +40,7 @@ mod seen_revisions;
 mod serve;
 mod together;
 mod token;
+mod unreachable;
 mod users;
 mod watch;
 mod write;
@@ -129,6 +130,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// Whether this node is about to hand the leadership of `range` to one with more disk space.
     fn is_leaving_for_room(&self, _range: RangeId) -> bool {
         false
+    }
+
+    /// The nodes whose full disks make this node's replica of `range` refuse growth.
+    fn full_disks(&self, _range: RangeId) -> Vec<NodeId> {
+        vec![self.node()]
     }
 
     /// The space that `keyspace` uses, if it has a quota.
