@@ -1,0 +1,234 @@
+//! This replica's view of the leader, and of its own standing in the group.
+
+mod clock;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_model::{NodeId, ReplicaId, Term};
+use tokio::sync::{Notify, watch};
+
+use self::clock::{AgreedWall, LookUpStamp, Times};
+pub(crate) use self::clock::{IDLE_PATIENCE, LastStamp, REQUEST_PATIENCE};
+use crate::options::Timings;
+use crate::raft::types::Membership;
+
+/// The role of a replica in its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Role {
+    /// It receives the log and has no vote.
+    #[default]
+    Learner,
+    /// It votes.
+    Follower,
+    /// It asks for votes.
+    Candidate,
+    /// It leads.
+    Leader,
+    /// It has stopped.
+    Stopped,
+}
+
+/// The state of a replica within its group, by which callers judge whether it can answer for its
+/// range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicationState {
+    /// It does not vote: it may lack most of the data, or the range may have gone on without it. Or
+    /// its content is known to differ from that of the others.
+    Outside,
+    /// It votes as far as it knows, but has not heard from a leader for seconds, so its view may be
+    /// outdated.
+    CutOff,
+    /// It votes and hears from its leader, but for seconds it has applied nothing of what its group
+    /// has committed: its disk hangs, for example.
+    Stalled,
+    /// It votes, hears from its leader and keeps up.
+    Current,
+}
+
+/// The leader of a range, as far as a replica knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderInfo {
+    /// The role of this replica.
+    pub role: Role,
+    /// The leader; `None` while none is known.
+    pub leader: Option<(ReplicaId, NodeId)>,
+    /// The latest term this replica has seen.
+    pub term: Term,
+}
+
+/// Leadership as seen by other tasks of the replica and by other threads.
+pub(crate) struct Leadership {
+    info: watch::Sender<LeaderInfo>,
+    is_leader: AtomicBool,
+    /// Whether this replica votes by the last membership that it knows to be committed.
+    is_voter: AtomicBool,
+    /// Whether this replica heard from the leader lately, as of the last time that the node looked.
+    is_heard: AtomicBool,
+    /// Whether this replica has stopped applying what its group commits.
+    is_stalled: AtomicBool,
+    /// Whether its content is known to differ from that of the other replicas.
+    is_distrusted: AtomicBool,
+    clock: Arc<dyn Clock>,
+    node: NodeId,
+    timings: Timings,
+    wall: Box<AgreedWall>,
+    /// Used by a new leader that has received no other leader's range time.
+    last_stamp: Box<LookUpStamp>,
+    /// The nodes of the voters, this one included.
+    members: Mutex<Vec<NodeId>>,
+    /// A lock, because leadership changes on another task than the one that stamps; never held
+    /// across an await.
+    times: Mutex<Times>,
+    /// Notified when a clock that had to wait starts.
+    started: Notify,
+    /// Range clock and monotonic time of the last apply, from which a new leader goes on if it has
+    /// received no other leader's range time.
+    applied_clock_ms: AtomicU64,
+    applied_at_nanos: AtomicU64,
+    /// The latest term led by this replica in which the range clock has caught up (see `settle`).
+    settled: watch::Sender<Term>,
+}
+
+impl Leadership {
+    pub(crate) fn new(
+        clock: Arc<dyn Clock>,
+        node: NodeId,
+        timings: Timings,
+        wall: Box<AgreedWall>,
+        last_stamp: Box<LookUpStamp>,
+    ) -> Self {
+        Self {
+            info: watch::Sender::new(LeaderInfo::default()),
+            is_leader: AtomicBool::new(false),
+            is_voter: AtomicBool::new(false),
+            is_heard: AtomicBool::new(true),
+            is_stalled: AtomicBool::new(false),
+            is_distrusted: AtomicBool::new(false),
+            clock,
+            node,
+            timings,
+            wall,
+            last_stamp,
+            members: Mutex::default(),
+            times: Mutex::default(),
+            started: Notify::new(),
+            applied_clock_ms: AtomicU64::new(0),
+            applied_at_nanos: AtomicU64::new(u64::MAX),
+            settled: watch::Sender::new(Term::default()),
+        }
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.is_leader.load(Ordering::Acquire)
+    }
+
+    /// Returns the state of this replica within its group.
+    pub(crate) fn replication_state(&self) -> ReplicationState {
+        let [is_voter, is_heard, is_stalled] =
+            [&self.is_voter, &self.is_heard, &self.is_stalled].map(|f| f.load(Ordering::Acquire));
+        // Without a leader nothing at all would be served: it goes on until it has handed over.
+        let is_trusted = !self.is_distrusted() || self.is_leader();
+        match (is_voter && is_trusted, is_heard, is_stalled) {
+            (false, ..) => ReplicationState::Outside,
+            (true, false, _) => ReplicationState::CutOff,
+            (true, true, true) => ReplicationState::Stalled,
+            (true, true, false) => ReplicationState::Current,
+        }
+    }
+
+    /// Notes whether this replica votes.
+    pub(crate) fn note_voter(&self, is_voter: bool) {
+        self.is_voter.store(is_voter, Ordering::Release);
+    }
+
+    /// Notes whether this replica heard from the leader lately.
+    pub(crate) fn note_heard(&self, is_heard: bool) {
+        self.is_heard.store(is_heard, Ordering::Release);
+    }
+
+    /// Notes whether this replica has stopped applying what its group commits.
+    pub(crate) fn note_stalled(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Release);
+    }
+
+    /// Notes whether the content of this replica is known to differ from that of the others.
+    pub(crate) fn note_distrusted(&self, is_distrusted: bool) {
+        self.is_distrusted.store(is_distrusted, Ordering::Release);
+    }
+
+    pub(crate) fn is_distrusted(&self) -> bool {
+        self.is_distrusted.load(Ordering::Acquire)
+    }
+
+    /// Whether this node hosts the only voter.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        *self.members.lock() == [self.node]
+    }
+
+    /// Whether the range has several voters, so that one of them alone commits nothing.
+    pub(crate) fn has_several_voters(&self) -> bool {
+        self.members.lock().len() > 1
+    }
+
+    pub(crate) fn leader(&self) -> Option<(ReplicaId, NodeId)> {
+        self.info.borrow().leader
+    }
+
+    pub(crate) fn info(&self) -> LeaderInfo {
+        *self.info.borrow()
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<LeaderInfo> {
+        self.info.subscribe()
+    }
+
+    /// Takes over openraft's current view. A term of our own begins with the range time received
+    /// last.
+    pub(crate) fn update(&self, info: LeaderInfo, membership: &Membership) {
+        let voters: Vec<_> = membership.voter_ids().collect();
+        let host = |id: &ReplicaId| membership.get_node(id).map(|host| host.0);
+        *self.members.lock() = voters.iter().filter_map(host).collect();
+        let before = self.info();
+        let leads = info.role == Role::Leader;
+        if !(leads && before.role == Role::Leader && before.term == info.term) {
+            self.change_clock(before.term, leads.then_some(info.term));
+        }
+        self.is_leader.store(leads, Ordering::Release);
+        if before != info {
+            self.info.send_replace(info);
+        }
+    }
+
+    /// Notes that the range clock has caught up with the time of `term`, a term of our own: data
+    /// that expired while the range had no leader is no longer shown.
+    pub(crate) fn settle(&self, term: Term) {
+        self.settled.send_if_modified(|settled| {
+            let is_news = *settled < term;
+            *settled = term.max(*settled);
+            is_news
+        });
+    }
+
+    /// Whether the current term, if it is one of our own, is settled.
+    pub(crate) fn is_settled(&self) -> bool {
+        *self.settled.borrow() >= self.info().term
+    }
+
+    /// Waits until the current term is settled or over.
+    pub(crate) async fn settled(&self) {
+        if self.is_settled() {
+            return;
+        }
+        let term = self.info().term;
+        let mut settled = self.settled.subscribe();
+        let mut leaders = self.watch();
+        // Both senders live as long as `self`, so neither wait fails.
+        tokio::select! {
+            _ = settled.wait_for(|settled| *settled >= term) => {}
+            _ = leaders.wait_for(|info| info.role != Role::Leader || info.term != term) => {}
+        }
+    }
+}
