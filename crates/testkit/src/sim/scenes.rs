@@ -430,7 +430,8 @@ fn a_voter_cut_off_from_its_leader_serves_follower_reads_and_plain_watches_itsel
         });
         restart_last_beside(cluster, &companion)?;
         let leader = followed(cluster).expect("it was there a moment ago");
-        // The third node hears both.
+        // The third node hears both, and would become the leader if its disk were not full.
+        super::unfit::fill_disk(cluster, 1 - leader);
         cluster.set_link(last, leader, LinkState::Cut);
         cluster.run_until("it hears no leader", PATIENCE, |c| {
             replica(c, last).is_some_and(|r| r.replication_state() == ReplicationState::CutOff)

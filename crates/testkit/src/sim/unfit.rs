@@ -61,7 +61,8 @@ fn write(
     outcomes
 }
 
-fn fill_disk(cluster: &Cluster, machine: usize) {
+/// Leaves so little space on a disk that its node counts it as full.
+pub(super) fn fill_disk(cluster: &Cluster, machine: usize) {
     let disk = cluster.disk(machine);
     let space = disk.space(Path::new(DATA)).expect("a disk knows its size");
     disk.set_capacity(Some(space.total_bytes - space.available_bytes + (256 << 10)));
