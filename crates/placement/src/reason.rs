@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use holdfast_model::{NodeId, ReplicaId};
 
+/// The end of the sentence for [`Reason::Stalled`].
+const STALLED_REMEDY: &str =
+    "no other node can take its replica: free disk space on it, or add a node";
+
 /// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
@@ -88,8 +92,7 @@ impl fmt::Display for Reason {
                 return write!(f, "node {node} has no room for the range");
             }
             Self::Stalled(NodeId(node)) => {
-                let problem = "has stopped replicating, and no other node can take its replica";
-                return write!(f, "node {node} {problem}: free disk space on it, or add a node");
+                return write!(f, "node {node} has stopped replicating, and {STALLED_REMEDY}");
             }
             Self::TargetIsBusy(NodeId(node)) => {
                 return write!(f, "node {node} receives other snapshots first");

@@ -77,7 +77,7 @@ impl Fault {
     }
 }
 
-/// What the nodes and clients have done since the fault began.
+/// The work that the nodes and clients have finished since the fault began.
 type Done = Arc<Mutex<BTreeSet<String>>>;
 
 fn call(time: Duration) -> Call {
