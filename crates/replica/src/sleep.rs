@@ -159,6 +159,11 @@ impl Sleep {
         }
     }
 
+    /// Returns the latest term in which this replica began a leadership transfer; 0 if none.
+    pub(crate) fn left_term(&self) -> Term {
+        Term(self.left_term.load(Ordering::Acquire))
+    }
+
     /// Notes that this leader hands over: it no longer keeps its followers from campaigning.
     pub(crate) fn leave(&self) {
         self.left_term.store(self.network.leadership.info().term.0, Ordering::Release);

@@ -138,6 +138,12 @@ impl Replica {
         }
     }
 
+    /// Returns the latest term in which this replica began to transfer its leadership; 0 if it has
+    /// not since it was opened.
+    pub fn last_transfer_term(&self) -> Term {
+        self.inner.sleep.left_term()
+    }
+
     /// Returns the progress of the snapshots that this replica is sending, by receiver.
     pub fn snapshots_sent(&self) -> BTreeMap<ReplicaId, SnapshotProgress> {
         self.inner.network.transfers.progress()
