@@ -1,7 +1,7 @@
 //! Histories of client calls, and the checkers that judge them.
 //!
 //! Owns: the records of requests and answers, the definition of "correct", as far as clients can
-//! see it.
+//! see it, and a model of a range's state machine.
 //! Must never know: who serves the calls, how a history came about.
 //! Invariants:
 //! * A checker that cannot decide says so, and a run without a decision has failed.
@@ -9,3 +9,6 @@
 
 pub mod check;
 pub mod history;
+pub mod liveness;
+pub mod names;
+pub mod replay;
