@@ -65,6 +65,17 @@ impl Brakes {
         self.state.lock().held_up
     }
 
+    /// Whether the process is paused.
+    pub(super) fn is_paused(&self) -> bool {
+        self.state.lock().is_paused
+    }
+
+    /// Whether the process is paused, or its disk is slow or hangs.
+    pub(super) fn are_applied(&self) -> bool {
+        let state = self.state.lock();
+        state.is_paused || state.slowness > 1 || state.stands_until > self.time.elapsed()
+    }
+
     /// Returns `Ready` unless the process is paused.
     pub(super) fn poll(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();

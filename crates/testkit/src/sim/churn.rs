@@ -1,18 +1,27 @@
 //! Keyspaces that are created and dropped under faults, and written to while they are dropped.
 //!
-//! Reports a violation if an administrative call that failed without effect did take effect.
+//! Reports a violation if an administrative call that failed without effect did take effect. In
+//! an audited run all keyspaces have the same name, and the requests that they serve are
+//! [recorded](holdfast_checkers::names), among them those of a client inside every node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use holdfast_checkers::names::{NameHistory, Served};
 use holdfast_client::{Client, Error, KeyspaceOptions};
+use holdfast_env::Clock;
 use holdfast_env::sim::Random;
-use holdfast_runtime::sleep;
+use holdfast_gateway::api::{Call, Get, Lock, LockAcquire, LockName, Write};
+use holdfast_gateway::auth::Identity;
+use holdfast_kv::command::Put;
+use holdfast_runtime::{Deadline, sleep};
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, Violation};
+use super::machine::Process;
+use super::options::Options;
 use super::trace::Trace;
 
 /// The machine that the client runs on.
@@ -35,6 +44,21 @@ const VALUE_BYTES: usize = 2 << 10;
 const DROPS_MAX: u32 = 100;
 /// Time after which a drop that failed must have shown its effect, if it was proposed anyway.
 const AFTERMATH: Duration = Duration::from_secs(3);
+/// The name of all keyspaces in an audited run.
+const REUSED: &str = "guest";
+/// Pause between two requests of the client inside a node, and their deadline.
+const VISIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
+
+type Names = Arc<Mutex<NameHistory>>;
+
+/// The reuse of a name in an audited run.
+struct Reuse {
+    names: Names,
+    /// True time.
+    clock: Arc<dyn Clock>,
+    /// Whether a keyspace may have a single replica, which is only safe if no machine is lost.
+    may_be_single: bool,
+}
 
 /// A client that creates, fills and drops keyspaces.
 pub(super) struct Churn {
@@ -43,14 +67,27 @@ pub(super) struct Churn {
 }
 
 impl Churn {
-    /// Starts the client.
-    pub(super) fn begin(cluster: &mut Cluster, seed: u64, trace: &Trace) -> Self {
+    /// Starts the client; with `names`, it reuses one name and records its history there.
+    pub(super) fn begin(
+        cluster: &mut Cluster,
+        seed: u64,
+        options: &Options,
+        names: Option<Names>,
+        trace: &Trace,
+    ) -> Self {
+        let has_damage = options.faults.iter().any(|kind| kind.is_destructive());
+        let may_be_single = options.spares == 0 && !has_damage;
+        let reuse = names.map(|names| Reuse {
+            names,
+            clock: Arc::new(cluster.true_clock()),
+            may_be_single,
+        });
         let (is_over, end) = (Arc::<AtomicBool>::default(), Arc::default());
         let (told, trace): (Arc<Mutex<_>>, _) = (Arc::clone(&end), trace.clone());
         let ends = is_over.clone();
         cluster.run_client(NAME, DEADLINE, move |client| async move {
             let mut random = Random::new(seed ^ 0xc0_11ec);
-            let outcome = come_and_go(&client, &mut random, &ends, &trace).await;
+            let outcome = come_and_go(&client, &mut random, reuse.as_ref(), &ends, &trace).await;
             *told.lock() = Some(outcome);
         });
         Self { is_over, end }
@@ -71,31 +108,84 @@ impl Churn {
     }
 }
 
+/// Keeps reading, writing and locking in the keyspace of the reused name, through one node.
+pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names) {
+    let gateway = process.node.gateway();
+    for (number, what) in (0u64..).zip(["get", "put", "lock"].into_iter().cycle()) {
+        sleep(VISIT.0).await;
+        process.brakes.pass().await;
+        let call = clock.monotonic();
+        let deadline = Deadline::after(VISIT.1);
+        let context = Call { identity: Identity::system(), deadline, direct: false };
+        let keyspace = REUSED.to_owned();
+        let key = format!("visit/{}", number % 4).into();
+        let header = match what {
+            "get" => {
+                let get = Get { keyspace, key, ..Get::default() };
+                gateway.get(&context, get).await.map(|answer| answer.header)
+            }
+            "put" => {
+                let operation = Put { key, ..Put::default() }.into();
+                let write = Write { keyspace, operation, session: None };
+                gateway.write(&context, write).await.map(|answer| answer.header)
+            }
+            _ => {
+                let lock = LockName { keyspace, name: key, owner: process.name.clone().into() };
+                let acquire = LockAcquire { lock, ttl_ms: 1_000, wait: false, value: "".into() };
+                gateway.acquire(&context, acquire).await.map(|answer| answer.header)
+            }
+        };
+        let back = clock.monotonic();
+        let served = header.map(|header| Served { what, range: header.range.0, call, back });
+        names.lock().served.extend(served);
+    }
+}
+
+/// Runs a creation or a drop, and records it if it succeeds.
+async fn change<T>(
+    reuse: Option<&Reuse>,
+    request: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let Some(Reuse { names, clock, .. }) = reuse else { return request.await };
+    let call = clock.monotonic();
+    request.await.inspect(|_| names.lock().changes.push((call, clock.monotonic())))
+}
+
 async fn come_and_go(
     client: &Client,
     random: &mut Random,
+    reuse: Option<&Reuse>,
     is_over: &AtomicBool,
     trace: &Trace,
 ) -> Result<u32, String> {
     let mut count = 0;
+    // After an unknown outcome the keyspace may disappear at any time.
+    let mut may_go = false;
     while !is_over.load(Ordering::Relaxed) && count < KEYSPACES_MAX {
-        let name = format!("guest-{count}");
+        let name = reuse.map_or_else(|| format!("guest-{count}"), |_| REUSED.to_owned());
         count += 1;
-        let options =
-            KeyspaceOptions { ranges: 1 << random.below(2), ..KeyspaceOptions::default() };
-        let created = client.cluster().create_keyspace_with(&name, options).await;
+        let is_single = reuse.is_some_and(|reuse| reuse.may_be_single && random.chance(50));
+        let options = KeyspaceOptions {
+            ranges: 1 << random.below(2),
+            replication_factor: is_single.into(),
+            ..KeyspaceOptions::default()
+        };
+        let created = change(reuse, client.cluster().create_keyspace_with(&name, options)).await;
+        may_go = reuse.is_some() && (may_go || created.is_err());
         trace.say(NAME, format_args!("create {name}: {:?}", created.as_ref().err()));
         let life = Duration::from_millis(random.below(LIFE_MAX_MS));
         let is_dropped = AtomicBool::new(false);
-        let fill = join_all((0..WRITERS).map(|writer| fill(client, &name, writer, &is_dropped)));
+        let writers = if reuse.is_some() { 1 } else { WRITERS };
+        let fill = join_all((0..writers).map(|writer| fill(client, &name, writer, &is_dropped)));
         let drop = async {
             sleep(life).await;
-            let dropped = drop_for_good(client, &name, trace).await;
+            let dropped = drop_for_good(client, &name, (reuse, &mut may_go), trace).await;
             is_dropped.store(true, Ordering::Relaxed);
             dropped
         };
         join(drop, fill).await.0?;
-        sleep(Duration::from_millis(random.below(PAUSE_MAX_MS))).await;
+        let pause_max_ms = if reuse.is_some() { LIFE_MAX_MS / 4 } else { PAUSE_MAX_MS };
+        sleep(Duration::from_millis(random.below(pause_max_ms))).await;
     }
     Ok(count)
 }
@@ -115,18 +205,21 @@ async fn fill(client: &Client, name: &str, writer: u64, is_dropped: &AtomicBool)
 }
 
 /// Drops a keyspace, and retries until it is gone.
-async fn drop_for_good(client: &Client, name: &str, trace: &Trace) -> Result<(), String> {
-    // After an unknown outcome the keyspace may disappear at any time.
-    let mut may_go = false;
+async fn drop_for_good(
+    client: &Client,
+    name: &str,
+    (reuse, may_go): (Option<&Reuse>, &mut bool),
+    trace: &Trace,
+) -> Result<(), String> {
     for _ in 0..DROPS_MAX {
-        let dropped = client.cluster().drop_keyspace(name).await;
+        let dropped = change(reuse, client.cluster().drop_keyspace(name)).await;
         trace.say(NAME, format_args!("drop {name}: {:?}", dropped.as_ref().err()));
         let error = match dropped {
             Ok(()) | Err(Error::UnknownKeyspace(_)) => return Ok(()),
             Err(error) => error,
         };
-        may_go |= error.is_unknown();
-        if may_go {
+        *may_go |= error.is_unknown();
+        if *may_go {
             continue;
         }
         sleep(AFTERMATH).await;

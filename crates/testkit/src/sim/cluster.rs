@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_checkers::liveness::Faults;
 use holdfast_client::{Client, Environment};
 use holdfast_env::buggify::{self, Installed};
 use holdfast_env::sim::{Random, SimClock, SimDisk, SimEntropy, SimTime};
@@ -399,6 +400,18 @@ impl Cluster {
     /// Whether the node of a machine may end by itself.
     pub fn is_excused(&self, machine: usize) -> bool {
         self.excused.contains(&machine)
+    }
+
+    /// Returns the faults that machines and the links between them have now.
+    pub(super) fn faults(&self) -> Faults {
+        let is_faulty = |machine: &usize| {
+            !matches!(self.state(*machine), MachineState::Up | MachineState::Absent)
+                || self.is_excused(*machine)
+                || self.brakes(*machine).are_applied()
+        };
+        let links = self.links.keys().filter(|(_, higher)| *higher < self.nodes());
+        let nodes = (0..self.nodes()).filter(is_faulty).collect();
+        Faults { nodes, links: links.copied().collect() }
     }
 
     /// Returns a clock that shows true time.

@@ -86,6 +86,8 @@ pub(super) struct Load {
     at_watch: Arc<AtomicUsize>,
     /// The first call that exceeded its deadline.
     late: Late,
+    /// Whether the last client has no sessions.
+    has_sessionless: bool,
 }
 
 type Late = Arc<Mutex<Option<String>>>;
@@ -115,7 +117,8 @@ impl Load {
         let workload = Workload::new(plan, Arc::new(NoClient), recorder.clone());
         let (at_work, at_watch) = (Arc::default(), Arc::default());
         let late = Late::default();
-        Self { workload, recorder, trace: trace.clone(), at_work, at_watch, late }
+        let has_sessionless = options.is_audited && Random::new(seed ^ 0x5e55).chance(50);
+        Self { workload, recorder, trace: trace.clone(), at_work, at_watch, late, has_sessionless }
     }
 
     pub(super) fn recorder(&self) -> &Recorder {
@@ -138,7 +141,13 @@ impl Load {
             let at_watch = self.at_watch.clone();
             at_work.fetch_add(1, Ordering::Relaxed);
             at_watch.fetch_add(1, Ordering::Relaxed);
+            let is_sessionless = self.has_sessionless && number + 1 == clients;
+            let sessionless = is_sessionless.then(|| cluster.client_parts());
             cluster.run_client(&name, DEADLINE, move |client| async move {
+                let client = sessionless.map_or(client, |(environment, addresses)| {
+                    let client = Client::builder(addresses).environment(environment);
+                    client.deadline(DEADLINE).sessions(false).build().expect("these are valid")
+                });
                 let workload = workload.through(traced_kv(client, traced, Some(impatient)));
                 let part = number as u32;
                 let parts = clients as u32;

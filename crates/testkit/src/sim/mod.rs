@@ -31,6 +31,8 @@ mod image;
 mod invariants;
 mod joint;
 mod leases;
+mod ledgers;
+mod liveness;
 mod load;
 mod machine;
 mod members;

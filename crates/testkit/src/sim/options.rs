@@ -103,6 +103,9 @@ pub struct Options {
     pub disk_latency_max: Duration,
     /// Whether keyspaces are created and dropped during the run.
     pub has_churn: bool,
+    /// Whether the logs of some ranges are replayed in a model, liveness is checked, keyspace names
+    /// are reused, and some clients have no sessions.
+    pub is_audited: bool,
     /// Whether clients hold offices and leases during the run.
     pub has_offices: bool,
     /// Whether clients use the etcd API during the run, besides the native one.
@@ -359,6 +362,7 @@ impl Options {
             disk_latency_max: Duration::from_millis(1 + random.below(8)),
             disk_bytes_per_second: DISK_BYTES_PER_SECOND,
             has_churn: false,
+            is_audited: false,
             has_offices: false,
             has_etcd: false,
             copies_on_write: false,

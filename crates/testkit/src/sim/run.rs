@@ -12,6 +12,7 @@ use super::cluster::{Cluster, Violation};
 use super::etcd::Etcd;
 use super::faults::FaultKind;
 use super::invariants::Invariants;
+use super::ledgers::Ledgers;
 use super::load::{KEYSPACE, Load, Outcomes};
 use super::machine::MachineState;
 use super::nemesis::Nemesis;
@@ -91,6 +92,7 @@ struct Storm {
     trace: Trace,
     nemesis: Nemesis,
     invariants: Invariants,
+    ledgers: Option<Ledgers>,
     history: History,
     verdicts: check::Report,
 }
@@ -108,6 +110,7 @@ impl Storm {
             options,
             trace: Trace::default(),
             invariants: Invariants::default(),
+            ledgers: None,
             history: History::default(),
             verdicts: check::Report::default(),
         }
@@ -154,6 +157,8 @@ impl Storm {
 
     fn play(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         self.trace.say("", format_args!("seed {}: {:?}", self.seed, self.options));
+        let is_audited = self.options.is_audited;
+        self.ledgers = is_audited.then(|| Ledgers::install(cluster, self.seed, &self.options));
         let has_turnover = self.options.spares > 0;
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
@@ -164,9 +169,12 @@ impl Storm {
         found(cluster, &self.trace, self.options.ranges)?;
         super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
+        self.ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.begin(cluster))?;
         load.begin(cluster, self.options.clients);
         let has_churn = self.options.has_churn;
-        let churn = has_churn.then(|| Churn::begin(cluster, self.seed, &self.trace));
+        let names = self.ledgers.as_ref().map(|ledgers| ledgers.names.clone());
+        let churn =
+            has_churn.then(|| Churn::begin(cluster, self.seed, &self.options, names, &self.trace));
         let has_offices = self.options.has_offices;
         let offices =
             has_offices.then(|| Offices::begin(cluster, self.seed, &self.options, &self.trace));
@@ -201,7 +209,7 @@ impl Storm {
         (load, churn, offices, etcd): (&Load, Option<&Churn>, Option<&Offices>, Option<&Etcd>),
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
-        let Self { nemesis, invariants, options, seed, .. } = self;
+        let Self { nemesis, invariants, ledgers, options, seed, .. } = self;
         if let Some(kill) = options.kill_in_move {
             kill.play(cluster, invariants, *seed)?;
         } else if options.faults.is_empty() {
@@ -213,6 +221,7 @@ impl Storm {
                     turnover.look(cluster, nemesis, invariants)?;
                 }
                 let cluster = &*cluster;
+                ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.look(cluster))?;
                 invariants.look(cluster, |machine| {
                     nemesis.is_suspect(machine) || cluster.is_excused(machine)
                 })
@@ -224,6 +233,7 @@ impl Storm {
             turnover.finish(cluster, &mut self.invariants)?;
         }
         load.finish(cluster, HEALING_MAX)?;
+        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.finish(cluster))?;
         churn.map_or(Ok(()), |churn| churn.finish(cluster, 2 * HEALING_MAX))?;
         offices.map_or(Ok(()), |offices| offices.finish(cluster, 4 * HEALING_MAX))?;
         etcd.map_or(Ok(()), |etcd| etcd.finish(cluster, 4 * HEALING_MAX))?;
@@ -231,6 +241,7 @@ impl Storm {
         let out = self.out(cluster);
         super::remains::settle(cluster, &out)?;
         self.compare(cluster, load)?;
+        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.judge(cluster, &self.options))?;
         // A damaged replica on a node that answers keeps its range awake.
         if self.options.must_rest && !out.contains(&true) {
             super::idle::rest(cluster, !self.options.check_interval.is_zero())?;

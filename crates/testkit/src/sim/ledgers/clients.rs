@@ -1,0 +1,334 @@
+//! The clients of the recorded ranges that run inside one node, for as long as its process lives.
+//!
+//! Each range has a writer, which is active while this node's replica believes that it leads, a
+//! reader of this node's replica, and perhaps a watcher. No request is routed to another node.
+
+use std::ops::Bound::Unbounded;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join3;
+use holdfast_checkers::replay::{
+    Fate, Freshness, Logged, Proposal, Read, Renewal, Sample, Shown, Watch,
+};
+use holdfast_env::Clock;
+use holdfast_env::sim::Random;
+use holdfast_gateway::api::{Call, Get, Lock, Point, ReadLevel, ReadOptions};
+use holdfast_gateway::auth::Identity;
+use holdfast_kv::{At, Envelope, EventKind};
+use holdfast_model::{LeaseId, RangeId, Revision};
+use holdfast_node::Node;
+use holdfast_replica::{Hosted, ProposeError, Replica, WatchError, WatchFilter, WatchItem};
+use holdfast_runtime::{Deadline, sleep, timeout};
+use parking_lot::Mutex;
+use prost::Message;
+
+use super::super::machine::Process;
+use super::mix::{self, LOCKS, Write, key, pick, recent};
+use super::{Range, Shared};
+
+/// Deadline of a request.
+const REQUEST_MAX: Duration = Duration::from_millis(1_500);
+/// Interval at which committed entries are recorded.
+const RECORD_EVERY: Duration = Duration::from_millis(20);
+/// Percentage of these times at which a replica's state is sampled, and the keys of a sample.
+const SAMPLE: (u8, usize) = (5, 16);
+/// Longest time for which a client waits before its first request, in milliseconds.
+const DELAY_MAX_MS: u64 = 8_000;
+/// The bounds of follower reads, in milliseconds.
+const STALENESS_MS: [u64; 3] = [100, 600, 2_000];
+/// Time after which a watch without events is asked for its progress.
+const PROGRESS_AFTER: Duration = Duration::from_millis(200);
+/// The first byte of an entry that changes the members of a range.
+const MEMBERSHIP_TAG: u8 = 0;
+
+impl Range {
+    fn hosted(&self, node: &Node) -> Option<Arc<Hosted>> {
+        let range = node.map().peek().lookup(&self.keyspace, 0).ok()?.id;
+        node.registry().hosted().get(&range).cloned()
+    }
+
+    /// Records the entries that the replica on `node` has applied, if its log still has them.
+    pub(super) fn record_log(&mut self, node: &Node, seen: Duration) {
+        let Some(hosted) = self.hosted(node) else { return };
+        let next = self.ledger.log.last_key_value().map_or(1, |(index, _)| index + 1);
+        let applied = hosted.replica.reader().point().index.0;
+        if applied < next {
+            return;
+        }
+        let entries = hosted.journal.read(hosted.group, next..applied + 1, u64::MAX);
+        for entry in entries.unwrap_or_default() {
+            let envelope = match entry.payload.first() {
+                None | Some(&MEMBERSHIP_TAG) => Envelope::default(),
+                Some(_) => Envelope::decode(entry.payload).expect("an applied entry is valid"),
+            };
+            let logged = Logged { term: entry.position.term, seen, envelope };
+            self.ledger.log.insert(entry.position.index, logged);
+        }
+    }
+
+    /// Records some keys and all locks as the replica on `node` has them, unless it is damaged.
+    pub(super) fn sample(&mut self, node: &Node, keys: impl Iterator<Item = u64>) -> Option<()> {
+        let hosted = self.hosted(node)?;
+        let reader = hosted.replica.reader();
+        let point = reader.point();
+        let entry = |key: Bytes| Some((key.clone(), reader.get(&key, At::Current).ok()?));
+        let lock = |name: Bytes| Some((name.clone(), reader.lock(&name).ok()?));
+        self.ledger.samples.push(Sample {
+            node: node.gateway().node().0,
+            index: point.index.0,
+            revision: point.revision.0,
+            keys: keys.map(key).map(entry).collect::<Option<_>>()?,
+            locks: LOCKS.into_iter().map(Bytes::from).map(lock).collect::<Option<_>>()?,
+        });
+        Some(())
+    }
+}
+
+/// The clients inside one node.
+pub(super) struct Clients {
+    pub(super) process: Process,
+    /// True time.
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) shared: Arc<Mutex<Shared>>,
+}
+
+impl Clients {
+    /// Records logs and samples states until the clients are to stop.
+    pub(super) async fn record_logs(&self) {
+        let node = &self.process.node;
+        while !self.shared.lock().is_over {
+            sleep(RECORD_EVERY).await;
+            let Shared { ranges, random, .. } = &mut *self.shared.lock();
+            for range in ranges {
+                range.record_log(node, self.clock.monotonic());
+                if random.chance(SAMPLE.0) {
+                    let keys = range.mix.keys;
+                    range.sample(node, (0..keys).take(SAMPLE.1).map(|_| random.below(keys)));
+                }
+            }
+        }
+    }
+
+    /// Runs the clients of a range forever.
+    pub(super) async fn run(&self, range: usize) {
+        join3(self.write(range), self.read(range), self.watch(range)).await;
+    }
+
+    fn with<T>(&self, range: usize, act: impl FnOnce(&mut Range, &mut Random) -> T) -> T {
+        let Shared { ranges, random, .. } = &mut *self.shared.lock();
+        act(&mut ranges[range], random)
+    }
+
+    /// Returns true time once the process is not paused.
+    async fn now(&self) -> Duration {
+        self.process.brakes.pass().await;
+        self.clock.monotonic()
+    }
+
+    /// Pauses, also through a quiet phase, and returns this node's replica once there is one.
+    async fn turn(&self, range: usize) -> Replica {
+        loop {
+            let pause_ms = self.with(range, |range, random| random.below(range.mix.pause_max_ms));
+            sleep(Duration::from_millis(1 + pause_ms)).await;
+            let now = self.now().await;
+            let is_closing = self.shared.lock().is_closing;
+            let hosted = self.with(range, |range, _| {
+                let is_busy = is_closing || range.mix.is_busy(now);
+                is_busy.then(|| range.hosted(&self.process.node))?
+            });
+            if let Some(hosted) = hosted {
+                return hosted.replica.clone();
+            }
+        }
+    }
+
+    async fn write(&self, range: usize) {
+        let mut read_in = None;
+        loop {
+            let replica = self.turn(range).await;
+            if !replica.is_leader() {
+                continue;
+            }
+            // A write would hide what a new leader shows before its first one.
+            let term = Some(replica.leader().term);
+            if read_in != term {
+                read_in = self.read_once(range, mix::Read::Linearizable).await.and(term);
+                continue;
+            }
+            match self.with(range, |range, random| pick(random, &range.mix.writes)) {
+                Write::Renew => self.renew(range, &replica).await,
+                kind => self.propose(range, &replica, kind).await,
+            }
+        }
+    }
+
+    async fn propose(&self, range: usize, replica: &Replica, kind: Write) {
+        let call = self.now().await;
+        let (number, command) = self.with(range, |Range { mix, ledger, .. }, random| {
+            let command = mix.command(kind, random);
+            ledger.proposals.push(Proposal { command: command.clone(), call, fate: Fate::Unknown });
+            (ledger.proposals.len() - 1, command)
+        });
+        let response = replica.propose(&command, Deadline::after(REQUEST_MAX)).await;
+        let back = self.now().await;
+        self.with(range, |range, _| {
+            range.record_log(&self.process.node, back);
+            range.ledger.proposals[number].fate = match response {
+                Ok(committed) => {
+                    let (index, revision) = (committed.point.index.0, committed.point.revision.0);
+                    range.mix.note(&command, &committed.outcomes, revision);
+                    Fate::Applied { back, index, revision, outcomes: committed.outcomes }
+                }
+                Err(ProposeError::Unknown(_)) => Fate::Unknown,
+                Err(_) => Fate::Failed,
+            };
+        });
+    }
+
+    /// Renews a lease, sometimes again a moment later.
+    async fn renew(&self, range: usize, replica: &Replica) {
+        let (lease, again_ms) =
+            self.with(range, |r, random| (r.mix.lease(random), random.below(300)));
+        for pause_ms in [0, again_ms].into_iter().filter(|pause_ms| *pause_ms < 150) {
+            sleep(Duration::from_millis(pause_ms)).await;
+            let call = self.now().await;
+            let renewed = replica.renew(vec![LeaseId(lease)], Deadline::after(REQUEST_MAX)).await;
+            let Ok(renewed) = renewed else { return };
+            let left_ms = renewed.renewals[0].expires_at_ms.saturating_sub(renewed.point.clock_ms);
+            let renewal = Renewal { lease, call, left: Duration::from_millis(left_ms) };
+            self.with(range, |range, _| range.ledger.renewals.push(renewal));
+        }
+    }
+
+    async fn read(&self, range: usize) {
+        // A replica that has served no read yet knows less about its own staleness.
+        let delay_ms = self.with(range, |_, random| random.below(2 * DELAY_MAX_MS));
+        sleep(Duration::from_millis(delay_ms.saturating_sub(DELAY_MAX_MS))).await;
+        loop {
+            self.turn(range).await;
+            let kind = self.with(range, |range, random| pick(random, range.mix.reads));
+            self.read_once(range, kind).await;
+        }
+    }
+
+    async fn read_once(&self, range: usize, kind: mix::Read) -> Option<()> {
+        let call = self.now().await;
+        let get = self.with(range, |range, random| request(range, kind, random));
+        let Get { keyspace, key, read: options, revision } = get.clone();
+        let gateway = self.process.node.gateway();
+        let deadline = Deadline::after(REQUEST_MAX);
+        let context = Call { identity: Identity::system(), deadline, direct: true };
+        let (header, shown, now_ms, staleness) = if kind == mix::Read::Lock {
+            let name = self.with(range, |_, random| Bytes::from(pick(random, &LOCKS)));
+            let lock = gateway.inspect(&context, &keyspace, name, options.clone()).await.ok()?;
+            (lock.header, Shown::Lock(lock.value), None, None)
+        } else {
+            let answer = gateway.get(&context, get).await.ok()?;
+            let shown = match revision.0 {
+                0 => Shown::Key(key, answer.value.entry),
+                revision => Shown::Past(key, revision, answer.value.entry),
+            };
+            (answer.header, shown, Some(answer.value.now_ms), answer.value.staleness)
+        };
+        let freshness = match options.level {
+            ReadLevel::Linearizable => Freshness::Linearizable,
+            ReadLevel::Lease => Freshness::Lease,
+            ReadLevel::Follower => Freshness::Follower {
+                max: options.max_staleness,
+                bound: staleness.map_or(Duration::MAX, |staleness| staleness.bound),
+                is_clock_based: staleness.is_some_and(|staleness| staleness.clock_based),
+            },
+        };
+        let read = Read {
+            node: header.node.0,
+            call,
+            back: self.now().await,
+            freshness,
+            at_least: options.min_points.first().map_or(0, |(_, point)| point.revision.0),
+            revision: header.revision.0,
+            clock_ms: header.clock_ms,
+            term: header.term.0,
+            leader_now_ms: now_ms.filter(|_| header.leader == Some(header.node)),
+            shown,
+        };
+        self.with(range, |range, _| range.ledger.reads.push(read));
+        Some(())
+    }
+
+    /// Watches all keys from earlier revisions, one watch at a time, some of them slowly.
+    async fn watch(&self, range: usize) {
+        while self.with(range, |range, _| range.mix.has_watches) {
+            let replica = self.turn(range).await;
+            let (from, pause_ms, life_ms) = self.with(range, |range, random| {
+                let span = pick(random, &[10, 100, 10_000]).min(range.mix.revision + 1);
+                let from = recent(random, range.mix.revision, span);
+                (from, pick(random, &[0, 0, 20, 200]), pick(random, &[200, 200, 1_000, 6_000]))
+            });
+            let filter = WatchFilter::range(Unbounded, Unbounded);
+            let mut stream =
+                match replica.watch(WatchFilter { from: Some(Revision(from)), ..filter }) {
+                    Ok(stream) => stream,
+                    Err(error @ WatchError::TooMany { .. }) => {
+                        let text =
+                            format!("the only watch on {} is refused: {error}", self.process.name);
+                        self.shared.lock().violation.get_or_insert(text);
+                        return;
+                    }
+                    Err(_) => continue,
+                };
+            let number = self.with(range, |range, _| {
+                range.ledger.watches.push(Watch { from, ..Watch::default() });
+                range.ledger.watches.len() - 1
+            });
+            let end = Deadline::after(Duration::from_millis(life_ms));
+            while !end.has_passed() {
+                match timeout(PROGRESS_AFTER, stream.next()).await {
+                    Ok(None | Some(WatchItem::Canceled { .. })) => break,
+                    Ok(Some(item)) => {
+                        self.with(range, |r, _| note(&mut r.ledger.watches[number], item))
+                    }
+                    Err(_) => stream.request_progress(),
+                }
+                if pause_ms > 0 {
+                    sleep(Duration::from_millis(pause_ms)).await;
+                }
+            }
+        }
+    }
+}
+
+fn request(range: &Range, kind: mix::Read, random: &mut Random) -> Get {
+    let newest = range.mix.revision;
+    let mut read = ReadOptions { level: ReadLevel::Follower, ..ReadOptions::default() };
+    let mut revision = Revision(0);
+    match kind {
+        mix::Read::Linearizable | mix::Read::Lock => read.level = ReadLevel::Linearizable,
+        mix::Read::Lease => read.level = ReadLevel::Lease,
+        mix::Read::Follower => {}
+        mix::Read::Bounded => {
+            read.max_staleness = Some(Duration::from_millis(pick(random, &STALENESS_MS)));
+        }
+        mix::Read::AtLeast => {
+            read.min_points.push((RangeId(0), Point { revision: Revision(newest), clock_ms: 0 }));
+        }
+        mix::Read::Past => revision = Revision(recent(random, newest, 1 + newest / 2)),
+    }
+    Get { keyspace: range.keyspace.clone(), key: key(random.below(range.mix.keys)), read, revision }
+}
+
+fn note(watch: &mut Watch, item: WatchItem) {
+    match item {
+        WatchItem::Events(changes) => {
+            let revision = changes.revision.0;
+            watch.upto = watch.upto.max(revision);
+            watch.changes.extend(changes.events.into_iter().map(|event| {
+                let key = event.entry.key.clone();
+                (revision, key, Some(event.entry).filter(|_| event.kind == EventKind::Put))
+            }));
+        }
+        WatchItem::Progress(point) => watch.upto = watch.upto.max(point.revision.0),
+        WatchItem::Canceled { .. } => {}
+    }
+}

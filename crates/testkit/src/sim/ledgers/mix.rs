@@ -1,0 +1,267 @@
+//! The random requests of one recorded range.
+//!
+//! Requests need not make sense: they use leases that have expired, tokens that are stale and
+//! sessions that are closed, and they repeat earlier ones. The replay knows the right outcome.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_env::sim::Random;
+use holdfast_kv::command::{
+    Compact, Condition, Delete, Increment, LeaseGrant, LeaseRevoke, LockAcquire, LockKeepAlive,
+    LockRelease, Put, SessionClose, SessionOpen,
+};
+use holdfast_kv::{Command, LockStanding, Operation, Outcome};
+use holdfast_model::ClientId;
+
+/// The names of the locks.
+pub(super) const LOCKS: [&str; 2] = ["a", "b"];
+/// Their owners.
+const OWNERS: [&str; 3] = ["x", "y", "z"];
+/// TTLs in milliseconds, from the shortest one to 30 days.
+const TTLS_MS: [u64; 8] = [1_000, 1_000, 1_000, 1_000, 1_500, 3_000, 3_600_000, 2_592_000_000];
+/// Requests refer to this many of the most recent leases, sessions and tokens.
+const RECENT: u64 = 4;
+/// Operations of a session stay repeatable until this many later ones were sent.
+const REPEATABLE: u64 = 200;
+/// Shortest and longest quiet phase, in milliseconds.
+const QUIET_MS: (u64, u64) = (3_000, 10_000);
+
+/// A kind of write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Write {
+    Put,
+    Delete,
+    Increment,
+    Ttl,
+    Lease,
+    Renew,
+    Lock,
+    Session,
+    Compact,
+}
+
+/// A kind of read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Read {
+    Linearizable,
+    Lease,
+    Follower,
+    Bounded,
+    AtLeast,
+    Past,
+    Lock,
+}
+
+/// The narrow mixes of writes.
+const WRITES: [&[Write]; 7] = {
+    use Write::*;
+    [
+        &[Put],
+        &[Ttl, Delete],
+        &[Ttl, Put],
+        &[Lease, Renew, Renew],
+        &[Lock],
+        &[Session],
+        &[Put, Delete, Increment, Compact],
+    ]
+};
+/// The mixes of reads. Follower reads keep a range awake.
+const READS: [&[Read]; 6] = {
+    use Read::*;
+    [
+        &[Linearizable],
+        &[Lease],
+        &[Lease, Linearizable, Lock],
+        &[Bounded],
+        &[Follower, Bounded, AtLeast],
+        &[Linearizable, Lease, Follower, Bounded, AtLeast, Past, Lock],
+    ]
+};
+
+/// The settings of a range's clients, and what later requests may refer to.
+#[derive(Default)]
+pub(super) struct Mix {
+    pub(super) writes: Vec<Write>,
+    pub(super) reads: &'static [Read],
+    pub(super) keys: u64,
+    /// Longest pause between two requests of a client, in milliseconds.
+    pub(super) pause_max_ms: u64,
+    pub(super) history: Duration,
+    pub(super) has_watches: bool,
+    /// Maximum number of items in a command.
+    items_max: u64,
+    value_bytes: usize,
+    /// The lengths of the busy and the quiet phases in milliseconds, if there are any.
+    phases_ms: Option<(u64, u64)>,
+    /// The newest revision that was acknowledged.
+    pub(super) revision: u64,
+    /// The number of values, leases and sessions so far.
+    values: u64,
+    leases: u64,
+    sessions: u64,
+    tokens: Vec<LockKeepAlive>,
+    /// The commands that were sent in sessions.
+    sent: Vec<Command>,
+}
+
+impl fmt::Display for Mix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { writes, reads, keys, pause_max_ms, phases_ms, .. } = self;
+        write!(f, "{writes:?}, {reads:?}, {keys} keys, pause {pause_max_ms} ms, {phases_ms:?}")
+    }
+}
+
+pub(super) fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
+    all[random.below(all.len() as u64) as usize]
+}
+
+pub(super) fn key(number: u64) -> Bytes {
+    format!("k{number}").into()
+}
+
+/// Returns one of the last `span` numbers up to `newest`, but not 0.
+pub(super) fn recent(random: &mut Random, newest: u64, span: u64) -> u64 {
+    newest.saturating_sub(random.below(span)).max(1)
+}
+
+impl Mix {
+    /// Draws a broad or a narrow mix; a slow one if the run is long.
+    pub(super) fn draw(random: &mut Random, is_broad: bool, is_long: bool) -> Self {
+        let mixes = if is_broad { 2 + random.below(8) } else { 1 };
+        let keys = if is_broad { pick(random, &[4, 100, 1_000]) } else { pick(random, &[1, 1, 3]) };
+        let quiet_ms = QUIET_MS.0 + random.below(QUIET_MS.1 - QUIET_MS.0);
+        let phases_ms = (200 + random.below(2_000), quiet_ms);
+        Self {
+            writes: (0..mixes).flat_map(|_| pick(random, &WRITES)).copied().collect(),
+            reads: if is_broad { READS[READS.len() - 1] } else { pick(random, &READS) },
+            keys,
+            pause_max_ms: if is_long { 1_000 } else { pick(random, &[40, 100, 300]) },
+            history: Duration::from_secs(pick(random, &[1, 2, 600])),
+            has_watches: is_broad,
+            items_max: 1 + keys / 25,
+            value_bytes: pick(random, &[8, 200, 600]),
+            phases_ms: random.chance(if is_broad { 10 } else { 40 }).then_some(phases_ms),
+            ..Self::default()
+        }
+    }
+
+    /// Whether `now` is outside the quiet phases.
+    pub(super) fn is_busy(&self, now: Duration) -> bool {
+        let now_ms = now.as_millis() as u64;
+        self.phases_ms.is_none_or(|(busy_ms, quiet_ms)| now_ms % (busy_ms + quiet_ms) < busy_ms)
+    }
+
+    /// Returns the id of a recent lease.
+    pub(super) fn lease(&self, random: &mut Random) -> u64 {
+        recent(random, self.leases, RECENT)
+    }
+
+    /// Returns the next command of a kind.
+    pub(super) fn command(&mut self, kind: Write, random: &mut Random) -> Command {
+        match kind {
+            Write::Lease | Write::Renew => Command::single(self.about_lease(random)),
+            Write::Lock => Command::single(self.about_lock(random)),
+            Write::Session => self.about_session(random),
+            Write::Compact if random.chance(20) => {
+                Command::single(Compact { revision: recent(random, self.revision + 1, 50) })
+            }
+            _ => {
+                let items = 0..=random.below(self.items_max);
+                Command::batch(items.map(|_| self.about_key(kind, true, random)))
+            }
+        }
+    }
+
+    /// Notes the response to a command.
+    pub(super) fn note(&mut self, command: &Command, outcomes: &[Outcome], revision: u64) {
+        self.revision = self.revision.max(revision);
+        if let [Outcome::Lock(lock)] = outcomes
+            && let LockStanding::Held { token } = lock.standing
+            && let Some(Operation::LockAcquire(acquire)) = &command.items[0].operation
+            && self.tokens.last().is_none_or(|last| last.token != token.0)
+        {
+            let LockAcquire { name, owner, .. } = acquire.clone();
+            self.tokens.push(LockKeepAlive { name, owner, token: token.0 });
+        }
+    }
+
+    fn put(&mut self, random: &mut Random) -> Put {
+        self.values += 1;
+        let value = format!("{:0>1$}", self.values, self.value_bytes.min(18)).into_bytes();
+        let padding = if random.chance(50) { self.value_bytes } else { 0 };
+        let value = [value, vec![b'.'; padding]].concat().into();
+        Put { key: key(random.below(self.keys)), value, ..Put::default() }
+    }
+
+    /// Returns an operation on a key. Only one that `may_read` depends on the previous entry.
+    fn about_key(&mut self, kind: Write, may_read: bool, random: &mut Random) -> Operation {
+        let condition = match random.below(10) {
+            0 if may_read => Some(Condition::IfAbsent(())),
+            1 if may_read => Some(Condition::IfRevision(recent(random, self.revision, RECENT))),
+            _ => None,
+        };
+        let return_previous = may_read && random.chance(30);
+        let ttl_ms = if kind == Write::Ttl { pick(random, &TTLS_MS) } else { 0 };
+        let key = key(random.below(self.keys));
+        match kind {
+            Write::Delete => Delete { key, return_previous, condition }.into(),
+            Write::Increment => Increment { key, delta: 1, ttl_ms }.into(),
+            _ => Put { ttl_ms, return_previous, condition, ..self.put(random) }.into(),
+        }
+    }
+
+    fn about_lease(&mut self, random: &mut Random) -> Operation {
+        match random.below(10) {
+            0 => LeaseRevoke { id: self.lease(random) }.into(),
+            1..5 => Put { lease: self.lease(random), ..self.put(random) }.into(),
+            _ => {
+                self.leases += 1;
+                LeaseGrant { id: self.leases, ttl_ms: pick(random, &TTLS_MS) }.into()
+            }
+        }
+    }
+
+    fn about_lock(&self, random: &mut Random) -> Operation {
+        let name = Bytes::from(pick(random, &LOCKS));
+        let owner = Bytes::from(pick(random, &OWNERS));
+        let known = recent(random, self.tokens.len() as u64, 2 * RECENT) as usize - 1;
+        match (random.below(10), self.tokens.get(known).cloned()) {
+            (0..2, Some(keep_alive)) => keep_alive.into(),
+            (2..5, Some(LockKeepAlive { name, owner, token })) => {
+                LockRelease { name, owner, token, queue_only: false }.into()
+            }
+            (5, _) => LockRelease { name, owner, token: 0, queue_only: random.chance(50) }.into(),
+            _ => {
+                let ttl_ms = pick(random, &TTLS_MS);
+                let wait = random.chance(70);
+                LockAcquire { name, owner, ttl_ms, wait, ..LockAcquire::default() }.into()
+            }
+        }
+    }
+
+    fn about_session(&mut self, random: &mut Random) -> Command {
+        let turn = random.below(20);
+        self.sessions += u64::from(turn == 0);
+        let number = if turn == 0 { self.sessions } else { recent(random, self.sessions, RECENT) };
+        let id = ClientId(number.into());
+        let client = Bytes::copy_from_slice(&id.to_bytes());
+        let seq = self.sent.len() as u64 + 1;
+        match turn {
+            0..4 => Command::single(SessionOpen { client }),
+            4 if random.chance(50) => Command::single(SessionClose { client }),
+            4..12 if seq > 1 => {
+                let span = pick(random, &[RECENT, 2 * REPEATABLE]).min(seq - 1);
+                self.sent[recent(random, seq - 1, span) as usize - 1].clone()
+            }
+            _ => {
+                let kind = pick(random, &[Write::Put, Write::Delete, Write::Increment]);
+                let command = Command::single(self.about_key(kind, false, random));
+                let command = command.in_session(id, seq.saturating_sub(REPEATABLE), seq);
+                self.sent.push(command.clone());
+                command
+            }
+        }
+    }
+}

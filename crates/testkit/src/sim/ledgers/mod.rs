@@ -1,0 +1,218 @@
+//! Ranges whose committed logs are recorded and [replayed](holdfast_checkers::replay).
+//!
+//! Each has a keyspace of its own and a random [mix](mix::Mix) of requests: the first one a broad
+//! mix, the others narrow ones, since some bugs show only if nothing else happens in the range.
+//! Their clients run [inside every node](clients), so a node is asked even while it is cut off, or
+//! does not know yet that it was deposed.
+
+mod clients;
+mod mix;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{join, join_all};
+use holdfast_checkers::names::NameHistory;
+use holdfast_checkers::replay::{Clocks, Fate, Ledger};
+use holdfast_client::{Client, Error, History, KeyspaceOptions};
+use holdfast_env::Clock;
+use holdfast_env::sim::Random;
+use holdfast_runtime::sleep;
+use parking_lot::Mutex;
+
+use super::cluster::{Cluster, Violation};
+use super::faults::FaultKind;
+use super::liveness::Liveness;
+use super::machine::{Companion, Process};
+use super::options::Options;
+use super::run::HEALING_MAX;
+use crate::check::{Finding, Verdict};
+use clients::Clients;
+use mix::Mix;
+
+/// Number of recorded ranges.
+const RANGES: usize = 3;
+/// Deadline of the requests that create their keyspaces.
+const DEADLINE: Duration = Duration::from_secs(4);
+/// Pause between two attempts to create a keyspace.
+const CREATE_PAUSE: Duration = Duration::from_millis(200);
+/// A wall clock that is further than this from true time counts as wrong: half the greatest offset
+/// between clocks that agree.
+const WALL_ERROR_MAX: Duration = Duration::from_millis(250);
+/// Clock drift in thousandths, in runs that have it.
+const DRIFT_PERMILLE: u32 = 100;
+
+/// A recorded range.
+struct Range {
+    keyspace: String,
+    mix: Mix,
+    ledger: Ledger,
+}
+
+/// The state that the clients of all nodes share.
+struct Shared {
+    ranges: Vec<Range>,
+    random: Random,
+    clocks: Clocks,
+    /// The first violation that a client noticed by itself.
+    violation: Option<String>,
+    /// Whether quiet phases are over.
+    is_closing: bool,
+    is_over: bool,
+}
+
+/// The recorded ranges of a run, and the other checks that need clients inside the nodes.
+pub(super) struct Ledgers {
+    // Shared between the tasks of all machines, which never run at the same time.
+    shared: Arc<Mutex<Shared>>,
+    /// The history of the keyspace name that [`churn`](super::churn) uses.
+    pub(super) names: Arc<Mutex<NameHistory>>,
+    liveness: Liveness,
+    /// The machines whose wall clock has been wrong.
+    wrong_walls: BTreeSet<usize>,
+}
+
+impl Ledgers {
+    /// Installs the clients. No node may be up yet.
+    pub(super) fn install(cluster: &Cluster, seed: u64, options: &Options) -> Self {
+        let mut random = Random::new(seed ^ 0x1ed6_e125);
+        let range = |number| {
+            let mix = Mix::draw(&mut random, number == 0, options.is_enduring);
+            let ledger = Ledger { history: mix.history, ..Ledger::default() };
+            Range { keyspace: format!("ledger-{number}"), mix, ledger }
+        };
+        let ranges = (0..RANGES).map(range).collect();
+        let drifts = options.faults.contains(&FaultKind::ClockRate);
+        let clocks = Clocks {
+            may_stop: !options.trusts_clocks(),
+            drift_permille: if drifts { DRIFT_PERMILLE } else { 0 },
+            precision: 2 * options.tick + Duration::from_millis(2),
+            commit: 2 * (options.network_latency_max + options.disk_latency_max + options.tick),
+            ..Clocks::default()
+        };
+        let shared =
+            Shared { ranges, random, clocks, violation: None, is_closing: false, is_over: false };
+        let ledgers = Self {
+            shared: Arc::new(Mutex::new(shared)),
+            names: Arc::default(),
+            liveness: Liveness::new(options),
+            wrong_walls: BTreeSet::new(),
+        };
+        cluster.set_companion(&ledgers.companion(cluster, options.has_churn));
+        ledgers
+    }
+
+    fn companion(&self, cluster: &Cluster, has_churn: bool) -> Companion {
+        let clock: Arc<dyn Clock> = Arc::new(cluster.true_clock());
+        let shared = self.shared.clone();
+        let names = self.names.clone();
+        let probes = self.liveness.probes();
+        Arc::new(move |process: Process| {
+            let clients = Clients { process, clock: clock.clone(), shared: shared.clone() };
+            let names = names.clone();
+            let probes = probes.clone();
+            async move {
+                let Clients { process, clock, shared } = &clients;
+                shared.lock().clocks.starts.push(clock.monotonic());
+                let ranges = join_all((0..RANGES).map(|range| clients.run(range)));
+                let others = join(probes.run(process, &**clock), async {
+                    if has_churn {
+                        super::churn::visit(process, &**clock, &names).await;
+                    }
+                });
+                tokio::select! {
+                    biased;
+                    () = clients.record_logs() => {}
+                    _ = join(ranges, others) => {}
+                }
+            }
+            .boxed()
+        })
+    }
+
+    /// Creates the keyspaces, in a cluster that is bootstrapped.
+    pub(super) fn begin(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        self.look_at_walls(cluster);
+        let keyspace = |range: &Range| (range.keyspace.clone(), range.mix.history);
+        let keyspaces: Vec<_> = self.shared.lock().ranges.iter().map(keyspace).collect();
+        let created = Arc::new(Mutex::new(false));
+        let done = created.clone();
+        cluster.run_client("ledgers", DEADLINE, move |client| async move {
+            for (name, history) in keyspaces {
+                create(&client, &name, history).await;
+            }
+            *done.lock() = true;
+        });
+        cluster.run_until("the recorded ranges exist", HEALING_MAX, |_| *created.lock())
+    }
+
+    /// Checks what can be checked while faults are injected; must be called at every step.
+    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        self.look_at_walls(cluster);
+        self.liveness.look(cluster).map_err(|finding| violation("liveness", &finding))
+    }
+
+    fn look_at_walls(&mut self, cluster: &Cluster) {
+        let now = cluster.true_clock().wall();
+        let is_wrong = |machine: &usize| {
+            let error = cluster.clock(*machine).wall().abs_diff(now);
+            error > WALL_ERROR_MAX && !cluster.brakes(*machine).is_paused()
+        };
+        self.wrong_walls.extend((0..cluster.nodes()).filter(is_wrong));
+    }
+
+    /// Waits until every range has applied another command, which shows its range time after the
+    /// faults, then stops the clients.
+    pub(super) fn finish(&self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let healed = cluster.elapsed();
+        self.shared.lock().is_closing = true;
+        let has_progress = |range: &Range| {
+            let mut recent = range.ledger.proposals.iter().rev().take_while(|p| p.call > healed);
+            recent.any(|proposal| matches!(proposal.fate, Fate::Applied { .. }))
+        };
+        cluster.run_until("every recorded range accepts writes", HEALING_MAX, |_| {
+            self.shared.lock().ranges.iter().all(has_progress)
+        })?;
+        self.shared.lock().is_over = true;
+        Ok(())
+    }
+
+    /// Compares the whole state of every replica with the replay, and judges all observations.
+    pub(super) fn judge(&self, cluster: &Cluster, options: &Options) -> Result<(), Violation> {
+        let Shared { ranges, clocks, violation: noticed, .. } = &mut *self.shared.lock();
+        clocks.is_any_wall_wrong = !self.wrong_walls.is_empty();
+        clocks.are_most_walls_wrong = 2 * self.wrong_walls.len() >= options.nodes.min(3);
+        let say = |name: &str, verdict: Verdict| {
+            let facts = verdict.map_err(|finding| violation(name, &finding))?;
+            cluster.say(format_args!("{name}: {facts} facts"));
+            Ok(())
+        };
+        for range in ranges {
+            cluster.say(format_args!("{}: {}", range.keyspace, range.mix));
+            for node in (0..cluster.nodes()).filter_map(|machine| cluster.node(machine)) {
+                range.record_log(&node, cluster.elapsed());
+                range.sample(&node, 0..range.mix.keys);
+            }
+            say(&range.keyspace, range.ledger.judge(clocks))?;
+        }
+        say("names", self.names.lock().judge())?;
+        noticed.take().map_or(Ok(()), |text| Err(Violation(text)))
+    }
+}
+
+fn violation(check: &str, finding: &Finding) -> Violation {
+    Violation(format!("{check}: {finding}"))
+}
+
+/// Creates a keyspace of one range, and retries until it exists.
+async fn create(client: &Client, name: &str, history: Duration) {
+    let history = Some(History::Duration(history));
+    let options = || KeyspaceOptions { ranges: 1, history, ..KeyspaceOptions::default() };
+    while let Err(error) = client.cluster().create_keyspace_with(name, options()).await
+        && !matches!(error, Error::AlreadyExists(_))
+    {
+        sleep(CREATE_PAUSE).await;
+    }
+}

@@ -1,0 +1,186 @@
+//! Observes faults, terms and forwarded requests for the
+//! [liveness checks](holdfast_checkers::liveness).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_checkers::liveness::{ESTABLISHED, Faults, Progress, Tenure};
+use holdfast_env::Clock;
+use holdfast_gateway::api::{ApiError, Call, Get, Write};
+use holdfast_gateway::auth::Identity;
+use holdfast_kv::command::Delete;
+use holdfast_model::{NodeId, RangeId, position};
+use holdfast_replica::{Replica, Role};
+use holdfast_runtime::{Deadline, sleep};
+use parking_lot::Mutex;
+
+use super::cluster::Cluster;
+use super::faults::FaultKind;
+use super::load::KEYSPACE;
+use super::machine::Process;
+use super::options::Options;
+use crate::check::Finding;
+
+/// Interval between two looks at the terms.
+const LOOK: Duration = Duration::from_millis(20);
+/// Pause between two probes of a range through one node.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// Deadline of one attempt, and the pause after one that failed.
+const ATTEMPT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(50));
+/// Number of keys among which one is sought for each range.
+const KEYS_MAX: u32 = 1_000;
+
+/// The probes of all nodes; none if the run promises no progress.
+#[derive(Clone)]
+pub(super) struct Probes(Option<Arc<Mutex<Progress>>>);
+
+/// The checker, with the observations it needs.
+pub(super) struct Liveness {
+    probes: Probes,
+    checks_terms: bool,
+    next_look: Duration,
+    /// All faults since the last look at the terms.
+    faults: Faults,
+    /// The last time at which each machine was faulty.
+    faulty_at: BTreeMap<usize, Duration>,
+    /// Each range with its last leader and the machines of that leader's voters.
+    ranges: BTreeMap<RangeId, (Tenure, Option<Led>)>,
+}
+
+struct Led {
+    term: u64,
+    machine: usize,
+    voters: Vec<usize>,
+}
+
+impl Liveness {
+    pub(super) fn new(options: &Options) -> Self {
+        // While nodes join and leave, a range may depend on a single one.
+        let has_majority = options.spares == 0 && options.trusts_clocks();
+        Self {
+            probes: Probes(has_majority.then(Arc::default)),
+            // A slow link delays heartbeats for as long as an election timeout.
+            checks_terms: options.trusts_clocks() && !options.faults.contains(&FaultKind::Latency),
+            next_look: Duration::ZERO,
+            faults: Faults::default(),
+            faulty_at: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn probes(&self) -> Probes {
+        self.probes.clone()
+    }
+
+    /// Runs the checks; must be called at every step, so that no short fault is missed.
+    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Finding> {
+        let now = cluster.elapsed();
+        let faults = cluster.faults();
+        if let Some(progress) = &self.probes.0 {
+            progress.lock().note(now, &faults)?;
+        }
+        self.faulty_at.extend(faults.nodes.iter().map(|machine| (*machine, now)));
+        self.faults.nodes.extend(faults.nodes);
+        self.faults.links.extend(faults.links);
+        if now < self.next_look || !self.checks_terms {
+            return Ok(());
+        }
+        self.next_look = now + LOOK;
+        let faults = std::mem::take(&mut self.faults);
+        let mut machines = BTreeMap::new();
+        let mut ranges: BTreeMap<RangeId, Vec<(usize, Replica)>> = BTreeMap::new();
+        for (machine, node) in (0..cluster.nodes()).filter_map(|m| Some((m, cluster.node(m)?))) {
+            machines.insert(node.gateway().node(), machine);
+            for (range, hosted) in node.registry().hosted().iter() {
+                ranges.entry(*range).or_default().push((machine, hosted.replica.clone()));
+            }
+        }
+        ranges.into_iter().try_for_each(|(range, replicas)| {
+            let looked = self.look_at_range(now, range, &replicas, (&faults, &machines));
+            looked.inspect_err(|_| cluster.say(format_args!("a term of {range} began needlessly")))
+        })
+    }
+
+    fn look_at_range(
+        &mut self,
+        now: Duration,
+        range: RangeId,
+        replicas: &[(usize, Replica)],
+        (faults, machines): (&Faults, &BTreeMap<NodeId, usize>),
+    ) -> Result<(), Finding> {
+        let (tenure, led) = self.ranges.entry(range).or_default();
+        let term_of = |replica: &Replica| replica.leader().term.0;
+        let term = replicas.iter().map(|(_, replica)| term_of(replica)).max().unwrap_or(0);
+        // A node may complete, after a pause or a restart, an election that it began before.
+        let is_resumed = |(machine, replica): &(usize, Replica)| {
+            let was_faulty = self.faulty_at.get(machine).is_some_and(|at| now - *at < ESTABLISHED);
+            was_faulty && term_of(replica) == term
+        };
+        let kept = led.take().filter(|led| {
+            let own = replicas.iter().find(|(machine, _)| *machine == led.machine);
+            own.is_some_and(|(_, replica)| replica.last_transfer_term().0 < led.term)
+                && faults.leave_quorum(led.machine, &led.voters)
+                && (term == led.term || !replicas.iter().any(is_resumed))
+        });
+        tenure.note(now, term, kept.map(|led| led.term))?;
+        let leads = |replica: &Replica| {
+            let is_fit = replica.is_led() && !replica.waits_for_disk();
+            replica.leader().role == Role::Leader && term_of(replica) == term && is_fit
+        };
+        *led =
+            replicas.iter().find(|(_, replica)| leads(replica)).and_then(|(machine, replica)| {
+                let membership = replica.membership();
+                let [voters] = membership.voters.as_slice() else { return None };
+                // A voter that is down is no machine's, and is counted like a faulty one.
+                let down = faults.nodes.first().copied();
+                let machine_of = |id| machines.get(membership.members.get(id)?).copied().or(down);
+                let voters = voters.iter().map(machine_of).collect::<Option<_>>()?;
+                Some(Led { term, machine: *machine, voters })
+            });
+        Ok(())
+    }
+}
+
+impl Probes {
+    /// Keeps sending a write and a read to each range of the clients' keyspace through one node.
+    pub(super) async fn run(&self, process: &Process, clock: &dyn Clock) {
+        let Some(progress) = &self.0 else { return };
+        let number = process.name[1..].parse::<usize>().expect("machines are numbered");
+        let machine = number - 1;
+        progress.lock().pending.retain(|(known, _), _| *known != machine);
+        let mut keys = BTreeMap::new();
+        while keys.is_empty() {
+            sleep(PROBE_PAUSE).await;
+            let map = process.node.map().load();
+            let range_of = |key: &String| map.lookup(KEYSPACE, position(key.as_bytes())).ok();
+            let all = (0..KEYS_MAX).map(|number| format!("probe/{number}"));
+            keys.extend(all.map_while(|key| Some((range_of(&key)?.id.0, key))));
+        }
+        let probes = keys.iter().map(|(range, key)| async move {
+            loop {
+                let began = clock.monotonic();
+                while let Err(error) = probe(process, key).await {
+                    progress.lock().pending.insert((machine, *range), (began, error.to_string()));
+                    sleep(ATTEMPT.1).await;
+                }
+                progress.lock().pending.remove(&(machine, *range));
+                sleep(PROBE_PAUSE).await;
+            }
+        });
+        join_all(probes).await;
+    }
+}
+
+/// Deletes a key that does not exist, which is committed but takes no revision, and reads it.
+async fn probe(process: &Process, key: &str) -> Result<(), ApiError> {
+    process.brakes.pass().await;
+    let gateway = process.node.gateway();
+    let deadline = || Deadline::after(ATTEMPT.0);
+    let call = || Call { identity: Identity::system(), deadline: deadline(), direct: false };
+    let operation = Delete { key: key.to_owned().into(), ..Delete::default() }.into();
+    gateway.write(&call(), Write { keyspace: KEYSPACE.into(), operation, session: None }).await?;
+    let get = Get { keyspace: KEYSPACE.into(), key: key.to_owned().into(), ..Get::default() };
+    gateway.get(&call(), get).await.map(drop)
+}
