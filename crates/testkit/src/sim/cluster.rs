@@ -411,7 +411,12 @@ impl Cluster {
         };
         let links = self.links.keys().filter(|(_, higher)| *higher < self.nodes());
         let nodes = (0..self.nodes()).filter(is_faulty).collect();
-        Faults { nodes, links: links.copied().collect() }
+        let pairs = (0..self.nodes()).flat_map(|a| (0..self.nodes()).map(move |b| (a, b)));
+        let blocked = pairs.filter(|(from, to)| {
+            let address = self.machines[*to].address.parse();
+            address.is_ok_and(|address| self.machines[*from].firewall.blocks(address))
+        });
+        Faults { nodes, links: links.copied().chain(blocked).collect() }
     }
 
     /// Returns a clock that shows true time.

@@ -28,6 +28,11 @@ impl Firewall {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
+    /// Whether connections to `to` are blocked.
+    pub(super) fn blocks(&self, to: IpAddr) -> bool {
+        self.blocked.lock().contains_key(&to)
+    }
+
     /// Is ready unless connections to `to` are blocked.
     pub(super) fn poll(&self, to: IpAddr, context: &mut Context<'_>) -> Poll<()> {
         let mut blocked = self.blocked.lock();

@@ -21,6 +21,7 @@ const WEIGHTS: &[(FaultKind, u64)] = &[
     (Bridge, 2),
     (OneWay, 3),
     (OneWayAll, 3),
+    (Firewall, 4),
     (Hold, 4),
     (Latency, 4),
     (Flap, 3),
@@ -87,7 +88,11 @@ impl Options {
         } else {
             options.repeats_bootstrap = random.chance(20);
         }
-        if options.faults.iter().any(|kind| matches!(kind, KillQuorum | Minority | OneWayAll)) {
+        if options
+            .faults
+            .iter()
+            .any(|kind| matches!(kind, KillQuorum | Minority | OneWayAll | Firewall))
+        {
             options.storm = options.storm.max(LONG_STORM);
         }
         options
@@ -108,6 +113,7 @@ impl Options {
             memtable_bytes: 16 << (10 + random.below(3)),
             segment_bytes: 256 << (10 + random.below(2)),
             audits_disks: true,
+            is_audited: true,
             is_brief: true,
             tick: COARSE_TICK,
             ..Self::drawn(seed)

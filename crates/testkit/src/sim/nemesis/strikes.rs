@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_checkers::liveness::STALL_MAX;
+
 use super::super::cluster::{Cluster, LinkState};
 use super::super::disks;
 use super::super::faults::FaultKind;
@@ -165,7 +167,8 @@ impl Nemesis {
         };
         pairs.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
         let is_installed = !pairs.is_empty();
-        let later = self.lasting(cluster, FAULT_MAX_MS);
+        // Longer than the other nodes may take to serve every range again.
+        let later = STALL_MAX + self.lasting(cluster, FAULT_MAX_MS);
         self.plan(cluster, fault, later, Action::Unblock(pairs));
         is_installed
     }
