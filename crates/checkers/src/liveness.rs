@@ -50,7 +50,7 @@ impl Tenure {
 pub struct Faults {
     /// The nodes whose process or disk is faulty.
     pub nodes: BTreeSet<usize>,
-    /// The pairs of nodes that cannot reach each other in at least one direction.
+    /// The pairs of nodes whose link is slow, or broken in at least one direction.
     pub links: BTreeSet<(usize, usize)>,
 }
 

@@ -194,6 +194,8 @@ struct Tick {
     seen: Duration,
     clock_ms: u64,
     revision: u64,
+    /// Whether the entry records how far range time is behind wall time.
+    has_lag: bool,
 }
 
 /// One execution of a command in the replay.
@@ -241,7 +243,9 @@ impl Ledger {
                 known.or_insert_with(|| (command.clone(), Vec::new())).1.push(execution);
             }
             if !envelope.commands.is_empty() {
-                ticks.push(Tick { term: *term, seen: *seen, clock_ms, revision: model.revision });
+                let revision = model.revision;
+                let has_lag = envelope.lag_ms.is_some();
+                ticks.push(Tick { term: *term, seen: *seen, clock_ms, revision, has_lag });
             }
             for sample in samples.remove(&index).unwrap_or_default() {
                 compare(sample, &model)?;

@@ -52,7 +52,8 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new(session_idle_ms: u64) -> Self {
-        Self { session_idle_ms, ..Self::default() }
+        // An empty range is at revision 1.
+        Self { session_idle_ms, revision: 1, ..Self::default() }
     }
 
     /// Executes a command and returns one outcome per item.

@@ -16,13 +16,14 @@ fn ms(milliseconds: u64) -> Duration {
 }
 
 fn entry() -> Entry {
-    let (revision, create_revision) = (Revision(1), Revision(1));
+    let (revision, create_revision) = (Revision(2), Revision(2));
     let entry = Entry { key: KEY, revision, create_revision, version: 1, ..Entry::default() };
     Entry { expires_at_ms: 11_000, ..entry }
 }
 
 fn append(ledger: &mut Ledger, seen_ms: u64, stamp_ms: u64, command: Command) {
-    let envelope = Envelope { stamp_ms, commands: vec![command], ..Envelope::default() };
+    let envelope =
+        Envelope { apply_version: 1, stamp_ms, commands: vec![command], lag_ms: Some(0) };
     let index = ledger.log.len() as u64 + 1;
     ledger.log.insert(index, Logged { term: 1, seen: ms(seen_ms), envelope });
 }
@@ -30,17 +31,17 @@ fn append(ledger: &mut Ledger, seen_ms: u64, stamp_ms: u64, command: Command) {
 /// Returns a ledger in which a key with a TTL of 1 s is put at 100 ms, and read at 200 ms.
 fn ledger() -> Ledger {
     let command = Command::single(Put { key: KEY, ttl_ms: 1_000, ..Put::default() });
-    let (revision, create_revision) = (Revision(1), Revision(1));
+    let (revision, create_revision) = (Revision(2), Revision(2));
     let put = Mutation { revision, create_revision, version: 1, count: 1, ..Mutation::default() };
     let outcomes = vec![Outcome::Applied(put)];
-    let fate = Fate::Applied { back: ms(110), index: 1, revision: 1, outcomes };
+    let fate = Fate::Applied { back: ms(110), index: 1, revision: 2, outcomes };
     let read = Read {
         node: 1,
         call: ms(200),
         back: ms(200),
         freshness: Freshness::Linearizable,
         at_least: 0,
-        revision: 1,
+        revision: 2,
         clock_ms: 10_000,
         term: 1,
         leader_now_ms: None,
@@ -51,8 +52,8 @@ fn ledger() -> Ledger {
         history: ms(2_000),
         proposals: vec![Proposal { command: command.clone(), call: ms(100), fate }],
         reads: vec![read],
-        watches: vec![Watch { from: 1, upto: 1, changes: vec![(1, KEY, Some(entry()))] }],
-        samples: vec![Sample { node: 1, index: 1, revision: 1, keys, locks: Vec::new() }],
+        watches: vec![Watch { from: 1, upto: 2, changes: vec![(2, KEY, Some(entry()))] }],
+        samples: vec![Sample { node: 1, index: 1, revision: 2, keys, locks: Vec::new() }],
         ..Ledger::default()
     };
     append(&mut ledger, 110, 10_000, command);
@@ -81,7 +82,7 @@ fn accepts(change: impl FnOnce(&mut Ledger)) {
 fn stale(freshness: Freshness) -> impl FnOnce(&mut Ledger) {
     move |ledger| {
         let read = &mut ledger.reads[0];
-        (read.freshness, read.revision, read.shown) = (freshness, 0, Shown::Key(KEY, None));
+        (read.freshness, read.revision, read.shown) = (freshness, 1, Shown::Key(KEY, None));
     }
 }
 
@@ -101,11 +102,11 @@ fn outcomes_and_states_must_follow_from_the_log() {
     accepts(|_| ());
     rejects("the outcome", |ledger| {
         let outcomes = vec![Outcome::Noop];
-        ledger.proposals[0].fate = Fate::Applied { back: ms(110), index: 1, revision: 1, outcomes };
+        ledger.proposals[0].fate = Fate::Applied { back: ms(110), index: 1, revision: 2, outcomes };
     });
     rejects("on node 1", |ledger| ledger.samples[0].keys[0].1 = None);
     rejects("the result", |ledger| ledger.reads[0].shown = Shown::Key(KEY, None));
-    rejects("the result", |ledger| ledger.reads[0].shown = Shown::Past(KEY, 1, None));
+    rejects("the result", |ledger| ledger.reads[0].shown = Shown::Past(KEY, 2, None));
     rejects("undecided", |ledger| ledger.samples[0].index = 2);
 }
 
@@ -124,7 +125,7 @@ fn watch_must_have_neither_gaps_nor_duplicates() {
 
 #[test]
 fn history_must_not_be_compacted_before_its_time() {
-    let compact = || Command::single(Compact { revision: 1 });
+    let compact = || Command::single(Compact { revision: 2 });
     accepts(|ledger| append(ledger, 2_110, 12_000, compact()));
     rejects("compacted", |ledger| append(ledger, 2_100, 11_990, compact()));
 }
@@ -140,7 +141,7 @@ fn read_must_be_as_fresh_as_its_level_its_bound_and_its_read_point() {
     rejects("exceeds", stale(follower(Some(100), 101, false)));
     rejects("stale", |ledger| {
         stale(follower(None, 90, false))(ledger);
-        ledger.reads[0].at_least = 1;
+        ledger.reads[0].at_least = 2;
     });
 }
 
@@ -150,7 +151,7 @@ fn range_time_must_not_run_faster_than_a_clock() {
     accepts(|ledger| append(ledger, 1_100, 11_000, noop()));
     rejects("a TTL of 1s", |ledger| append(ledger, 1_050, 11_000, noop()));
     let jump = |ledger: &mut Ledger| append(ledger, 900, 3_610_000, noop());
-    let one = Clocks { starts: vec![ms(500)], is_any_wall_wrong: true, ..Clocks::default() };
+    let one = Clocks { starts: vec![ms(500)], may_disagree: true, ..Clocks::default() };
     assert!(finding(&one, jump).contains("a TTL of 3600s"));
     assert_eq!(finding(&Clocks { are_most_walls_wrong: true, ..one }, jump), "");
 }
@@ -178,7 +179,7 @@ fn expired_key_may_be_shown_only_as_late_as_promised() {
     let restarted = Clocks { starts: vec![ms(500)], ..Clocks::default() };
     assert_eq!(finding(&restarted, read_at(2_700, 2)), "");
     assert!(finding(&restarted, read_at(2_720, 2)).contains("after its expiry"));
-    assert_eq!(finding(&Clocks { is_any_wall_wrong: true, ..restarted }, read_at(9_000, 2)), "");
+    assert_eq!(finding(&Clocks { may_disagree: true, ..restarted }, read_at(9_000, 2)), "");
 }
 
 #[test]
@@ -192,8 +193,8 @@ fn model_skips_expired_waiters_and_ignores_stale_tokens() {
     model.execute(&acquire("y", 1_000));
     model.clock_ms = 2_000;
     let [Outcome::Lock(lock)] = &model.execute(&acquire("x", 2_000))[..] else { panic!("a lock") };
-    assert_eq!(lock.standing, LockStanding::Held { token: Revision(2) });
-    let release = LockRelease { name: KEY, owner: "x".into(), token: 1, queue_only: false };
+    assert_eq!(lock.standing, LockStanding::Held { token: Revision(3) });
+    let release = LockRelease { name: KEY, owner: "x".into(), token: 2, queue_only: false };
     model.execute(&Command::single(release));
     assert_eq!(model.lock_state(&KEY), lock.state);
 }
@@ -208,7 +209,7 @@ fn model_executes_a_repeated_request_once_and_keeps_a_session_closed() {
     for command in [&open, &increment, &open, &increment] {
         model.execute(command);
     }
-    assert_eq!(model.revision, 1);
+    assert_eq!(model.revision, 2);
     model.execute(&Command::single(SessionClose { client }));
     assert_eq!(model.execute(&open), [Outcome::Refused(Refusal::SessionExpired)]);
 }

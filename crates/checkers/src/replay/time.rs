@@ -13,7 +13,7 @@
 //! | a slow clock | the time that it loses |
 //! | a new term | half a second |
 //! | a new term after a restart | twice the greatest offset between wall clocks that agree |
-//! | the same while a wall clock is wrong | any time |
+//! | the same without an agreed wall time, then or at the last entry | any time |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,8 +47,9 @@ pub struct Clocks {
     pub commit: Duration,
     /// The times at which a node started.
     pub starts: Vec<Duration>,
-    /// Whether any wall clock was wrong.
-    pub is_any_wall_wrong: bool,
+    /// Whether a majority of a range may lack an agreed wall time, or range time may be ahead of
+    /// it.
+    pub may_disagree: bool,
     /// Whether the wall clocks of a majority of a range's voters may have been wrong.
     pub are_most_walls_wrong: bool,
 }
@@ -169,7 +170,8 @@ fn late_by_true_time(read: &Read, expiry_ms: u64, ticks: &[Tick], clocks: &Clock
     let terms = u32::try_from(read.term.saturating_sub(set.term)).unwrap_or(u32::MAX);
     let mut lost = TERM_LOSS_MAX * terms;
     if terms > 0 && clocks.has_start(set.seen, read.back) {
-        if clocks.is_any_wall_wrong {
+        let mut since = ticks[known.len() - 1..].iter().take_while(|tick| tick.seen <= read.back);
+        if clocks.may_disagree || since.any(|tick| !tick.has_lag) {
             return Duration::ZERO;
         }
         lost += RESTART_LOSS_MAX;

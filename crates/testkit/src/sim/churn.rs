@@ -54,7 +54,7 @@ type Names = Arc<Mutex<NameHistory>>;
 /// The reuse of a name in an audited run.
 struct Reuse {
     names: Names,
-    /// True time.
+    /// A correct clock. Unlike their monotonic times, the wall times of all such clocks agree.
     clock: Arc<dyn Clock>,
     /// Whether a keyspace may have a single replica, which is only safe if no machine is lost.
     may_be_single: bool,
@@ -114,7 +114,7 @@ pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names) {
     for (number, what) in (0u64..).zip(["get", "put", "lock"].into_iter().cycle()) {
         sleep(VISIT.0).await;
         process.brakes.pass().await;
-        let call = clock.monotonic();
+        let call = clock.wall();
         let deadline = Deadline::after(VISIT.1);
         let context = Call { identity: Identity::system(), deadline, direct: false };
         let keyspace = REUSED.to_owned();
@@ -135,7 +135,7 @@ pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names) {
                 gateway.acquire(&context, acquire).await.map(|answer| answer.header)
             }
         };
-        let back = clock.monotonic();
+        let back = clock.wall();
         let served = header.map(|header| Served { what, range: header.range.0, call, back });
         names.lock().served.extend(served);
     }
@@ -147,8 +147,8 @@ async fn change<T>(
     request: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
     let Some(Reuse { names, clock, .. }) = reuse else { return request.await };
-    let call = clock.monotonic();
-    request.await.inspect(|_| names.lock().changes.push((call, clock.monotonic())))
+    let call = clock.wall();
+    request.await.inspect(|_| names.lock().changes.push((call, clock.wall())))
 }
 
 async fn come_and_go(

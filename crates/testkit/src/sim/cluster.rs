@@ -7,6 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use holdfast_checkers::liveness::Faults;
 use holdfast_client::{Client, Environment};
 use holdfast_env::buggify::{self, Installed};
@@ -73,6 +75,8 @@ pub struct Cluster {
     clients: Vec<String>,
     /// Links that are not up, with the lower number first. Clients are numbered after the machines.
     links: BTreeMap<(usize, usize), LinkState>,
+    /// Links whose latency is above the usual one, likewise.
+    slow_links: BTreeSet<(usize, usize)>,
     /// Machines whose node may end by itself because of an injected fault.
     excused: BTreeSet<usize>,
     /// Machines whose node is being removed from the cluster, and then ends by itself.
@@ -145,6 +149,7 @@ impl Cluster {
             machines,
             clients: Vec::new(),
             links: BTreeMap::new(),
+            slow_links: BTreeSet::new(),
             excused: BTreeSet::new(),
             leaving: BTreeSet::new(),
             time,
@@ -409,7 +414,8 @@ impl Cluster {
                 || self.is_excused(*machine)
                 || self.brakes(*machine).are_applied()
         };
-        let links = self.links.keys().filter(|(_, higher)| *higher < self.nodes());
+        let links = self.links.keys().chain(&self.slow_links);
+        let links = links.filter(|(_, higher)| *higher < self.nodes());
         let nodes = (0..self.nodes()).filter(is_faulty).collect();
         let pairs = (0..self.nodes()).flat_map(|a| (0..self.nodes()).map(move |b| (a, b)));
         let blocked = pairs.filter(|(from, to)| {
@@ -428,6 +434,15 @@ impl Cluster {
     /// Runs `companion` beside the node of every machine, from the machine's next start on.
     pub(super) fn set_companion(&self, companion: &Companion) {
         self.machines.iter().for_each(|machine| machine.set_companion(companion.clone()));
+    }
+
+    /// Like [`Cluster::set_companion`], but keeps the companion that the machines have.
+    pub(super) fn add_companion(&self, added: &Companion) {
+        let all: Vec<_> = self.machines[0].companion().into_iter().chain([added.clone()]).collect();
+        let both: Companion = Arc::new(move |process| {
+            join_all(all.iter().map(|companion| companion(process.clone()))).map(drop).boxed()
+        });
+        self.set_companion(&both);
     }
 
     /// Returns the disk of a machine, for injecting faults.
@@ -563,6 +578,8 @@ impl Cluster {
     /// Limits the latency of segments between two ends to `latency`. Returns the run's usual limit.
     pub fn set_latency(&mut self, a: usize, b: usize, latency: Duration) -> Duration {
         self.sim.set_link_max_message_latency(self.end_name(a), self.end_name(b), latency);
+        self.slow_links.remove(&(a.min(b), a.max(b)));
+        self.slow_links.extend((latency > self.latency_max).then_some((a.min(b), a.max(b))));
         self.latency_max
     }
 

@@ -17,7 +17,6 @@ use holdfast_runtime::{Deadline, sleep};
 use parking_lot::Mutex;
 
 use super::cluster::Cluster;
-use super::faults::FaultKind;
 use super::load::KEYSPACE;
 use super::machine::Process;
 use super::options::Options;
@@ -61,8 +60,7 @@ impl Liveness {
         let has_majority = options.spares == 0 && options.trusts_clocks();
         Self {
             probes: Probes(has_majority.then(Arc::default)),
-            // A slow link delays heartbeats for as long as an election timeout.
-            checks_terms: options.trusts_clocks() && !options.faults.contains(&FaultKind::Latency),
+            checks_terms: options.trusts_clocks(),
             next_look: Duration::ZERO,
             faults: Faults::default(),
             faulty_at: BTreeMap::new(),

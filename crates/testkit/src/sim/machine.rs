@@ -229,6 +229,11 @@ impl Machine {
         self.state.lock().companion = Some(companion);
     }
 
+    /// Returns the companion of the next start.
+    pub(super) fn companion(&self) -> Option<Companion> {
+        self.state.lock().companion.clone()
+    }
+
     /// Asks the node to shut down cleanly.
     pub(super) fn ask_to_stop(&self) {
         self.stop.notify_one();
@@ -348,8 +353,7 @@ impl Machine {
     }
 
     async fn accompany(&self, node: &Arc<Node>) -> std::convert::Infallible {
-        let companion = self.state.lock().companion.clone();
-        if let Some(companion) = companion {
+        if let Some(companion) = self.companion() {
             let name = self.name.clone();
             let brakes = self.brakes.clone();
             companion(Process { name, node: node.clone(), brakes }).await;

@@ -157,11 +157,11 @@ impl Storm {
 
     fn play(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         self.trace.say("", format_args!("seed {}: {:?}", self.seed, self.options));
-        let is_audited = self.options.is_audited;
-        self.ledgers = is_audited.then(|| Ledgers::install(cluster, self.seed, &self.options));
         let has_turnover = self.options.spares > 0;
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
+        let is_audited = self.options.is_audited;
+        self.ledgers = is_audited.then(|| Ledgers::install(cluster, self.seed, &self.options));
         self.nemesis.prepare_clocks(cluster, self.options.has_extreme_clocks);
         if self.options.has_bootstrap_faults {
             super::bootstrap::disturb(cluster, self.seed);

@@ -35,7 +35,7 @@ const RECORD_EVERY: Duration = Duration::from_millis(20);
 /// Percentage of these times at which a replica's state is sampled, and the keys of a sample.
 const SAMPLE: (u8, usize) = (5, 16);
 /// Longest time for which a client waits before its first request, in milliseconds.
-const DELAY_MAX_MS: u64 = 8_000;
+const DELAY_MAX_MS: u64 = 12_000;
 /// The bounds of follower reads, in milliseconds.
 const STALENESS_MS: [u64; 3] = [100, 600, 2_000];
 /// Time after which a watch without events is asked for its progress.
@@ -204,8 +204,12 @@ impl Clients {
 
     async fn read(&self, range: usize) {
         // A replica that has served no read yet knows less about its own staleness.
-        let delay_ms = self.with(range, |_, random| random.below(2 * DELAY_MAX_MS));
-        sleep(Duration::from_millis(delay_ms.saturating_sub(DELAY_MAX_MS))).await;
+        self.turn(range).await;
+        let delay_ms = self.with(range, |range, random| {
+            let is_late = range.mix.reads.contains(&mix::Read::Bounded) && random.chance(60);
+            if is_late { random.below(DELAY_MAX_MS) } else { 0 }
+        });
+        sleep(Duration::from_millis(delay_ms)).await;
         loop {
             self.turn(range).await;
             let kind = self.with(range, |range, random| pick(random, range.mix.reads));

@@ -102,6 +102,8 @@ pub(super) struct Mix {
     leases: u64,
     sessions: u64,
     tokens: Vec<LockKeepAlive>,
+    /// Whether a session was opened; the replay takes their idle time from that response.
+    has_session: bool,
     /// The commands that were sent in sessions.
     sent: Vec<Command>,
 }
@@ -177,6 +179,7 @@ impl Mix {
     /// Notes the response to a command.
     pub(super) fn note(&mut self, command: &Command, outcomes: &[Outcome], revision: u64) {
         self.revision = self.revision.max(revision);
+        self.has_session |= matches!(outcomes, [Outcome::Session { .. }]);
         if let [Outcome::Lock(lock)] = outcomes
             && let LockStanding::Held { token } = lock.standing
             && let Some(Operation::LockAcquire(acquire)) = &command.items[0].operation
@@ -242,7 +245,7 @@ impl Mix {
     }
 
     fn about_session(&mut self, random: &mut Random) -> Command {
-        let turn = random.below(20);
+        let turn = if self.has_session { random.below(20) } else { 0 };
         self.sessions += u64::from(turn == 0);
         let number = if turn == 0 { self.sessions } else { recent(random, self.sessions, RECENT) };
         let id = ClientId(number.into());
