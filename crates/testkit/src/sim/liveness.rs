@@ -1,13 +1,17 @@
 //! Observes faults, terms and forwarded requests for the
 //! [liveness checks](holdfast_checkers::liveness).
+//!
+//! The faults of a storm rarely leave all nodes but one alone for five seconds. So some runs begin
+//! with a phase in which a single node fails.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_checkers::liveness::{ESTABLISHED, Faults, Progress, Tenure};
+use holdfast_checkers::liveness::{ESTABLISHED, Faults, Progress, STALL_MAX, Tenure};
 use holdfast_env::Clock;
+use holdfast_env::sim::Random;
 use holdfast_gateway::api::{ApiError, Call, Get, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Delete;
@@ -16,7 +20,8 @@ use holdfast_replica::{Replica, Role};
 use holdfast_runtime::{Deadline, sleep};
 use parking_lot::Mutex;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, LinkState, Violation};
+use super::faults::FaultKind;
 use super::load::KEYSPACE;
 use super::machine::Process;
 use super::options::Options;
@@ -30,6 +35,12 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(50));
 /// Number of keys among which one is sought for each range.
 const KEYS_MAX: u32 = 1_000;
+/// Percentage of the runs with probes that have a phase with a single faulty node.
+const SINGLE_FAULT_PERCENT: u8 = 50;
+/// Length of that phase.
+const SINGLE_FAULT: Duration = STALL_MAX.saturating_add(Duration::from_millis(1_500));
+/// Errors of that node's wall clock in seconds: a second, an hour and a year.
+const SKEWS_SECONDS: [u64; 3] = [1, 3_600, 365 * 86_400];
 
 /// The probes of all nodes; none if the run promises no progress.
 #[derive(Clone)]
@@ -39,6 +50,9 @@ pub(super) struct Probes(Option<Arc<Mutex<Progress>>>);
 pub(super) struct Liveness {
     probes: Probes,
     checks_terms: bool,
+    may_fail_one: bool,
+    /// Whether all wall clocks are right before the storm.
+    has_right_walls: bool,
     next_look: Duration,
     /// All faults since the last look at the terms.
     faults: Faults,
@@ -56,11 +70,15 @@ struct Led {
 
 impl Liveness {
     pub(super) fn new(options: &Options) -> Self {
-        // While nodes join and leave, a range may depend on a single one.
-        let has_majority = options.spares == 0 && options.trusts_clocks();
+        // A range may depend on a single node while nodes join and leave, or if it was created
+        // while one was down.
+        let is_replicated = options.spares == 0 && !options.has_bootstrap_faults;
+        let has_majority = is_replicated && options.trusts_clocks();
         Self {
             probes: Probes(has_majority.then(Arc::default)),
             checks_terms: options.trusts_clocks(),
+            may_fail_one: has_majority && options.is_brief && !options.is_patient,
+            has_right_walls: !options.faults.contains(&FaultKind::WallSkew),
             next_look: Duration::ZERO,
             faults: Faults::default(),
             faulty_at: BTreeMap::new(),
@@ -72,8 +90,51 @@ impl Liveness {
         self.probes.clone()
     }
 
+    /// In some runs, makes the leader of a probed range unreachable in one direction or both, or
+    /// stops its disk. Its wall clock is wrong meanwhile, unless another one is.
+    pub(super) fn fail_one_node(
+        &mut self,
+        cluster: &mut Cluster,
+        random: &mut Random,
+    ) -> Result<(), Violation> {
+        let leader = (0..cluster.nodes()).find(|machine| leads_probed_range(cluster, *machine));
+        let is_due = self.may_fail_one && random.chance(SINGLE_FAULT_PERCENT);
+        let Some(victim) = leader.filter(|_| is_due) else { return Ok(()) };
+        let others: Vec<usize> = (0..cluster.nodes()).filter(|other| *other != victim).collect();
+        let mut blocked = Vec::new();
+        match random.below(5) {
+            0..2 => blocked.extend(others.iter().map(|other| (*other, victim))),
+            2 => blocked.extend(others.iter().map(|other| (victim, *other))),
+            3 => cluster.set_links(&[victim], &others, LinkState::Cut),
+            _ => cluster.hang(victim, SINGLE_FAULT),
+        }
+        blocked.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
+        let seconds = SKEWS_SECONDS[random.below(3) as usize] * u64::from(self.has_right_walls);
+        let mut steps = [Duration::from_secs(seconds), Duration::ZERO];
+        steps.rotate_left(random.below(2) as usize);
+        let [back, ahead] = steps;
+        cluster.say(format_args!("n{} fails, clock {back:?} back, {ahead:?} ahead", victim + 1));
+        let clock = cluster.clock(victim);
+        clock.jump_wall_back(back);
+        clock.jump_wall_ahead(ahead);
+        let end = cluster.elapsed() + SINGLE_FAULT;
+        while cluster.elapsed() < end {
+            cluster.step()?;
+            self.look(cluster)?;
+        }
+        clock.jump_wall_back(ahead);
+        clock.jump_wall_ahead(back);
+        blocked.iter().for_each(|(from, to)| cluster.unblock_dialing(*from, *to));
+        cluster.repair_links();
+        Ok(())
+    }
+
     /// Runs the checks; must be called at every step, so that no short fault is missed.
-    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Finding> {
+    pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
+        self.check(cluster).map_err(|finding| Violation(format!("liveness: {finding}")))
+    }
+
+    fn check(&mut self, cluster: &Cluster) -> Result<(), Finding> {
         let now = cluster.elapsed();
         let faults = cluster.faults();
         if let Some(progress) = &self.probes.0 {
@@ -139,6 +200,14 @@ impl Liveness {
             });
         Ok(())
     }
+}
+
+fn leads_probed_range(cluster: &Cluster, machine: usize) -> bool {
+    let Some(node) = cluster.node(machine) else { return false };
+    let map = node.map().load();
+    let hosted = node.registry().hosted();
+    let mut ranges = map.ranges_of(KEYSPACE).unwrap_or_default().into_iter();
+    ranges.any(|range| hosted.get(&range.id).is_some_and(|hosted| hosted.replica.is_leader()))
 }
 
 impl Probes {

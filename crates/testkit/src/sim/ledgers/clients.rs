@@ -34,8 +34,9 @@ const REQUEST_MAX: Duration = Duration::from_millis(1_500);
 const RECORD_EVERY: Duration = Duration::from_millis(20);
 /// Percentage of these times at which a replica's state is sampled, and the keys of a sample.
 const SAMPLE: (u8, usize) = (5, 16);
-/// Longest time for which a client waits before its first request, in milliseconds.
-const DELAY_MAX_MS: u64 = 12_000;
+/// Percentage of the readers with staleness bounds that begin only once their replica has lost its
+/// leader, like a client that falls back on follower reads.
+const FALLBACK_PERCENT: u8 = 50;
 /// The bounds of follower reads, in milliseconds.
 const STALENESS_MS: [u64; 3] = [100, 600, 2_000];
 /// Time after which a watch without events is asked for its progress.
@@ -159,6 +160,10 @@ impl Clients {
             }
             match self.with(range, |range, random| pick(random, &range.mix.writes)) {
                 Write::Renew => self.renew(range, &replica).await,
+                Write::Replace => {
+                    self.propose(range, &replica, Write::Delete).await;
+                    self.propose(range, &replica, Write::Ttl).await;
+                }
                 kind => self.propose(range, &replica, kind).await,
             }
         }
@@ -203,13 +208,13 @@ impl Clients {
     }
 
     async fn read(&self, range: usize) {
-        // A replica that has served no read yet knows less about its own staleness.
-        self.turn(range).await;
-        let delay_ms = self.with(range, |range, random| {
-            let is_late = range.mix.reads.contains(&mix::Read::Bounded) && random.chance(60);
-            if is_late { random.below(DELAY_MAX_MS) } else { 0 }
+        let is_fallback = self.with(range, |range, random| {
+            range.mix.reads.contains(&mix::Read::Bounded) && random.chance(FALLBACK_PERCENT)
         });
-        sleep(Duration::from_millis(delay_ms)).await;
+        if is_fallback {
+            while !self.turn(range).await.is_led() {}
+            while self.turn(range).await.is_led() {}
+        }
         loop {
             self.turn(range).await;
             let kind = self.with(range, |range, random| pick(random, range.mix.reads));

@@ -35,6 +35,8 @@ pub(super) enum Write {
     Delete,
     Increment,
     Ttl,
+    /// A delete, followed at once by a put with a TTL.
+    Replace,
     Lease,
     Renew,
     Lock,
@@ -146,6 +148,20 @@ impl Mix {
             value_bytes: pick(random, &[8, 200, 600]),
             phases_ms: random.chance(if is_broad { 10 } else { 40 }).then_some(phases_ms),
             ..Self::default()
+        }
+    }
+
+    /// Returns the mix of a range that holds one expiring key, which is replaced and read often.
+    pub(super) fn expiring(random: &mut Random, is_long: bool) -> Self {
+        let narrow = Self::draw(random, false, is_long);
+        Self {
+            writes: vec![Write::Replace],
+            reads: pick(random, &READS[..2]),
+            keys: 1,
+            pause_max_ms: if is_long { narrow.pause_max_ms } else { 100 },
+            value_bytes: 8,
+            phases_ms: None,
+            ..narrow
         }
     }
 

@@ -28,12 +28,12 @@ use super::liveness::Liveness;
 use super::machine::{Companion, Process};
 use super::options::Options;
 use super::run::HEALING_MAX;
-use crate::check::{Finding, Verdict};
+use crate::check::Verdict;
 use clients::Clients;
 use mix::Mix;
 
 /// Number of recorded ranges.
-const RANGES: usize = 3;
+const RANGES: usize = 4;
 /// Deadline of the requests that create their keyspaces.
 const DEADLINE: Duration = Duration::from_secs(4);
 /// Pause between two attempts to create a keyspace.
@@ -79,7 +79,10 @@ impl Ledgers {
     pub(super) fn install(cluster: &Cluster, seed: u64, options: &Options) -> Self {
         let mut random = Random::new(seed ^ 0x1ed6_e125);
         let range = |number| {
-            let mix = Mix::draw(&mut random, number == 0, options.is_enduring);
+            let mix = match number + 1 {
+                RANGES => Mix::expiring(&mut random, options.is_enduring),
+                _ => Mix::draw(&mut random, number == 0, options.is_enduring),
+            };
             let ledger = Ledger { history: mix.history, ..Ledger::default() };
             Range { keyspace: format!("ledger-{number}"), mix, ledger }
         };
@@ -146,10 +149,16 @@ impl Ledgers {
         cluster.run_until("the recorded ranges exist", HEALING_MAX, |_| *created.lock())
     }
 
+    /// Runs the phase with a single faulty node, if the seed has one.
+    pub(super) fn fail_one_node(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        let mut random = Random::new(self.shared.lock().random.u64());
+        self.liveness.fail_one_node(cluster, &mut random)
+    }
+
     /// Checks what can be checked while faults are injected; must be called at every step.
     pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         self.look_at_walls(cluster);
-        self.liveness.look(cluster).map_err(|finding| violation("liveness", &finding))
+        self.liveness.look(cluster)
     }
 
     fn look_at_walls(&mut self, cluster: &Cluster) {
@@ -184,7 +193,7 @@ impl Ledgers {
         clocks.may_disagree = !self.wrong_walls.is_empty() || cluster.nodes() > 3;
         clocks.are_most_walls_wrong = 2 * self.wrong_walls.len() >= options.nodes.min(3);
         let say = |name: &str, verdict: Verdict| {
-            let facts = verdict.map_err(|finding| violation(name, &finding))?;
+            let facts = verdict.map_err(|finding| Violation(format!("{name}: {finding}")))?;
             cluster.say(format_args!("{name}: {facts} facts"));
             Ok(())
         };
@@ -199,10 +208,6 @@ impl Ledgers {
         say("names", self.names.lock().judge())?;
         noticed.take().map_or(Ok(()), |text| Err(Violation(text)))
     }
-}
-
-fn violation(check: &str, finding: &Finding) -> Violation {
-    Violation(format!("{check}: {finding}"))
 }
 
 /// Creates a keyspace of one range, and retries until it exists.
