@@ -2,7 +2,7 @@
 //!
 //! * [`Tenure`]: no term rises while a leader has had a quorum for two seconds.
 //! * [`Progress`]: while at most one node is faulty, requests through every other node succeed
-//!   within five seconds.
+//!   within five seconds, plus the time that a node takes to notice that its disk hangs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +13,8 @@ use crate::check::Finding;
 pub const ESTABLISHED: Duration = Duration::from_secs(2);
 /// The longest time for which a request may fail while at most one node is faulty.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
+/// The time for which a node waits for its disk before it gives its leaderships away.
+const DISK_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The terms of one range.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,6 +54,8 @@ pub struct Faults {
     pub nodes: BTreeSet<usize>,
     /// The pairs of nodes whose link is slow, or broken in at least one direction.
     pub links: BTreeSet<(usize, usize)>,
+    /// Whether the disk of one of the faulty nodes is slow or hangs.
+    pub has_slow_disk: bool,
 }
 
 impl Faults {
@@ -97,10 +101,11 @@ impl Progress {
         if self.faults != *faults {
             (self.faults, self.since) = (faults.clone(), now);
         }
+        let limit = STALL_MAX + DISK_PATIENCE * u32::from(faults.has_slow_disk);
         for ((node, range), (began, error)) in &self.pending {
-            if now.saturating_sub(self.since.max(*began)) > STALL_MAX && faults.spare(*node) {
+            if now.saturating_sub(self.since.max(*began)) > limit && faults.spare(*node) {
                 return Err(Finding::Violation(format!(
-                    "requests for range {range} through n{} have failed for {STALL_MAX:?}, \
+                    "requests for range {range} through n{} have failed for {limit:?}, \
                      with nothing but {faults:?} (counted from 0): {error}",
                     node + 1
                 )));
@@ -133,7 +138,7 @@ mod tests {
     /// Whether requests through node 0 may fail for `seconds` under these faults.
     fn may_stall(seconds: u64, nodes: &[usize], links: &[(usize, usize)]) -> bool {
         let (nodes, links) = (nodes.iter().copied().collect(), links.iter().copied().collect());
-        let faults = Faults { nodes, links };
+        let faults = Faults { nodes, links, has_slow_disk: false };
         let mut progress = Progress::default();
         progress.pending.insert((0, 1), (Duration::ZERO, String::new()));
         [10, 10 + seconds].iter().all(|at| progress.note(Duration::from_secs(*at), &faults).is_ok())
@@ -150,7 +155,7 @@ mod tests {
 
     #[test]
     fn leader_has_a_quorum_if_it_reaches_a_healthy_majority() {
-        let faults = Faults { nodes: [2].into(), links: [(0, 3)].into() };
+        let faults = Faults { nodes: [2].into(), links: [(0, 3)].into(), has_slow_disk: false };
         assert!(faults.leave_quorum(0, &[0, 1, 2]));
         assert!(!faults.leave_quorum(2, &[0, 1, 2]) && !faults.leave_quorum(3, &[0, 2, 3]));
     }

@@ -92,7 +92,7 @@ pub enum Fate {
     },
 }
 
-/// What a read promises about its freshness.
+/// The freshness that a read promises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
     /// It is linearizable.

@@ -70,10 +70,10 @@ impl Brakes {
         self.state.lock().is_paused
     }
 
-    /// Whether the process is paused, or its disk is slow or hangs.
-    pub(super) fn are_applied(&self) -> bool {
+    /// Whether the disk of a running process is slow or hangs.
+    pub(super) fn is_disk_slow(&self) -> bool {
         let state = self.state.lock();
-        state.is_paused || state.slowness > 1 || state.stands_until > self.time.elapsed()
+        !state.is_paused && (state.slowness > 1 || state.stands_until > self.time.elapsed())
     }
 
     /// Returns `Ready` unless the process is paused.

@@ -412,7 +412,8 @@ impl Cluster {
         let is_faulty = |machine: &usize| {
             !matches!(self.state(*machine), MachineState::Up | MachineState::Absent)
                 || self.is_excused(*machine)
-                || self.brakes(*machine).are_applied()
+                || self.brakes(*machine).is_paused()
+                || self.brakes(*machine).is_disk_slow()
         };
         let links = self.links.keys().chain(&self.slow_links);
         let links = links.filter(|(_, higher)| *higher < self.nodes());
@@ -422,7 +423,8 @@ impl Cluster {
             let address = self.machines[*to].address.parse();
             address.is_ok_and(|address| self.machines[*from].firewall.blocks(address))
         });
-        Faults { nodes, links: links.copied().chain(blocked).collect() }
+        let has_slow_disk = self.machines.iter().any(|machine| machine.brakes.is_disk_slow());
+        Faults { nodes, links: links.copied().chain(blocked).collect(), has_slow_disk }
     }
 
     /// Returns a clock that shows true time.

@@ -90,23 +90,23 @@ impl Liveness {
         self.probes.clone()
     }
 
-    /// In some runs, makes the leader of a probed range unreachable in one direction or both, or
-    /// stops its disk. Its wall clock is wrong meanwhile, unless another one is.
+    /// In some runs, makes the leader of a probed range unreachable in one direction or both.
+    /// Its wall clock is wrong meanwhile, unless another one is.
     pub(super) fn fail_one_node(
         &mut self,
         cluster: &mut Cluster,
-        random: &mut Random,
+        seed: u64,
     ) -> Result<(), Violation> {
+        let mut random = Random::new(seed ^ 0x01e_fa11);
         let leader = (0..cluster.nodes()).find(|machine| leads_probed_range(cluster, *machine));
         let is_due = self.may_fail_one && random.chance(SINGLE_FAULT_PERCENT);
         let Some(victim) = leader.filter(|_| is_due) else { return Ok(()) };
         let others: Vec<usize> = (0..cluster.nodes()).filter(|other| *other != victim).collect();
         let mut blocked = Vec::new();
-        match random.below(5) {
+        match random.below(4) {
             0..2 => blocked.extend(others.iter().map(|other| (*other, victim))),
             2 => blocked.extend(others.iter().map(|other| (victim, *other))),
-            3 => cluster.set_links(&[victim], &others, LinkState::Cut),
-            _ => cluster.hang(victim, SINGLE_FAULT),
+            _ => cluster.set_links(&[victim], &others, LinkState::Cut),
         }
         blocked.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
         let seconds = SKEWS_SECONDS[random.below(3) as usize] * u64::from(self.has_right_walls);

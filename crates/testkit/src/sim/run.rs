@@ -216,7 +216,7 @@ impl Storm {
             cluster.run_for(options.storm)?;
         } else {
             cluster.run_for(options.calm_margin())?;
-            ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.fail_one_node(cluster))?;
+            ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.fail_one_node(cluster, *seed))?;
             nemesis.rage(cluster, options.storm, |cluster, nemesis| {
                 if let Some(turnover) = &mut turnover {
                     turnover.look(cluster, nemesis, invariants)?;

@@ -150,9 +150,12 @@ impl Ledgers {
     }
 
     /// Runs the phase with a single faulty node, if the seed has one.
-    pub(super) fn fail_one_node(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
-        let mut random = Random::new(self.shared.lock().random.u64());
-        self.liveness.fail_one_node(cluster, &mut random)
+    pub(super) fn fail_one_node(
+        &mut self,
+        cluster: &mut Cluster,
+        seed: u64,
+    ) -> Result<(), Violation> {
+        self.liveness.fail_one_node(cluster, seed)
     }
 
     /// Checks what can be checked while faults are injected; must be called at every step.
