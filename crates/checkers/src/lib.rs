@@ -1,14 +1,16 @@
-//! Histories of client calls, and the checkers that judge them.
+//! Workloads, the histories that they record, and the checkers that judge them.
 //!
-//! Owns: the records of requests and answers, the definition of "correct", as far as clients can
-//! see it, and a model of a range's state machine.
-//! Must never know: who serves the calls, how a history came about.
+//! Owns: the requests of each workload, their records, the definition of "correct", as far as
+//! clients can see it, and a model of a range's state machine.
+//! Must never know: who serves the calls, which faults are injected, and when.
 //! Invariants:
 //! * A checker that cannot decide says so, and a run without a decision has failed.
 //! * An operation of unknown outcome may take effect at any later time, or never.
 
 pub mod check;
 pub mod history;
+pub mod kv;
 pub mod liveness;
 pub mod names;
 pub mod replay;
+pub mod workload;

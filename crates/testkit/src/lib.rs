@@ -1,6 +1,6 @@
-//! Test instruments: simulated clusters, and workloads whose clients record what they see.
+//! Test instruments: simulated clusters, and the clients through which workloads reach a store.
 //!
-//! Owns: the simulation, the processes of each workload, the clients of each protocol.
+//! Owns: the simulation, the clients of each protocol.
 //! Must never know: how the shipped crates work inside, beyond the traits it implements for them;
 //! only `tests` names this crate.
 //! Invariants:
@@ -9,7 +9,6 @@
 
 pub mod kv;
 pub mod sim;
-pub mod workload;
 
-pub use holdfast_checkers::{check, history};
+pub use holdfast_checkers::{check, history, workload};
 pub use holdfast_env::sim::Random;
