@@ -12,6 +12,23 @@ use holdfast_journal::{Error, GroupId, JournalOptions, Step};
 use crate::rig::{Rig, at, counting, entries, group, ignore, small};
 
 #[test]
+fn half_step_calls_back_only_in_the_step_that_syncs() {
+    let mut rig = Rig::new(small());
+    rig.create(1);
+    rig.rest();
+    let count = Arc::new(AtomicUsize::new(0));
+    rig.journal.append(group(1), entries(1, 0..1, 20), counting(&count)).unwrap();
+    let before = rig.disk.counters();
+    assert_eq!(rig.writer.half_step().unwrap(), Step::Unsynced);
+    let written = rig.disk.counters();
+    assert!(written.writes > before.writes && written.syncs == before.syncs);
+    assert_eq!(count.load(Ordering::SeqCst), 0);
+    assert!(matches!(rig.writer.half_step().unwrap(), Step::Wrote { records: 1, .. }));
+    assert!(rig.disk.counters().syncs > before.syncs);
+    assert_eq!(count.load(Ordering::SeqCst), 1);
+}
+
+#[test]
 fn sixty_four_groups_share_one_write_and_one_sync() {
     let mut rig = Rig::new(small());
     for number in 0..64 {
