@@ -32,7 +32,7 @@ use super::trace::Trace;
 /// Percentages of the unsynced sectors and directory entries that an image keeps.
 const KEEP_PERCENTS: [u8; 4] = [0, 50, 50, 90];
 /// The n-th disk operation of a kind gets an image with a probability of one in n times this.
-/// Promises, of which there are only two kinds, get one with a probability of one in n.
+/// Promises and installations of snapshots get one with a probability of one in n.
 const CALL_PERIOD: u64 = 5;
 /// Of the events of one kind, at least one in this many gets an image.
 const PERIOD_MAX: u64 = 1_000;
@@ -44,6 +44,8 @@ const CHECKS_AFTER_FAILURE: u32 = 4;
 enum Event {
     Vote,
     Acknowledgement,
+    /// The rename that installs a snapshot, or the operation after it.
+    Installation,
     /// An operation on a file with this extension, and the operation before it.
     Call(Operation, Option<OsString>, Option<Operation>),
 }
@@ -59,6 +61,8 @@ struct State {
     random: Random,
     counts: BTreeMap<Event, u64>,
     last_operation: Option<Operation>,
+    /// Whether that operation renamed a snapshot's directory.
+    was_installation: bool,
     /// The last promise of each replica, by whether it is a vote.
     promises: BTreeMap<(GroupId, bool), Promise>,
     /// Directories of replicas whose destruction has begun, which releases them from everything.
@@ -104,6 +108,7 @@ impl Audit {
             random: Random::new(seed ^ 0xa0d1),
             counts: BTreeMap::new(),
             last_operation: None,
+            was_installation: false,
             promises: BTreeMap::new(),
             removed: BTreeSet::new(),
             with_snapshot: BTreeSet::new(),
@@ -151,10 +156,8 @@ impl Audit {
         }
         let mut state = self.state.lock();
         let touched = state.note_call(call);
-        let previous = state.last_operation.replace(call.operation);
-        let event = Event::Call(call.operation, call.path.extension().map(class_of), previous);
-        if !state.is_auditable() || state.promises.is_empty() || !state.samples(event, CALL_PERIOD)
-        {
+        let (event, period) = state.classify(call);
+        if !state.is_auditable() || state.promises.is_empty() || !state.samples(event, period) {
             return;
         }
         let keep = KEEP_PERCENTS[state.random.below(KEEP_PERCENTS.len() as u64) as usize];
@@ -179,6 +182,17 @@ fn class_of(extension: &std::ffi::OsStr) -> OsString {
 impl State {
     fn is_auditable(&self) -> bool {
         !self.is_damaged && self.violation.is_none()
+    }
+
+    /// Returns the kind of a call, and the period with which that kind is sampled.
+    fn classify(&mut self, call: Call<'_>) -> (Event, u64) {
+        let previous = self.last_operation.replace(call.operation);
+        let installs =
+            call.operation == Operation::Rename && holdfast_lsm::staged_for(call.path).is_some();
+        if std::mem::replace(&mut self.was_installation, installs) || installs {
+            return (Event::Installation, 1);
+        }
+        (Event::Call(call.operation, call.path.extension().map(class_of), previous), CALL_PERIOD)
     }
 
     /// Whether this event gets an image: the n-th of its kind with a probability of 1/(n × `period`).

@@ -139,3 +139,35 @@ impl Simulator for Buggify {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::faults::FaultKind;
+    use crate::sim::run::run_with;
+    use crate::workload::Kind;
+
+    #[test]
+    fn cluster_survives_faults_during_its_bootstrap_and_at_rare_states() {
+        let options = Options {
+            ranges: 1,
+            workloads: vec![Kind::Registers],
+            faults: vec![FaultKind::TransferStorm],
+            calm_max: Duration::from_millis(500),
+            audits_disks: true,
+            is_buggified: true,
+            has_bootstrap_faults: true,
+            repeats_bootstrap: true,
+            is_brief: true,
+            tick: Duration::from_millis(4),
+            ..Options::calm(1)
+        };
+        // The points that a run enables depend on its schedule.
+        let has_hit = (1..=5).any(|seed| {
+            let report = run_with(seed, options.clone());
+            assert_eq!(report.violation, None, "seed {seed}");
+            report.faults.iter().any(|kind| matches!(kind, FaultKind::Pause | FaultKind::PowerCut))
+        });
+        assert!(has_hit);
+    }
+}
