@@ -157,7 +157,7 @@ score: ## the scorecard, all of it or PARTS="torture leases …", written to tes
 	@$(PROGRAMS)
 	@$(PROGRAM)/score --seed $(or $(SEED),1) $(PARTS)
 
-defects: ## every seeded defect under the scenario that is to catch it, or SEEDS=1000 undirected ones (BUDGET=180 s of CPU each, NAMES=)
+defects: ## seeded defects under their scenarios, or under SEEDS=1000 undirected seeds (BUDGET=180)
 	@CARGO="$(CARGO)" tests/campaigns/defects/run \
 		$(if $(SEEDS),--random $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
 
