@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use holdfast_env::Clock;
+
 use super::super::cluster::Cluster;
 use super::super::faults::FaultKind;
 use super::Nemesis;
@@ -10,6 +12,8 @@ use super::Nemesis;
 const SKEWS_SECONDS: [u64; 3] = [1, 3_600, 365 * 86_400];
 /// The lowest and the highest rate of a clock, in thousandths.
 const RATES_PERMILLE: [u32; 2] = [900, 1_100];
+/// Largest error of a wall clock that is left alone when all faults end.
+const TOLERANCE: Duration = Duration::from_millis(100);
 
 /// An error of some wall clocks.
 #[derive(Debug)]
@@ -30,6 +34,20 @@ impl Skew {
             } else {
                 clock.jump_wall_back(self.by)
             }
+        }
+    }
+}
+
+/// Steps the wall clocks to their median, as NTP would: nodes report a skew for as long as it lasts.
+pub(super) fn synchronize(cluster: &Cluster) {
+    let walls: Vec<_> = (0..cluster.nodes()).map(|machine| cluster.clock(machine).wall()).collect();
+    let mut sorted = walls.clone();
+    sorted.sort();
+    let median = sorted[sorted.len() / 2];
+    for (machine, wall) in walls.into_iter().enumerate() {
+        let by = wall.abs_diff(median);
+        if by > TOLERANCE {
+            Skew { machines: vec![machine], by, is_ahead: wall < median }.apply(cluster);
         }
     }
 }

@@ -283,6 +283,7 @@ impl Nemesis {
             }
             self.perform(cluster, fault, action)?;
         }
+        clocks::synchronize(cluster);
         self.pick_up(cluster);
         for machine in 0..cluster.nodes() {
             if !self.is_lost(machine) && cluster.state(machine) == MachineState::Down {
