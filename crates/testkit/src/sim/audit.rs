@@ -195,7 +195,7 @@ impl State {
         (Event::Call(call.operation, call.path.extension().map(class_of), previous), CALL_PERIOD)
     }
 
-    /// Whether this event gets an image: the n-th of its kind with a probability of 1/(n × `period`).
+    /// Whether this event gets an image: the n-th of its kind does once in n × `period` runs.
     fn samples(&mut self, event: Event, period: u64) -> bool {
         let count = self.counts.entry(event).or_default();
         *count = (*count + period).min(PERIOD_MAX);

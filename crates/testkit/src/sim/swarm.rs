@@ -79,7 +79,7 @@ impl Options {
         };
         let mut options = options.with_companions(seed, random).with_clock_faults(random);
         if random.chance(40) {
-            options = options.with_light_turnover(random);
+            options = options.with_light_turnover(seed, random);
         } else if random.chance(16) {
             options.faults.push(pick(random, &DAMAGE));
             // A keyspace that is created during faults may have too few replicas to lose one.
@@ -122,9 +122,9 @@ impl Options {
         light.with_enduring_faults().varied(seed)
     }
 
-    /// Lets nodes join and leave. Moves take several times as long as a storm, so the load is light.
-    fn with_light_turnover(self, random: &mut Random) -> Self {
-        Self {
+    /// Lets nodes join and leave. Moves take much longer than a storm, so the load is light.
+    fn with_light_turnover(self, seed: u64, random: &mut Random) -> Self {
+        let options = Self {
             storm: self.storm.max(LONG_STORM),
             ranges: self.ranges.min(2),
             processes: 1,
@@ -132,7 +132,10 @@ impl Options {
             has_churn: self.has_churn && random.chance(50),
             is_buggified: random.chance(40),
             ..self.with_turnover(random)
-        }
+        };
+        // Growth from a single node takes three times the CPU time of other changes.
+        let is_too_long = options.nodes == 1 && Random::new(seed).chance(60);
+        if is_too_long { Self { nodes: 3, spares: 1, ..options } } else { options }
     }
 
     /// Keeps replicas away while much is written, so that they need snapshots.

@@ -4,7 +4,7 @@
 //!   output of `cargo test --no-run --message-format=json`, which names the programs of the
 //!   scenarios.
 //! * `defects --random SEEDS SECONDS [NAME...]` instead tries each defect with undirected seeds of
-//!   the simulation, at most SEEDS and for at most SECONDS of CPU time, and reports which they find.
+//!   the simulation, at most SEEDS and for SECONDS of CPU time, and reports which they find.
 //! * `defects storage CAMPAIGN SEED` and `defects simulation SEED` run one scenario in the current
 //!   process.
 //!

@@ -38,7 +38,7 @@ impl Skew {
     }
 }
 
-/// Steps the wall clocks to their median, as NTP would: nodes report a skew for as long as it lasts.
+/// Steps the wall clocks to their median, as NTP would: nodes report a skew while it lasts.
 pub(super) fn synchronize(cluster: &Cluster) {
     let walls: Vec<_> = (0..cluster.nodes()).map(|machine| cluster.clock(machine).wall()).collect();
     let mut sorted = walls.clone();
