@@ -209,6 +209,10 @@ impl File for Defended {
         self.file.will_read(offset, length);
     }
 
+    fn evict(&self) {
+        self.file.evict();
+    }
+
     fn write_out(&self, offset: u64, length: u64) {
         self.file.write_out(offset, length);
     }

@@ -60,6 +60,10 @@ pub trait File: Send + Sync + Debug {
     /// while the caller does something else. Only advice, so it cannot fail.
     fn will_read(&self, _offset: u64, _length: u64) {}
 
+    /// Drops the synced content from the page cache, so that the next read reaches the device. Only
+    /// advice, so it cannot fail.
+    fn evict(&self) {}
+
     /// Makes the device begin to write the data there, so that a later sync finds little left to
     /// do. Only advice: nothing is durable afterwards, and it cannot fail.
     fn write_out(&self, _offset: u64, _length: u64) {}

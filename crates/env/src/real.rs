@@ -78,6 +78,10 @@ impl File for RealFile {
         }
     }
 
+    fn evict(&self) {
+        let _ = rustix::fs::fadvise(&self.0, 0, None, Advice::DontNeed);
+    }
+
     fn write_out(&self, offset: u64, length: u64) {
         write_out(self.0.as_fd(), offset, length);
     }

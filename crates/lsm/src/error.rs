@@ -3,6 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The kind of damage that a bad sector is.
+const BAD_SECTOR: &str = "the disk cannot read a part of the file";
+
 /// An error of the engine.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -116,6 +119,12 @@ impl Error {
         matches!(self, Self::Corrupt { .. })
     }
 
+    /// Whether the damage is a part of a file that the disk cannot read. Unlike other damage, it
+    /// may be a temporary fault of the disk.
+    pub fn is_bad_sector(&self) -> bool {
+        matches!(self, Self::Corrupt { what, .. } if *what == BAD_SECTOR)
+    }
+
     /// Whether there is no room; the operation may be retried when there is.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::NoSpace { .. })
@@ -138,7 +147,7 @@ impl Error {
 
     fn sorted(action: &'static str, path: &Path, source: io::Error, fatal: bool) -> Self {
         if crate::sector::is_bad(&source) {
-            return Self::corrupt(path, 0, "the disk cannot read a part of the file");
+            return Self::corrupt(path, 0, BAD_SECTOR);
         }
         let path = path.to_path_buf();
         if !fatal && holdfast_env::lacks_room(&source) {

@@ -48,16 +48,20 @@ pub(crate) fn read<T>(
 /// Whether a small file next to `path` can be written, synced and read.
 fn works(disk: &dyn Disk, path: &Path) -> bool {
     let path = path.with_file_name(PROBE_NAME);
-    let probed = disk.open(&path, OpenMode::CreateOrOpen).and_then(|file| {
-        file.write_all_at(&PROBE, 0)?;
-        file.sync_all()?;
-        let mut read = [0; PROBE.len()];
-        file.read_exact_at(&mut read, 0)?;
-        Ok(read == PROBE)
-    });
+    let probed = disk.open(&path, OpenMode::CreateOrOpen).and_then(|file| reads_back(&*file));
     // Another thread may have removed it.
     let _ = disk.remove_file(&path);
     probed.unwrap_or(false)
+}
+
+/// Writes the probe to `file`, and returns whether the device returns it unchanged.
+fn reads_back(file: &dyn File) -> io::Result<bool> {
+    file.write_all_at(&PROBE, 0)?;
+    file.sync_all()?;
+    file.evict();
+    let mut read = [0; PROBE.len()];
+    file.read_exact_at(&mut read, 0)?;
+    Ok(read == PROBE)
 }
 
 /// A file whose reads go through [`read`].
@@ -99,5 +103,60 @@ impl File for Probed {
 
     fn len(&self) -> io::Result<u64> {
         self.file.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_env::lock::Mutex;
+
+    use super::*;
+
+    /// A file on a device that accepts writes and fails all reads, behind a page cache.
+    #[derive(Debug, Default)]
+    struct WriteOnly {
+        cached: Mutex<Option<Vec<u8>>>,
+    }
+
+    impl File for WriteOnly {
+        fn read_at(&self, buffer: &mut [u8], _: u64) -> io::Result<usize> {
+            let cached = self.cached.lock().clone();
+            buffer.copy_from_slice(&cached.ok_or_else(|| io::Error::from_raw_os_error(5))?);
+            Ok(buffer.len())
+        }
+
+        fn evict(&self) {
+            *self.cached.lock() = None;
+        }
+
+        fn write_all_at(&self, bytes: &[u8], _: u64) -> io::Result<()> {
+            *self.cached.lock() = Some(bytes.to_vec());
+            Ok(())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn sync_all(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn allocate(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn len(&self) -> io::Result<u64> {
+            Ok(PROBE.len() as u64)
+        }
+    }
+
+    #[test]
+    fn the_page_cache_does_not_hide_a_device_that_fails_reads() {
+        assert!(is_device_failure(&reads_back(&WriteOnly::default()).unwrap_err()));
     }
 }

@@ -84,7 +84,7 @@ fn bad_sector_keeps_no_other_file_from_being_read() {
     let tables = files_of(&world.disk, &world.dir, ".tbl");
     world.disk.mark_bad(&tables[0], 60, 1).unwrap();
     let mut scrubber = world.engine.scrubber();
-    assert!(round(&mut scrubber, 1_000).unwrap_err().is_corruption());
+    assert!(round(&mut scrubber, 1_000).unwrap_err().is_bad_sector());
     round(&mut scrubber, 1_000).unwrap();
     assert!(round(&mut scrubber, 1_000).is_err(), "the next round meets it again");
     assert!(files_of(&world.disk, &world.dir, ".tmp").is_empty(), "the probe file is removed");
