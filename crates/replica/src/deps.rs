@@ -46,7 +46,12 @@ pub struct Deps {
     pub engine_work: Arc<dyn Fn() + Send + Sync>,
     /// Called when the disk can no longer be trusted: must end the process.
     pub fatal: FatalHook,
+    /// Called when a read has failed at a bad sector. The node decides about the replica.
+    pub bad_sector: SectorHook,
 }
+
+/// Reports a bad sector in the files of a replica, with a description.
+pub type SectorHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Threads that apply waits for. No client's read runs there, or slow reads would hold
 /// up every write.

@@ -5,6 +5,7 @@
 //! * A replica whose log or state is found damaged takes no further part from that moment on: no
 //!   vote, no acknowledgement, no read. Damage cannot be undone, so neither can the verdict.
 //! * The verdict outlives the process: the journal keeps it.
+//! * A bad sector is no such verdict: the read fails, and the node decides.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 use holdfast_journal::{GroupId, Journal};
 use tokio::sync::Notify;
 
-use crate::deps::FatalHook;
+use crate::deps::{FatalHook, SectorHook};
 
 /// The reason why a replica ended without being asked to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,7 @@ pub(crate) struct Health {
     group: GroupId,
     journal: Arc<Journal>,
     fatal: FatalHook,
+    bad_sector: SectorHook,
     failure: OnceLock<Failure>,
     is_over: AtomicBool,
     is_stopping: AtomicBool,
@@ -47,11 +49,17 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub(crate) fn new(group: GroupId, journal: Arc<Journal>, fatal: FatalHook) -> Arc<Self> {
+    pub(crate) fn new(
+        group: GroupId,
+        journal: Arc<Journal>,
+        fatal: FatalHook,
+        bad_sector: SectorHook,
+    ) -> Arc<Self> {
         Arc::new(Self {
             group,
             journal,
             fatal,
+            bad_sector,
             failure: OnceLock::new(),
             is_over: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
@@ -86,7 +94,12 @@ impl Health {
 
     /// Ends the process or retires the replica if an error of the state machine requires it.
     pub(crate) fn judge(&self, error: &holdfast_kv::Error) {
-        self.judge_as("state machine", error, error.is_fatal(), error.is_corruption());
+        match error {
+            holdfast_kv::Error::Engine(cause) if cause.is_bad_sector() => {
+                (self.bad_sector)(&format!("state machine: {error}"));
+            }
+            _ => self.judge_as("state machine", error, error.is_fatal(), error.is_corruption()),
+        }
     }
 
     /// Does the same for an error of the journal.
@@ -96,7 +109,11 @@ impl Health {
 
     /// Does the same for an error of the engine while a snapshot is sent.
     pub(crate) fn judge_sending(&self, error: &holdfast_lsm::Error) {
-        self.judge_as("sending a snapshot", error, error.is_fatal(), error.is_corruption());
+        if error.is_bad_sector() {
+            (self.bad_sector)(&format!("sending a snapshot: {error}"));
+        } else {
+            self.judge_as("sending a snapshot", error, error.is_fatal(), error.is_corruption());
+        }
     }
 
     fn judge_as(&self, place: &str, error: &dyn fmt::Display, is_fatal: bool, is_damage: bool) {

@@ -41,7 +41,7 @@ mod standstill;
 mod status;
 
 pub use admission::{Admission, Permit};
-pub use deps::{ApplyPools, Deps, FatalHook};
+pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use health::Failure;
 pub use holdfast_journal::GroupId;

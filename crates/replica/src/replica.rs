@@ -470,7 +470,8 @@ fn new_leadership(
 
 /// Creates the health of a replica; errors met by readers of its state are reported to it.
 fn new_health(group: GroupId, deps: &Deps, reader: &Reader) -> Arc<Health> {
-    let health = Health::new(group, deps.journal.clone(), deps.fatal.clone());
+    let health =
+        Health::new(group, deps.journal.clone(), deps.fatal.clone(), deps.bad_sector.clone());
     let judge = health.clone();
     reader.on_damage(move |error| judge.judge(error));
     health

@@ -21,6 +21,7 @@ use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
 
 use super::Fatal;
 use super::scrub::{Engines, Scrub};
+use super::sectors::{Access, Sectors};
 use super::space::millis;
 
 /// Longest pause before workers look for work again: a flush may have waited for the journal.
@@ -66,6 +67,7 @@ struct JobsShared {
     memory: Arc<Shared>,
     clock: Arc<dyn Clock>,
     fatal: Fatal,
+    sectors: Arc<Sectors>,
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,
@@ -93,6 +95,7 @@ impl Jobs {
         memory: Arc<Shared>,
         clock: Arc<dyn Clock>,
         fatal: Fatal,
+        sectors: Arc<Sectors>,
     ) -> io::Result<Self> {
         let shared = Arc::new(JobsShared {
             engines: Mutex::default(),
@@ -109,6 +112,7 @@ impl Jobs {
             memory,
             clock,
             fatal,
+            sectors,
             corrupt: Mutex::default(),
             failing: Mutex::default(),
             journal_end: AtomicU64::new(0),
@@ -199,7 +203,10 @@ impl JobsShared {
         if duty == Duty::All
             && let Some((group, error)) = self.scrub.step(&self.engines)
         {
-            self.give_up(group, &error);
+            match error.is_bad_sector() {
+                true => self.sectors.report(group, &error.to_string(), Access::Scrub),
+                false => self.give_up(group, &error),
+            }
         }
         Turn::Wait(self.pause())
     }
@@ -269,9 +276,12 @@ impl JobsShared {
             if self.engines.lock().contains_key(&group) {
                 (self.fatal)(&format!("engine of range {}: {error}", group.range.0));
             }
-        } else if error.is_corruption() {
+        } else if error.is_corruption() && !error.is_bad_sector() {
             self.give_up(group, &error);
         } else {
+            if error.is_bad_sector() {
+                self.sectors.report(group, &error.to_string(), Access::Job);
+            }
             self.note_failure(group, kind, &error);
             return Turn::Rest(SPACE_WAIT);
         }
@@ -475,7 +485,10 @@ mod tests {
         workers: (&Workers, usize),
     ) -> Jobs {
         let fatal: Fatal = Arc::new(|reason: &str| panic!("{reason}"));
-        Jobs::start(workers, 0, journal, memory, clock, fatal).unwrap()
+        let (disk, entropy) = (Arc::new(SimDisk::new()), Arc::new(SimEntropy::new(1)));
+        let environment = crate::registry::Environment { disk, clock: clock.clone(), entropy };
+        let sectors = Sectors::open(environment, Path::new("/"), fatal.clone());
+        Jobs::start(workers, 0, journal, memory, clock, fatal, sectors).unwrap()
     }
 
     /// Makes every write to a table of engine 1 wait until the sender is dropped, and reports for

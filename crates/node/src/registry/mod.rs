@@ -20,6 +20,7 @@ mod noted;
 mod opening;
 mod options;
 mod scrub;
+mod sectors;
 mod space;
 mod store;
 mod totals;
@@ -50,6 +51,7 @@ use changes::RangeLocks;
 use last_points::LastPoints;
 use noted::Noted;
 use opening::Unopened;
+use sectors::Access;
 use space::Space;
 use store::Store;
 
@@ -298,7 +300,7 @@ impl Registry {
 
     fn deps_for(&self, engine: &Arc<Engine>, group: GroupId) -> Deps {
         let inner = &self.inner;
-        let fatal = inner.deps.fatal.clone();
+        let (fatal, sectors) = (inner.deps.fatal.clone(), inner.store.sectors.clone());
         Deps {
             journal: inner.store.journal.clone(),
             landing: inner.landings[reactor_of(group.range, inner.landings.len())].clone(),
@@ -315,6 +317,7 @@ impl Registry {
             watch_history: inner.watch_history.clone(),
             engine_work: inner.store.jobs.hook(),
             fatal: FatalHook::new(move |reason| fatal(reason)),
+            bad_sector: Arc::new(move |reason: &str| sectors.report(group, reason, Access::Needed)),
         }
     }
 
@@ -376,6 +379,7 @@ impl Registry {
         let mut beat = holdfast_runtime::interval(TEND_INTERVAL);
         for turn in (0..CALM_TURNS).cycle() {
             beat.tick().await;
+            self.handle_bad_sector();
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
                 if hosted.replica.is_calm() && number % CALM_TURNS != turn {

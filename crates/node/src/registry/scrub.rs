@@ -67,6 +67,8 @@ impl Scrub {
         match outcome {
             Ok(step) if !step.is_round_done => {}
             Err(error) if error.is_fatal() => self.log_unreadable(state, &error),
+            // The replica may be kept, so its other files are still read.
+            Err(error) if error.is_bad_sector() => return state.at.zip(Some(error)),
             // The engine is done, damaged or destroyed, or cannot be read for now.
             outcome => {
                 state.scrubber = None;
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_sector_retires_its_replica_and_a_disk_that_is_gone_retires_none() {
+    fn bad_sector_is_reported_as_damage_and_a_disk_that_is_gone_is_not() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let engines: Engines = Mutex::new((1..=3).map(|n| engine(&disk, n)).collect());

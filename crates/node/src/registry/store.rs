@@ -17,6 +17,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::jobs::Jobs;
+use super::sectors::Sectors;
 use super::{Fatal, RegistryError, RegistryOptions};
 
 /// Longest pause of the journal's writer while it has room.
@@ -52,6 +53,7 @@ pub(super) struct Store {
     pub(super) journal: Arc<Journal>,
     pub(super) memory: Arc<Shared>,
     pub(super) jobs: Jobs,
+    pub(super) sectors: Arc<Sectors>,
     data_dir: PathBuf,
     engine_options: EngineOptions,
     is_stopping: Arc<AtomicBool>,
@@ -72,13 +74,7 @@ impl Store {
             &options.data_dir.join("journal"),
             options.journal.clone(),
         )?;
-        for (file, offset) in &recovery.damage {
-            tracing::error!(
-                file = %file.display(),
-                offset,
-                "the journal is damaged; replicas that have lost entries will not be started"
-            );
-        }
+        recovery.damage.iter().for_each(|(file, offset)| log_damage(file, *offset));
         let whole = recovery
             .groups
             .iter()
@@ -96,6 +92,7 @@ impl Store {
         );
         let memory = Shared::with_clock(options.memory.clone(), environment.clock.clone())?;
         let memory = Arc::new(memory);
+        let sectors = Sectors::open(environment.clone(), &options.data_dir, fatal.clone());
         let jobs = Jobs::start(
             (workers, options.job_threads),
             options.scrub_bytes_per_second,
@@ -103,6 +100,7 @@ impl Store {
             memory.clone(),
             environment.clock.clone(),
             fatal.clone(),
+            sectors.clone(),
         )?;
         let is_stopping = Arc::new(AtomicBool::new(false));
         let work = JournalWork {
@@ -118,6 +116,7 @@ impl Store {
             journal,
             memory,
             jobs,
+            sectors,
             data_dir: options.data_dir.clone(),
             engine_options: engine_options(options.memtable_bytes),
             is_stopping,
@@ -228,6 +227,14 @@ impl Store {
             writer.join();
         }
     }
+}
+
+fn log_damage(file: &Path, offset: u64) {
+    tracing::error!(
+        file = %file.display(),
+        offset,
+        "the journal is damaged; replicas that have lost entries will not be started"
+    );
 }
 
 /// Durably renames the snapshots in `ranges` that have arrived for the directories that `is_owner`

@@ -543,8 +543,8 @@ mod tests {
     }
 
     #[tokio::test]
-    #[should_panic(expected = "sending a snapshot")]
-    async fn a_sender_whose_disk_cannot_read_a_sector_ends_its_process() {
+    #[should_panic(expected = "bad sector: sending a snapshot")]
+    async fn a_sender_whose_disk_cannot_read_a_sector_reports_it_to_its_node() {
         send_damaged(|disk, table| disk.mark_bad(table, 10, 1)).await;
     }
 

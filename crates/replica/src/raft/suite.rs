@@ -111,7 +111,8 @@ impl Stores {
         );
         let engine = Arc::new(engine.unwrap());
         let fatal = FatalHook::new(|reason| panic!("{reason}"));
-        let health = Health::new(GROUP, journal.clone(), fatal);
+        let bad_sector: crate::SectorHook = Arc::new(|reason: &str| panic!("bad sector: {reason}"));
+        let health = Health::new(GROUP, journal.clone(), fatal, bad_sector);
         let log = new_log(&journal, &health);
         let state = StateMachine::open(engine.clone()).unwrap();
         let reader = state.reader();

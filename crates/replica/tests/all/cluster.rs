@@ -518,6 +518,7 @@ pub async fn open_node(
         admission: Admission::new("bytes under way on the node", 64 << 20),
         watch_history: WatchHistory::new(8 << 20),
         engine_work: Arc::new(|| {}),
+        bad_sector: Arc::new(|reason: &str| panic!("bad sector: {reason}")),
         fatal: FatalHook::new(move |_| ended.store(true, Ordering::Release)),
     };
     let replica = Replica::open(options, deps).await?;

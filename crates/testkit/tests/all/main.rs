@@ -11,6 +11,7 @@ mod public_histories;
 mod reference;
 mod scheduled;
 mod searches;
+mod sectors;
 mod service;
 mod sim;
 mod turnover;

@@ -1,0 +1,115 @@
+//! Bad sectors in replicas that must not be retired for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_client::Error;
+use holdfast_node::versions::NEWEST;
+use holdfast_replica::Hosted;
+use holdfast_testkit::sim::{Cluster, Options, Violation};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::names::{ask, bootstrap, expect};
+use crate::scheduled::assert_holds_with;
+
+const ALL: [usize; 3] = [0, 1, 2];
+/// Longest wait for any condition.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn play(script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static) {
+    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+        bootstrap(cluster, NEWEST)?;
+        script(cluster)
+    });
+}
+
+fn replica(cluster: &Cluster, machine: usize, keyspace: &str) -> Option<Arc<Hosted>> {
+    let hosted = cluster.node(machine)?.registry().hosted();
+    hosted.values().find(|hosted| hosted.descriptor.keyspace == keyspace).cloned()
+}
+
+/// Creates a keyspace of one range, with the long value `cold` and the short value `warm`.
+fn create(cluster: &mut Cluster, name: &'static str, replicas: u32) -> Result<(), Violation> {
+    let filled = ask(cluster, &ALL, async move |client| {
+        client.cluster().create_keyspace(name, 1, replicas, None).await?;
+        let noise = (0..4_000_u64).flat_map(|n| xxh3_64(&n.to_le_bytes()).to_le_bytes());
+        client.keyspace(name).put("cold", noise.collect::<Vec<u8>>()).await?;
+        client.keyspace(name).put("warm", "v").await.map(drop)
+    })?;
+    expect(filled.is_ok(), filled)?;
+    cluster.run_for(Duration::from_secs(2))
+}
+
+/// Flushes a replica, and makes a sector in the middle of the value `cold` unreadable.
+fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
+    let hosted = replica(cluster, machine, keyspace).expect("the machine has a replica");
+    hosted.engine.seal();
+    while let Some(job) = hosted.engine.next_job() {
+        job.run().expect("the disk works");
+    }
+    let disk = cluster.disk(machine);
+    let files = disk.files(&hosted.replica.options().dir).expect("the disk works").into_iter();
+    let (path, content) = files.max_by_key(|(_, content)| content.len()).expect("it has files");
+    disk.mark_bad(&path, content.len() as u64 / 2, 1).expect("the file exists");
+    hosted
+}
+
+/// Runs until the background check has read all files of `hosted` twice, or it has failed.
+fn scrub(cluster: &mut Cluster, hosted: &Hosted) -> Result<(), Violation> {
+    let before = hosted.engine.stats().scrub_rounds;
+    cluster.run_until("its files are checked", PATIENCE, |_| {
+        hosted.engine.stats().scrub_rounds > before + 2 || hosted.replica.failure().is_some()
+    })?;
+    cluster.run_for(Duration::from_secs(1))
+}
+
+fn expect_service(cluster: &mut Cluster, keyspace: &'static str) -> Result<(), Violation> {
+    let found = ask(cluster, &ALL, async move |client| {
+        let client = client.keyspace(keyspace);
+        client.put("written", "v").await?;
+        Ok::<_, Error>(client.get("warm").await?.is_some())
+    })?;
+    expect(found == Ok(true), found)
+}
+
+#[test]
+fn the_only_replica_of_a_range_survives_a_bad_sector() {
+    play(|cluster| {
+        create(cluster, "single", 1)?;
+        let machine = ALL.into_iter().find(|m| replica(cluster, *m, "single").is_some());
+        let hosted = spoil(cluster, machine.expect("a machine has the replica"), "single");
+        scrub(cluster, &hosted)?;
+        expect_service(cluster, "single")?;
+        let read = hosted.replica.reader().state_hash();
+        expect(read.is_err(), read)?;
+        cluster.run_for(Duration::from_secs(1))?;
+        expect(hosted.replica.failure().is_none(), hosted.replica.failure())?;
+        expect_service(cluster, "single")
+    });
+}
+
+#[test]
+fn a_replica_with_a_bad_sector_is_retired_only_when_the_other_nodes_are_up() {
+    play(|cluster| {
+        create(cluster, "triple", 3)?;
+        cluster.kill(2);
+        cluster.run_for(Duration::from_secs(5))?;
+        let hosted = spoil(cluster, 0, "triple");
+        scrub(cluster, &hosted)?;
+        expect_service(cluster, "triple")?;
+        cluster.start(2);
+        cluster.run_until("it is retired", PATIENCE, |_| hosted.replica.failure().is_some())
+    });
+}
+
+#[test]
+fn bad_sectors_in_three_replicas_of_a_node_retire_at_most_one() {
+    play(|cluster| {
+        let names = ["a", "b", "c"];
+        names.into_iter().try_for_each(|name| create(cluster, name, 3))?;
+        let spoiled = names.map(|name| spoil(cluster, 0, name));
+        spoiled.iter().try_for_each(|hosted| scrub(cluster, hosted))?;
+        let failures: Vec<_> = spoiled.iter().filter_map(|one| one.replica.failure()).collect();
+        expect(failures.len() <= 1, failures)
+    });
+}
