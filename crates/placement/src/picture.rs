@@ -197,15 +197,21 @@ impl Picture {
         range.copy.members.get(&replica).and_then(|node| self.nodes.get(node))
     }
 
-    /// Returns the number of voters of `range` that may still answer.
+    /// Returns the number of voters of `range` that may still acknowledge an entry.
     pub(crate) fn living_voters(&self, range: &Range) -> usize {
-        range.nodes_without(&[]).iter().filter(|node| !self.is_dead(**node)).count()
+        let is_living = |node: &&NodeId| !self.is_dead(**node) && !self.is_stalled(**node);
+        range.nodes_without(&[]).iter().filter(is_living).count()
     }
 
-    /// Whether most voters of `range` may still answer. Without them it has no leader, and its
-    /// members cannot change.
+    /// Whether most voters of `range` may still acknowledge an entry. Without them its members
+    /// cannot change.
     pub(crate) fn has_majority(&self, range: &Range) -> bool {
         self.living_voters(range) >= majority(range.voters().len())
+    }
+
+    /// Whether the logs of `node` have not advanced for as long as a silent node is waited for.
+    pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.is_stalled(self.dead_after))
     }
 
     /// Whether `node` has been silent for all nodes until it counts as lost.

@@ -141,7 +141,9 @@ impl<'a> Planner<'a> {
             return Err(Reason::ReplicasDiffer);
         }
         if !self.picture.has_majority(range) {
-            return Err(Reason::NoMajority);
+            let mut hosts = range.nodes_without(&[]).into_iter();
+            let stalled = hosts.find(|host| self.picture.is_stalled(*host));
+            return Err(stalled.map_or(Reason::NoMajority, Reason::Stalled));
         }
         let add = match self.newcomers(id, range, need) {
             Err(_) if need.cause == Cause::Damaged && self.has_no_other_place(range) => Vec::new(),

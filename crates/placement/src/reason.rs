@@ -7,7 +7,7 @@ use holdfast_model::{NodeId, ReplicaId};
 
 /// The end of the sentence for [`Reason::Stalled`].
 const STALLED_REMEDY: &str =
-    "no other node can take its replica: free disk space on it, or add a node";
+    "its replica cannot be moved: free disk space on it, or add a node if most other voters work";
 
 /// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,8 @@ pub enum Reason {
     NoOtherNode,
     /// Every node that could take a replica lacks room.
     NoRoomAnywhere,
-    /// The logs of the node stand still, and no other node can take its replica.
+    /// The logs of the node stand still, and no other node can take its replica, or the range has
+    /// no majority without it.
     Stalled(NodeId),
     /// Other ranges are served first.
     Queued,

@@ -98,6 +98,20 @@ fn a_stalled_replica_that_no_node_can_take_names_its_node() {
 }
 
 #[test]
+fn ranges_whose_majority_is_stalled_do_not_delay_the_repair_of_others() {
+    let mut cluster = Cluster::new((0..4).map(|_| node("", 1_000)));
+    cluster.found(RangeId(1), &[NodeId(3)], 1, GIB);
+    cluster.found(RangeId(2), &[NodeId(3)], 1, GIB);
+    cluster.found(RangeId(3), &[NodeId(1), NodeId(2), NodeId(3)], 3, GIB);
+    cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT;
+    let plan = plan_moves(&cluster.picture);
+    assert!(matches!(plan.decisions[..], [Decision::Move { range: RangeId(3), .. }]), "{plan:?}");
+    for id in [1, 2] {
+        assert_eq!(plan.waiting.get(&RangeId(id)), Some(&Reason::Stalled(NodeId(3))));
+    }
+}
+
+#[test]
 fn silent_nodes_without_replicas_do_not_prevent_repairs() {
     let mut cluster = one_range(8);
     (5..=8).for_each(|id| silence(&mut cluster, id, DEAD_AFTER_DEFAULT * 2));
