@@ -192,7 +192,7 @@ impl Gateway {
             false => self.resolve(place).ok().and_then(|target| read.min_point(target.range)),
         };
         let level = match read.level {
-            ReadLevel::Follower if self.has_newer_range(read) => ReadLevel::Linearizable,
+            ReadLevel::Follower if self.may_be_of_successor(place, read) => ReadLevel::Linearizable,
             level => level,
         };
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
@@ -200,11 +200,18 @@ impl Gateway {
         ReadSpec { level, max_staleness, min, at, room: Room::default(), is_admitted }
     }
 
-    /// Whether a read has a point of a range that is newer than all in this node's map. It may be
-    /// of a keyspace that has taken the name of a dropped one, whose replicas must not answer.
-    fn has_newer_range(&self, read: &ReadOptions) -> bool {
-        let newest = read.min_points.iter().map(|(range, _)| *range).max();
-        newest.is_some_and(|newest| self.parts.map.peek().ranges.range(newest..).next().is_none())
+    /// Whether a read may be meant for a keyspace that has taken the name of a dropped one, whose
+    /// replicas must not answer: it has a point of a range that is newer than all in this node's
+    /// map, and none of the keyspace that has the name there.
+    fn may_be_of_successor(&self, place: Place<'_>, read: &ReadOptions) -> bool {
+        let given = || read.min_points.iter().map(|(range, _)| *range);
+        let Some(newest) = given().max() else { return false };
+        let (Place::Position { keyspace, .. } | Place::Range { keyspace, .. }) = place;
+        let map = self.parts.map.peek();
+        let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
+        let mut known = given().filter_map(|range| map.ranges.get(&range));
+        map.ranges.range(newest..).next().is_none()
+            && !known.any(|range| Some(range.keyspace) == named)
     }
 
     /// Refuses a keyspace that does not exist before a request is split by range.

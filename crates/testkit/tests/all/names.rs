@@ -19,7 +19,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Runs `work` to its end with a new client that reaches only the machines `reached`.
-fn ask<T: 'static, F: Future<Output = T> + 'static>(
+pub fn ask<T: 'static, F: Future<Output = T> + 'static>(
     cluster: &mut Cluster,
     reached: &[usize],
     work: impl FnOnce(Client) -> F + 'static,
@@ -40,7 +40,7 @@ fn ask<T: 'static, F: Future<Output = T> + 'static>(
 }
 
 /// Fails with `seen` unless `holds`. A panic would hide its message from the test's output.
-fn expect(holds: bool, seen: impl Debug) -> Result<(), Violation> {
+pub fn expect(holds: bool, seen: impl Debug) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation(format!("unexpected: {seen:?}"))) }
 }
 
@@ -53,7 +53,7 @@ async fn create(client: &Client) -> Result<(), Error> {
 }
 
 /// Bootstraps a cluster at `version` with the keyspace, in which `k` is `old`.
-fn bootstrap(cluster: &mut Cluster, version: u32) -> Result<(), Violation> {
+pub fn bootstrap(cluster: &mut Cluster, version: u32) -> Result<(), Violation> {
     let all: Vec<_> = (0..cluster.nodes()).collect();
     all.iter().for_each(|machine| cluster.set_newest_version(*machine, version));
     cluster.run_until("all nodes are up", PATIENCE, |cluster| {
@@ -191,5 +191,28 @@ fn a_read_point_of_a_new_keyspace_is_not_served_from_the_dropped_one() {
         })?;
         expect(matches!(stale, Ok(Some(_))), ("the old replica does not serve", stale))?;
         expect(found.is_err(), found)
+    });
+}
+
+#[test]
+fn a_read_point_of_a_dropped_keyspace_does_not_stop_follower_reads_in_a_minority() {
+    assert_holds_with(Options { ranges: 1, ..Options::calm(1) }, |cluster| {
+        bootstrap(cluster, NEWEST)?;
+        let points = ask(cluster, &[0, 1, 2], async |client| {
+            let own = client.put("k", "v").await?.origin.point;
+            client.cluster().create_keyspace("later", 1, 3, None).await?;
+            let dropped = client.keyspace("later").put("k", "v").await?.origin.point;
+            admin(&client).drop_keyspace("later").await?;
+            Ok::<_, Error>((own, dropped))
+        })?;
+        let (own, dropped) = points.map_err(|error| Violation(error.to_string()))?;
+        cluster.run_for(Duration::from_secs(3))?;
+        cluster.set_links(&[2], &[0, 1], LinkState::Cut);
+        cluster.run_for(Duration::from_secs(3))?;
+        let found = ask(cluster, &[2], async move |client| {
+            let client = client.with_read_level(ReadLevel::Follower);
+            client.get("k").at_least(own).at_least(dropped).await
+        })?;
+        expect(matches!(found, Ok(Some(_))), found)
     });
 }
