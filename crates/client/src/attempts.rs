@@ -151,7 +151,7 @@ impl Attempts {
         }
         let mib = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         let first = match self.prefer {
-            Prefer::Leader => PATIENCE,
+            Prefer::Leader | Prefer::Endpoint => PATIENCE,
             Prefer::Nearest => PATIENCE_NEAREST,
         };
         let with = |per_mib: Duration| first.saturating_add(per_mib.saturating_mul(mib));

@@ -35,6 +35,8 @@ pub(crate) enum Target<'a> {
 pub(crate) enum Prefer {
     Leader,
     Nearest,
+    /// The endpoints, which the user has chosen, before the addresses that nodes advertise.
+    Endpoint,
 }
 
 /// The reaction to an attempt with an unknown outcome.
@@ -434,7 +436,11 @@ impl Inner {
             return self.cache.pool.first_seed().cloned();
         }
         let Some(range) = range else {
-            let all = self.cache.rotation();
+            let mut all = self.cache.rotation();
+            let seeds = self.cache.pool.seeds();
+            if attempts.prefer == Prefer::Endpoint && (attempts.count as usize) < seeds.len() {
+                all.sort_by_key(|one| !seeds.iter().any(|seed| Arc::ptr_eq(seed, one)));
+            }
             let good = all.iter().find(|one| !attempts.avoids(one) && !one.is_foreign());
             return good.or(all.first()).cloned();
         };

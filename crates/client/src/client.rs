@@ -369,7 +369,8 @@ impl Client {
         let request = v1::LoginRequest { name: name.to_owned(), password: password.to_owned() };
         let plan = Plan {
             target: Target::Anyone,
-            prefer: Prefer::Leader,
+            // A node of an earlier release names its cluster only to those who are logged in.
+            prefer: Prefer::Endpoint,
             kind: Kind::Read,
             limit: self.limit(),
             waits: false,

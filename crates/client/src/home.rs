@@ -1,7 +1,7 @@
 //! The cluster that a client belongs to: that of the first map it receives.
 //!
-//! Invariant: once the cluster is known, every request names it, and only requests for the map are
-//! sent over a connection whose node has not been asked for its cluster. See
+//! Invariant: once the cluster is known, every request names it, and only requests for the map
+//! without a token are sent over a connection whose node has not been asked for its cluster. See
 //! [`holdfast_wire::cluster_id`].
 
 use std::sync::{Arc, OnceLock};

@@ -219,6 +219,10 @@ impl Pool {
         self.seeds.first()
     }
 
+    pub(crate) fn seeds(&self) -> &[Arc<Connection>] {
+        &self.seeds
+    }
+
     /// Returns the connection to `address`, which all callers share.
     pub(crate) fn get(&self, address: &str) -> Arc<Connection> {
         let environment = self.environment.clone();

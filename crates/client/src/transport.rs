@@ -136,6 +136,10 @@ impl Token {
         self.0.store(other.0.load_full());
     }
 
+    fn is_set(&self) -> bool {
+        self.0.load().is_some()
+    }
+
     fn show(&self, headers: &mut http::HeaderMap) {
         if let Some(token) = self.0.load().as_deref() {
             headers.insert(header::AUTHORIZATION, token.clone());
@@ -341,8 +345,9 @@ impl Connection {
         request: &(dyn Fn() -> Bytes + Sync),
         patience: Duration,
     ) -> Result<Bytes, Failure> {
-        // A map says itself which cluster it is of.
-        let sender = self.sender(&self.calls, path != CLUSTER_MAP.path).await?;
+        // A map says itself which cluster it is of, but a token must not reach another one.
+        let verifies = path != CLUSTER_MAP.path || self.token.is_set();
+        let sender = self.sender(&self.calls, verifies).await?;
         let answer = self.send(sender, self.request(path, request(), patience)).await;
         // A proxy may send each request of one connection to another node.
         if let Err(Failure::Status(status)) = &answer
@@ -464,12 +469,14 @@ impl Connection {
         Ok(open)
     }
 
-    /// Asks the node which cluster it belongs to. Cost: one round trip.
+    /// Checks that the node belongs to the client's cluster, if it says. Cost: one round trip, or
+    /// two if the node runs an earlier release that names its cluster only to users.
     async fn verify(&self, open: &Open) -> Result<(), String> {
-        let mut question = self.request(CLUSTER_MAP.path, frame(&()), self.connect_timeout);
-        home::ask_in(question.headers_mut());
-        let answer = timeout(self.connect_timeout, self.send(open.sender.clone(), question)).await;
-        match home::cluster_in(answer.unwrap_or(Err(Failure::TimedOut))) {
+        let mut found = self.ask_for_cluster(open, false).await;
+        if matches!(found, Ok(None)) && self.token.is_set() {
+            found = self.ask_for_cluster(open, true).await;
+        }
+        match found {
             Ok(Some(found)) => {
                 self.check_cluster(found)?;
                 open.is_verified.store(true, Ordering::Relaxed);
@@ -479,6 +486,20 @@ impl Connection {
             Err(Failure::NotSent(why) | Failure::Broken(why)) => Err(why),
             Err(failure) => Err(format!("{}: {failure}", self.address)),
         }
+    }
+
+    async fn ask_for_cluster(
+        &self,
+        open: &Open,
+        with_token: bool,
+    ) -> Result<Option<ClusterId>, Failure> {
+        let mut question = self.request(CLUSTER_MAP.path, frame(&()), self.connect_timeout);
+        home::ask_in(question.headers_mut());
+        if !with_token {
+            question.headers_mut().remove(header::AUTHORIZATION);
+        }
+        let answer = timeout(self.connect_timeout, self.send(open.sender.clone(), question)).await;
+        home::cluster_in(answer.unwrap_or(Err(Failure::TimedOut)))
     }
 
     async fn handshake(&self, window_bytes: u32) -> Result<Sender, String> {

@@ -1,6 +1,7 @@
 //! Tests of a client whose cluster advertises addresses at which another cluster answers. The mock
 //! nodes ignore the cluster that a request names, like nodes of an earlier release.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use holdfast_client::Error;
@@ -59,4 +60,39 @@ async fn every_request_names_the_cluster_and_a_connection_is_verified_once() {
     // The stream of the map may have connected to a second node by now.
     assert!((1..=2).contains(&named.len()), "{named:?}");
     assert!(named.iter().all(|named| *named == Some(NO_CLUSTER)), "{named:?}");
+}
+
+#[tokio::test]
+async fn a_token_is_not_sent_to_a_node_that_names_another_cluster() {
+    let (own, other) = tunnelled().await;
+    let client = own.builder().token("secret").connect().await.unwrap();
+    client.put("k", "v").await.unwrap();
+    assert!(client.keyspace("unknown").get("k").await.is_err(), "all nodes are asked for the map");
+    assert!(!other.named.lock().is_empty());
+    assert_eq!(other.take_shown(), BTreeSet::new());
+}
+
+#[tokio::test]
+async fn a_node_that_names_its_cluster_only_to_users_is_asked_again_with_the_token() {
+    let cluster = Cluster::start(|_, _, _| Reply::Usual).await;
+    let client = cluster.builder().token("expired").connect().await.unwrap();
+    *cluster.map_refusal.lock() = Some(tonic::Status::unauthenticated("the token has expired"));
+    client.put("k", "v").await.unwrap();
+    let named = cluster.named.lock().clone();
+    let questions = named.iter().filter(|named| **named == Some(NO_CLUSTER)).count();
+    assert!(questions >= 2, "{named:?}");
+}
+
+#[tokio::test]
+async fn a_login_goes_to_the_endpoints_before_the_advertised_addresses() {
+    let (own, other) = tunnelled().await;
+    *other.map_refusal.lock() = Some(tonic::Status::unauthenticated("no token"));
+    let client = own.client().await;
+    own.named.lock().clear();
+    for _ in 0..12 {
+        assert!(client.login("anna", "secret").await.is_err(), "mock nodes have no users");
+    }
+    let named = own.named.lock().clone();
+    let requests = named.iter().filter(|named| **named == Some(ClusterId(7))).count();
+    assert!(requests >= 12, "{named:?}");
 }

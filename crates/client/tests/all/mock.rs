@@ -75,7 +75,7 @@ type Handler = dyn Fn(u64, &Call, usize) -> Reply + Send + Sync;
 /// All calls in order, each with the node that received it.
 pub type Log = Arc<Mutex<Vec<(u64, Call)>>>;
 
-/// The token of every request, in order.
+/// The token of every request, in order, except for anonymous requests for the cluster id.
 type Shown = Arc<Mutex<Vec<Option<String>>>>;
 
 /// The cluster that every request names, in order.
@@ -376,7 +376,9 @@ impl Node {
             let cluster = cluster.and_then(|value| cluster_id::parse(value.as_bytes()));
             named.lock().push(cluster);
             let token = request.metadata().get("authorization");
-            shown.lock().push(token.map(|token| token.to_str().unwrap().to_owned()));
+            if token.is_some() || cluster != Some(cluster_id::NO_CLUSTER) {
+                shown.lock().push(token.map(|token| token.to_str().unwrap().to_owned()));
+            }
             Ok(request)
         };
         let router = tonic::transport::Server::builder()
