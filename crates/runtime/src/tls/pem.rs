@@ -6,7 +6,7 @@
 use rustls::pki_types::pem::PemObject;
 
 /// Returns the sections of `text` with this `label`, such as `CERTIFICATE`. Comments, descriptions
-/// and sections of other kinds may stand beside them.
+/// and sections of other kinds may stand beside them, and padding may follow them.
 ///
 /// # Errors
 /// The problem, as a sentence without the name of the file. It quotes nothing, because the file may
@@ -17,17 +17,20 @@ pub fn sections<T: PemObject>(text: &[u8], label: &str) -> Result<Vec<T>, String
     if found.is_empty() {
         return Ok(found);
     }
-    let marker = format!("{label}-----");
+    let wanted = ["BEGIN", "END"].map(|word| format!("{word} {label}-----"));
     let mut markers = 0;
     for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-        let line = line.trim_ascii();
+        let last = line.iter().rposition(|byte| !is_padding(*byte) && !byte.is_ascii_whitespace());
+        let line = last.and_then(|last| line.get(..=last)).unwrap_or_default().trim_ascii();
         let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
         let is_html = line.starts_with(b"<") && line.windows(2).any(|pair| pair == b"</");
         if is_html || line.iter().any(is_binary) {
             return Err(format!("has HTML or binary data in line {number}, beside PEM sections"));
         }
         if !line.starts_with(b"#") {
-            markers += line.windows(marker.len()).filter(|at| *at == marker.as_bytes()).count();
+            for marker in wanted.iter().map(String::as_bytes) {
+                markers += line.windows(marker.len()).filter(|at| *at == marker).count();
+            }
         }
     }
     if markers != 2 * found.len() {
@@ -37,4 +40,10 @@ pub fn sections<T: PemObject>(text: &[u8], label: &str) -> Result<Vec<T>, String
         ));
     }
     Ok(found)
+}
+
+/// Whether tools append this byte to a complete text: the terminator of a C string, or the
+/// end-of-file character of DOS.
+pub(super) fn is_padding(byte: u8) -> bool {
+    matches!(byte, 0 | 0x1a)
 }

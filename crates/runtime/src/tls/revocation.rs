@@ -20,6 +20,8 @@ use super::der::{SEQUENCE, Value, Values};
 use super::keyring::provider;
 use super::pem;
 
+/// Most padding in a file in PEM format, bytes. Every list is longer, so none fits into it.
+const PADDING_BYTES_MAX: usize = 128;
 const INTEGER: u8 = 0x02;
 const EXTENSIONS: u8 = 0xa0;
 /// 2.5.29.20
@@ -93,6 +95,13 @@ fn split(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Stri
         let problem = "is not a complete revocation list in PEM or DER format; to revoke nothing, \
                        leave the file empty";
         return Err(problem.to_owned());
+    }
+    // A power failure can leave zeros in place of a list that was appended.
+    if file.iter().filter(|byte| pem::is_padding(**byte)).count() > PADDING_BYTES_MAX {
+        return Err(format!(
+            "has more than {PADDING_BYTES_MAX} NUL or Ctrl-Z bytes, so a list may be missing; \
+             write the file again"
+        ));
     }
     Ok(lists)
 }

@@ -63,9 +63,10 @@ fn a_file_with_unreadable_content_is_refused_and_the_previous_lists_stay_in_use(
     let (old_text, new_text) = (in_pem(&[&old]), in_pem(&[&new]));
     let mut forged = new.clone();
     *forged.last_mut().unwrap() ^= 1;
-    let cases: [(&str, Vec<u8>); 9] = [
+    let cases: [(&str, Vec<u8>); 10] = [
         ("an error page", PAGE.into()),
         ("zeros", vec![0; 512]),
+        ("zeros in place of a second list", [old_text.clone(), vec![0; new_text.len()]].concat()),
         ("a certificate", ca.certificate.clone().into()),
         ("truncated DER", new[..new.len() - 1].to_vec()),
         ("DER after PEM", [&old_text[..], &new].concat()),
@@ -135,9 +136,24 @@ fn a_bundle_with_an_unreadable_certificate_is_refused() {
             format!("{good}{indented}"),
             format!("{}{}", good.trim_end(), other.certificate),
             format!("{good}{PAGE}"),
+            format!("{good}\0{}", other.certificate),
         ] {
             folder.write(name, content.as_bytes());
             assert!(folder.load().expect_err(&content).contains(name));
+        }
+    }
+}
+
+#[test]
+fn complete_files_with_padding_or_other_kinds_of_certificates_are_accepted() {
+    let (ca, other) = (Authority::new("one"), Authority::new("other"));
+    let trusted = other.certificate.replace("CERTIFICATE", "TRUSTED CERTIFICATE");
+    for end in ["\0", "\x1a", "\0\0\r\n\x1a", &trusted] {
+        let folder = Folder::of(&[&ca], &ca, ANNA, ca.revoke(&[ANNA]).as_bytes());
+        for name in ["ca.crt", "node.crt", "revoked"] {
+            let good = std::fs::read_to_string(folder.0.path().join(name)).unwrap();
+            folder.write(name, (good + end).as_bytes());
+            assert_eq!(folder.refusal(), "is revoked", "{end:?} after {name}");
         }
     }
 }
