@@ -2,18 +2,19 @@
 //!
 //! Programs recognize their own lock by the owner in its state, so the state cannot hide it from
 //! everybody. The stored owner is therefore the secret followed by a mark of the user who acquired
-//! the lock. Ranges treat both as one opaque value. The mark only decides who sees the secret: any
-//! caller who knows the secret may use it.
+//! the lock. Ranges store both, but compare only the secret. The mark only decides who sees the
+//! secret: any caller who knows the secret may use it.
 //!
 //! An owner without a mark is that of an anonymous caller, or of an earlier release. It is shown to
 //! all.
 
 use bytes::Bytes;
 use holdfast_kv::LockState;
+use holdfast_kv::command::LOCK_SECRET_BYTES;
 use sha2::{Digest, Sha256};
 
 /// Size of a secret, of a mark, and of a pseudonym, bytes.
-const PART_BYTES: usize = 16;
+const PART_BYTES: usize = LOCK_SECRET_BYTES;
 
 /// A name for [`marked`] that no caller has, so that the secret is shown to none.
 pub const NOBODY: &str = "\0nobody";
@@ -24,12 +25,6 @@ pub fn marked(secret: Bytes, user: &str) -> Bytes {
         return secret;
     }
     [&secret[..], &mark(user)].concat().into()
-}
-
-/// Whether two owners have the same secret, but not the same mark.
-pub fn differ_in_mark(one: &[u8], other: &[u8]) -> bool {
-    let secret = one.get(..PART_BYTES);
-    one != other && secret.is_some() && secret == other.get(..PART_BYTES)
 }
 
 /// Returns the state of the lock `name` as `user` may see it. The owner of another user is replaced

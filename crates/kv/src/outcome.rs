@@ -276,7 +276,7 @@ impl LockState {
 pub struct LockGrant {
     /// Name of the lock.
     pub name: Bytes,
-    /// The holder.
+    /// The [secret](crate::command::lock_secret) of its new holder.
     pub owner: Bytes,
     /// The fencing token.
     pub token: Revision,

@@ -23,7 +23,7 @@ use crate::api::{
 use crate::audit::{Class, Ended, Steps};
 use crate::auth::{Keys, Verb};
 use crate::limits;
-use crate::lock_owners::{differ_in_mark, shown};
+use crate::lock_owners::shown;
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
 const LEASE_DRAWS_MAX: usize = 8;
@@ -233,15 +233,11 @@ impl Gateway {
             wait: request.wait,
             value: request.value,
         };
-        let (mut header, mut lock) = if request.wait {
-            self.acquire_waiting(call, place, operation.clone()).await?
+        let (header, lock) = if request.wait {
+            self.acquire_waiting(call, place, operation).await?
         } else {
-            lock_outcome(self.execute_operation(call, place, None, operation.clone()).await?)?
+            lock_outcome(self.execute_operation(call, place, None, operation).await?)?
         };
-        if differ_in_mark(&lock.state.owner, &operation.owner) {
-            let again = AcquireCommand { owner: lock.state.owner, wait: false, ..operation };
-            (header, lock) = lock_outcome(self.execute_operation(call, place, None, again).await?)?;
-        }
         let token = match lock.standing {
             kv::LockStanding::Held { token } => token.0,
             kv::LockStanding::Waiting { .. } | kv::LockStanding::Absent => 0,
@@ -257,19 +253,11 @@ impl Gateway {
     ) -> Result<Answer<u64>, ApiError> {
         self.enter(call, &request.lock.keyspace).await?;
         let place = self.place_of_lock(call, &request.lock)?;
-        let name = &request.lock.name;
-        let owner = self.stored_owner(request.lock.owner.clone(), call.identity.name());
-        let renew = |owner| {
-            let operation = KeepCommand { name: name.clone(), owner, token: request.token };
-            self.execute_operation(call, place, None, operation)
-        };
-        let mut renewed = renew(owner.clone()).await;
-        if matches!(renewed, Err(ApiError::LockNotHeld))
-            && let Some(holder) = self.holder_with_secret(call, place, name, &owner).await?
-        {
-            renewed = renew(holder).await;
-        }
-        let (header, lock) = lock_outcome(renewed?)?;
+        let name = request.lock.name.clone();
+        let owner = request.lock.owner.clone();
+        let operation = KeepCommand { name, owner, token: request.token };
+        let (header, lock) =
+            lock_outcome(self.execute_operation(call, place, None, operation).await?)?;
         let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
         match lock.standing {
             kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
@@ -284,21 +272,15 @@ impl Gateway {
     ) -> Result<Answer<bool>, ApiError> {
         self.enter(call, &request.lock.keyspace).await?;
         let place = self.place_of_lock(call, &request.lock)?;
-        let owner = self.stored_owner(request.lock.owner.clone(), call.identity.name());
-        let release = |owner| {
-            let name = request.lock.name.clone();
-            let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
-            self.execute_operation(call, place, None, operation)
-        };
-        let (mut header, mut lock) = match release(owner.clone()).await {
+        let name = request.lock.name.clone();
+        let owner = request.lock.owner.clone();
+        let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
+        let (header, lock) = match self.execute_operation(call, place, None, operation).await {
             Err(ApiError::LockNotHeld) => {
                 return Ok(Answer { header: self.plain_header(), value: false });
             }
             released => lock_outcome(released?)?,
         };
-        if !lock.changed && differ_in_mark(&lock.state.owner, &owner) {
-            (header, lock) = lock_outcome(release(lock.state.owner).await?)?;
-        }
         Ok(Answer { header, value: lock.changed })
     }
 

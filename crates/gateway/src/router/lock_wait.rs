@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use holdfast_kv as kv;
-use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease};
+use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease, lock_secret};
 use holdfast_replica::{LockWaiter, Replica};
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn, timeout};
@@ -139,8 +139,8 @@ impl Gateway {
         let mut roles = self.parts.roles.changes();
         loop {
             let name = acquire.name.clone();
-            let owner = acquire.owner.clone();
-            let Some(grant) = replica.wait_for_grant(name, owner) else {
+            let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
+            let Some(grant) = replica.wait_for_grant(name, secret) else {
                 return Err(ApiError::Overloaded {
                     what: "waiters for locks of the range".into(),
                     retry_after: LEAVE_MAX,

@@ -12,7 +12,7 @@ use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{Applier, Step};
-use crate::command::{LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease};
+use crate::command::{LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, lock_secret};
 use crate::records::{Attachment, Due, LockRecord, Party, Subject, seal};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
@@ -26,7 +26,7 @@ impl Applier<'_> {
         self.check_party_lease(LeaseId(acquire.lease), &old)?;
         let mut lock = old.clone();
         self.hand_on(&acquire.name, &mut lock)?;
-        self.drop_dead_waiters(&mut lock, |party| party.owner == acquire.owner)?;
+        self.drop_dead_waiters(&mut lock, |party| is_of(party, &acquire.owner))?;
         let known = standing(&lock, &acquire.owner).is_some();
         if lock.holder.is_none() {
             let party = self.party(acquire);
@@ -54,7 +54,7 @@ impl Applier<'_> {
         self.hand_on(&keep.name, &mut lock)?;
         let clock_ms = self.work.clock_ms;
         let mine = |party: &&mut Party| {
-            party.owner == keep.owner && (keep.token == 0 || party.token == keep.token)
+            is_of(party, &keep.owner) && (keep.token == 0 || party.token == keep.token)
         };
         let mut parties = lock.holder.iter_mut().chain(&mut lock.waiters);
         let found = match parties.find(mine) {
@@ -79,7 +79,7 @@ impl Applier<'_> {
         self.hand_on(&release.name, &mut lock)?;
         let mine = |party: &Party| {
             (release.token == 0 || party.token == release.token || defect!(LOCK_GRANTED_TO_TWO))
-                && (party.owner == release.owner || release.owner.is_empty() && release.token != 0)
+                && (is_of(party, &release.owner) || release.owner.is_empty() && release.token != 0)
         };
         let waiters = lock.waiters.len();
         lock.waiters.retain(|party| !mine(party));
@@ -138,7 +138,7 @@ impl Applier<'_> {
         }
         self.grants.push(LockGrant {
             name: name.clone(),
-            owner: party.owner.clone(),
+            owner: party.owner.slice_ref(lock_secret(&party.owner)),
             token,
             expires_at_ms: party.expires_at_ms,
         });
@@ -268,12 +268,17 @@ fn leases(lock: &LockRecord) -> Vec<LeaseId> {
     leases
 }
 
+/// Whether a holder or waiter is `owner`, with whichever mark.
+fn is_of(party: &Party, owner: &[u8]) -> bool {
+    lock_secret(&party.owner) == lock_secret(owner)
+}
+
 /// Returns the relation of `owner` to a lock, and its expiry; none if it neither holds nor waits.
 fn standing(lock: &LockRecord, owner: &Bytes) -> Option<(LockStanding, u64)> {
-    if let Some(holder) = lock.holder.as_ref().filter(|holder| holder.owner == owner) {
+    if let Some(holder) = lock.holder.as_ref().filter(|holder| is_of(holder, owner)) {
         return Some((LockStanding::Held { token: Revision(holder.token) }, holder.expires_at_ms));
     }
-    let (ahead, waiter) = (0..).zip(&lock.waiters).find(|(_, waiter)| waiter.owner == owner)?;
+    let (ahead, waiter) = (0..).zip(&lock.waiters).find(|(_, waiter)| is_of(waiter, owner))?;
     Some((LockStanding::Waiting { ahead }, waiter.expires_at_ms))
 }
 

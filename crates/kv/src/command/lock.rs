@@ -9,6 +9,8 @@ use prost::Message;
 
 /// Longest id of a lock's holder or waiter, bytes.
 pub const LOCK_OWNER_BYTES_MAX: usize = 64;
+/// Size of each half of an owner that consists of a secret and a mark; see [`lock_secret`].
+pub const LOCK_SECRET_BYTES: usize = 16;
 /// Longest value of a lock, bytes.
 pub const LOCK_VALUE_BYTES_MAX: usize = 1_024;
 /// Maximum number of waiters of one lock; bounds the lock's record, which every change of the queue
@@ -71,4 +73,13 @@ pub struct LockRelease {
     /// this, so that it cannot release a lock that its own retry was granted in the meantime.
     #[prost(bool, tag = "4")]
     pub queue_only: bool,
+}
+
+/// Returns the part of `owner` that identifies it. An owner of twice [`LOCK_SECRET_BYTES`] ends in
+/// a mark, which is stored but never compared. No API stores one before cluster version 5.
+pub fn lock_secret(owner: &[u8]) -> &[u8] {
+    match owner.split_at_checked(LOCK_SECRET_BYTES) {
+        Some((secret, mark)) if mark.len() == LOCK_SECRET_BYTES => secret,
+        _ => owner,
+    }
 }

@@ -35,8 +35,8 @@ pub use etcd::{
 };
 pub use lease::{LeaseGrant, LeaseRevoke, Renew};
 pub use lock::{
-    LOCK_OWNER_BYTES_MAX, LOCK_VALUE_BYTES_MAX, LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive,
-    LockRelease,
+    LOCK_OWNER_BYTES_MAX, LOCK_SECRET_BYTES, LOCK_VALUE_BYTES_MAX, LOCK_WAITERS_MAX, LockAcquire,
+    LockKeepAlive, LockRelease, lock_secret,
 };
 pub use range::{Compact, Configure, Expire, HistorySetting};
 pub use session::{SessionClose, SessionKeepAlive, SessionOpen};
