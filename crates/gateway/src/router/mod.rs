@@ -803,7 +803,7 @@ mod tests {
     }
 
     /// The users `anna`, who may do everything, and `ben`, who may read in the keyspace `shop`.
-    fn users() -> AuthRecord {
+    pub(super) fn users() -> AuthRecord {
         let user = |name: &str, role: &str| AuthUser {
             name: name.into(),
             roles: vec![role.into()],

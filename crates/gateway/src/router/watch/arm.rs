@@ -18,7 +18,7 @@ use tokio::sync::watch::Receiver;
 use super::forwarded::{self, Remote};
 use super::last_revision;
 use crate::api::{ApiError, Call, Header};
-use crate::auth::Identity;
+use crate::auth::{Access, Identity, Keys, Verb};
 use crate::router::allow::AllowedBy;
 use crate::router::attempt::not_hosted;
 use crate::router::backoff::Backoff;
@@ -112,6 +112,10 @@ pub(super) struct Arm {
     /// First revision that was not delivered.
     next: Revision,
     source: Source,
+    /// The users under which the watch began. A source knows only those under which it was opened.
+    began_under: AllowedBy,
+    /// Whether the source is not the first one.
+    is_reopened: bool,
     /// Whether this node knows no leader, or waits for its disk, so that another node has to be
     /// tried.
     is_unled: bool,
@@ -135,6 +139,17 @@ impl Arm {
     ) -> Result<(Self, Header), ApiError> {
         let opened = open_source(gateway, call, keyspace, range, from, &filter).await?;
         let (source, next, header) = opened;
+        let began_under = match &source {
+            Source::Local(local) => local.allowed_by,
+            // Other nodes do not report it. A token shows whose user the caller is.
+            _ if call.identity.token().is_none()
+                && gateway.parts.roles.are_enabled()
+                && permit(gateway, call, keyspace, &filter).is_ok() =>
+            {
+                AllowedBy::Cluster
+            }
+            _ => AllowedBy::Keyspace,
+        };
         let arm = Self {
             gateway: gateway.clone(),
             call: call.clone(),
@@ -143,6 +158,8 @@ impl Arm {
             filter,
             next,
             source,
+            began_under,
+            is_reopened: false,
             is_unled: false,
             left_behind: None,
             pause: None,
@@ -193,7 +210,9 @@ impl Arm {
                 }
             };
             match found {
-                Ok(item) => return self.passed_on(item),
+                Ok(item) => {
+                    return self.refusal().map_or_else(|| self.passed_on(item), ArmItem::Failed);
+                }
                 // The client has to go on at a node that knows who may watch.
                 Err(error) if self.gateway.known_rules(&self.call.identity).is_err() => {
                     return ArmItem::Failed(error);
@@ -242,6 +261,20 @@ impl Arm {
         }
     }
 
+    /// Returns why the rules of the cluster no longer allow a watch that began under them. A later
+    /// source does not check them if the keyspace has got its own user of the same name.
+    fn refusal(&self) -> Option<ApiError> {
+        if !self.is_reopened || self.began_under == AllowedBy::Keyspace {
+            return None;
+        }
+        let permitted = permit(&self.gateway, &self.call, &self.keyspace, &self.filter);
+        permitted.err().filter(ApiError::is_about_caller)
+    }
+
+    fn continue_with(&mut self, source: Source) {
+        (self.source, self.is_reopened) = (source, true);
+    }
+
     /// Whether this node's replica votes and does not get on by itself.
     fn is_stalled(&self) -> bool {
         self.gateway.voter(self.range).is_some_and(|replica| is_stalled(&replica))
@@ -266,7 +299,7 @@ impl Arm {
         let range = self.range;
         let from = Some(self.next);
         match forwarded::open(gateway, &call, node, range, from, &self.filter).await {
-            Ok((remote, _)) => self.source = Source::Remote(remote),
+            Ok((remote, _)) => self.continue_with(Source::Remote(remote)),
             Err(error @ ApiError::Compacted { .. }) => {
                 let wait = || Deadline::after(HISTORY_WAIT);
                 let is_over = self.left_behind.get_or_insert_with(wait).has_passed();
@@ -294,7 +327,7 @@ impl Arm {
         // If the watch is refused here, since its token has ended for example, the other node
         // serves it as before.
         if let Ok(local) = Local::open(&self.gateway, replica, who, from, &self.filter) {
-            self.source = Source::Local(Box::new(local));
+            self.continue_with(Source::Local(Box::new(local)));
         }
     }
 
@@ -346,9 +379,15 @@ impl Arm {
         let range = self.range;
         let opened =
             open_source(&self.gateway, &self.call, keyspace, range, from, &self.filter).await;
-        self.source = opened?.0;
+        self.continue_with(opened?.0);
         Ok(())
     }
+}
+
+/// Checks a watch by the rules of the cluster alone.
+fn permit(gateway: &Gateway, call: &Call, keyspace: &str, filter: &Filter) -> Result<(), ApiError> {
+    let keys = Keys::Interval { start: &filter.interval.start, end: &filter.interval.end };
+    gateway.permit(&call.identity, Access::In { keyspace, verb: Verb::Watch, keys })
 }
 
 /// Whether a replica that votes does not get on by itself.

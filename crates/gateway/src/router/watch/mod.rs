@@ -330,7 +330,7 @@ mod tests {
     use super::*;
     use crate::convert;
     use crate::forward::{ForwardError, ForwardSender};
-    use crate::router::tests::{call, gateway_beside};
+    use crate::router::tests::{call, gateway_beside, gateway_hiding, users};
     use crate::router::{GatewayParts, LocalNode};
 
     type Forwarded<T> = BoxFuture<'static, Result<T, ForwardError>>;
@@ -373,6 +373,49 @@ mod tests {
         let end = end.expect("it does not go on without the events of the range");
         let is_resumed = |error: &ApiError| matches!(error, ApiError::NotHere(_));
         assert!(matches!(&end, Some(Ok(WatchItem::Canceled { error, .. })) if is_resumed(error)));
+    }
+
+    /// Another node, which allows every watch. Each of them breaks after one report of progress.
+    #[derive(Debug)]
+    struct Brittle;
+
+    impl ForwardSender for Brittle {
+        fn forward(
+            &self,
+            _: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            Box::pin(std::future::pending())
+        }
+
+        fn watch(
+            &self,
+            _: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            let answers = stream::repeat(peer::ForwardWatchResponse::default()).take(2);
+            Box::pin(async move { Ok(answers.boxed()) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reopened_watch_ends_with_its_user_although_its_new_source_allows_it() {
+        let gateway = gateway_hiding(Arc::new(Brittle));
+        let watch = Watch { keyspace: "hidden".into(), key: "k".into(), ..Watch::default() };
+        let mut items = gateway.watch(&call(), watch);
+        assert!(matches!(items.next().await, Some(Ok(WatchItem::Created { .. }))));
+        for _ in 0..2 {
+            assert!(matches!(items.next().await, Some(Ok(WatchItem::Progress { .. }))));
+        }
+        let mut record = users();
+        record.users.retain(|user| user.name != "anna");
+        record.revision += 1;
+        gateway.parts.roles.publish(Some(&record), 2);
+        let Some(Ok(WatchItem::Canceled { error, .. })) = items.next().await else {
+            panic!("the watch continues")
+        };
+        assert!(error.is_about_caller(), "{error}");
     }
 
     /// Another node, which has applied no more than 10 revisions.
