@@ -6,7 +6,7 @@
 //!
 //! A call of a service is HTTP/2 and has the content type of gRPC. All other requests go to the
 //! pages of another protocol, if there is one, and never to a service: a browser lets any web page
-//! post them to any server.
+//! post them to any server. Only the health service also takes the probes of proxies.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -132,6 +132,13 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
     request.version() >= Version::HTTP_2 && kind.is_some_and(|kind| kind.eq_ignore_ascii_case(KIND))
 }
 
+/// Whether a request is the health check of a proxy, which has no body and so no content type.
+fn is_probe<B>(request: &Request<B>) -> bool {
+    request.version() >= Version::HTTP_2
+        && request.method() != Method::POST
+        && request.uri().path().starts_with("/grpc.health.v1.")
+}
+
 /// Service and method of a path (`/package.Service/Method`).
 fn parts_of(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.split_once('/')
@@ -157,7 +164,7 @@ impl Router {
 
     /// Begins to answer a request. It never has to wait: limits and budgets refuse excess requests.
     pub(super) fn answer(&mut self, request: Request<Incoming>) -> Serving {
-        match is_grpc(&request) {
+        match is_grpc(&request) || is_probe(&request) {
             true => Serving::begin(|| self.route(request)),
             false => Serving::begin(|| self.page(request)).of_page(),
         }
@@ -168,10 +175,6 @@ impl Router {
         if let Some(pages) = &mut self.port.pages {
             let answer = pages.call(with_ends(request, &self.ends));
             return self.port.until_stop(answer);
-        }
-        // The health checks of proxies have no body, and so no content type.
-        if request.method() != Method::POST {
-            return self.route(request);
         }
         let mut refused = Response::new(Body::empty());
         *refused.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;

@@ -39,3 +39,16 @@ async fn requests_that_are_not_grpc_reach_the_pages_over_http2() {
     assert_eq!(stored["header"]["revision"], "3");
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_probes_the_health_service_without_a_content_type() {
+    let running = Running::start().await;
+    for (what, status) in [
+        ("GET /grpc.health.v1.Health/Check", 200),
+        ("HEAD /grpc.health.v1.Health/Check", 200),
+        ("POST /grpc.health.v1.Health/Check", 404),
+    ] {
+        assert_eq!(ask(&running, what, &[], Body::empty()).await.0, status, "{what}");
+    }
+    running.stop().await;
+}
