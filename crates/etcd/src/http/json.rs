@@ -224,7 +224,7 @@ pub(super) fn refusal(status: &Status) -> Response {
     (code, axum::Json(error_of(status))).into_response()
 }
 
-/// Returns the refusal of a call of `method` as its service would: in a stream, as a line.
+/// Returns the refusal of a call of `method`: in a stream, as a line.
 pub(super) fn refusal_of(method: &Method, status: &Status) -> Response {
     match method.returns_stream {
         true => ([(header::CONTENT_TYPE, "application/json")], last_line(status)).into_response(),

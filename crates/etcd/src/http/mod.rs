@@ -8,11 +8,13 @@ mod pieces;
 mod read;
 #[cfg(test)]
 mod reflected;
+mod short;
 mod write;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
+use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
@@ -131,13 +133,19 @@ impl Pages {
     }
 
     /// Refuses a request without valid credentials by its head alone, if the cluster has users.
+    /// Short requests for a stream are left to their service, which has its own form of refusal: a
+    /// watch is reported as created and canceled.
     async fn authenticate(
         &self,
         gateway: &Gateway,
         method: &Method,
         head: &Parts,
+        body: &mut Body,
     ) -> Result<(), Status> {
         if !gateway.roles().are_enabled() || method.name == "Authenticate" {
+            return Ok(());
+        }
+        if method.returns_stream && short::is_short(body).await {
             return Ok(());
         }
         let mut request = tonic::Request::from_http(json::request_of(method, &head.headers, &[])?);
@@ -203,7 +211,7 @@ async fn version(State(pages): State<Arc<Pages>>) -> Response {
 
 /// Calls a method of the API with a request in JSON.
 async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
-    let (head, body) = request.into_parts();
+    let (head, mut body) = request.into_parts();
     let Some(method) = json::method_of(head.uri.path()) else {
         return json::refusal(&Status::not_found("Not Found"));
     };
@@ -214,7 +222,7 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
     if let Err(foreign) = origin::check_posted(&head.headers, &head.uri, has_name) {
         return json::refusal(&foreign.into());
     }
-    if let Err(refused) = pages.authenticate(&node.gateway, method, &head).await {
+    if let Err(refused) = pages.authenticate(&node.gateway, method, &head, &mut body).await {
         discard(&head.headers, body);
         return json::refusal_of(method, &refused);
     }

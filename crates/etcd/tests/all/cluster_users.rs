@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -16,6 +16,7 @@ use holdfast_wire::etcd::etcdserverpb::{
 };
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, Permission};
+use serde_json::{Value, json};
 use tower_service::Service as _;
 
 use super::harness::{PATIENCE, Running, soon};
@@ -113,5 +114,49 @@ async fn json_without_valid_credentials_is_refused_before_its_body_arrives() {
     assert_eq!(status("/v3/kv/put", Some(&own), put()).await, 200);
     let password = Body::from(r#"{"name": "root", "password": "own"}"#);
     assert_eq!(status("/v3/auth/authenticate", None, password).await, 200);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_json_watch_without_valid_credentials_is_reported_as_created_and_canceled() {
+    let running = Running::start_with(&["etcd.bcrypt_cost=4"]).await;
+    let [root, ..] = enable_users(&running).await;
+    let pages = Pages::new(&Options::default());
+    pages.arrived(running.node.gateway());
+    let open = async |path: &str, token: &str, body: Body| {
+        let request = Request::post(path).header("authorization", token).body(body).unwrap();
+        let response = soon(pages.router().call(request)).await.unwrap();
+        assert_eq!(response.status(), 200, "{path}");
+        response.into_body()
+    };
+    let refusal = async |path: &str, body: Body| {
+        let text = soon(to_bytes(open(path, "nonsense", body).await, 1 << 20)).await.unwrap();
+        let lines = serde_json::Deserializer::from_slice(&text).into_iter::<Value>();
+        lines.map(Result::unwrap).collect::<Vec<_>>()
+    };
+    let create = r#"{"create_request": {"key": "aw=="}}"#;
+    let chunks = |chunks: Vec<String>| stream::iter(chunks).map(Ok::<_, Infallible>);
+    let twice = Body::from_stream(chunks(vec![create.to_owned(); 2]));
+    for (body, count) in [(Body::from(create), 1), (twice, 2)] {
+        let lines = refusal("/v3/watch", body).await;
+        assert_eq!(lines.len(), count, "{lines:?}");
+        for result in lines.iter().map(|line| &line["result"]) {
+            assert_eq!([&result["created"], &result["canceled"]], [&json!(true); 2], "{lines:?}");
+            assert!(result["cancel_reason"].as_str().unwrap().starts_with("rpc error: code = "));
+        }
+    }
+    for path in ["/v3/lease/keepalive", "/v3/maintenance/snapshot", "/v3/election/observe"] {
+        let lines = refusal(path, Body::from("{}")).await;
+        assert_eq!(lines[0]["error"]["code"], 16, "{path}: {lines:?}");
+    }
+    // A long body is refused before it has arrived, and is read completely for a user.
+    let long = || chunks(vec![create[..1].into(), " ".repeat(20_000), create[1..].into()]);
+    let lines = refusal("/v3/watch", Body::from_stream(long().chain(stream::pending()))).await;
+    assert_eq!(lines[0]["error"]["code"], 16, "{lines:?}");
+    let mut allowed = open("/v3/watch", &root, Body::from_stream(long())).await.into_data_stream();
+    let line: Value =
+        serde_json::from_slice(&soon(allowed.next()).await.unwrap().unwrap()).unwrap();
+    assert!(line["result"]["created"] == true && line["result"]["canceled"].is_null(), "{line}");
+    drop(allowed);
     running.stop().await;
 }
