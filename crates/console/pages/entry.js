@@ -48,6 +48,9 @@ function outcome(error, isNew) {
     : `It is not known whether this was done (${error.message}). Look at the key first.`;
 }
 
+/** Returns what a draft remembers of the entry that it replaces, if there is one. */
+const base = (entry) => ({ revision: entry?.revision ?? null, tag: entry?.tag ?? null });
+
 export class Entry {
   /** `changed` is called when the view has changed, and with a key when that may have. */
   constructor(root, changed) {
@@ -113,7 +116,7 @@ export class Entry {
   /** Whether another client has changed the key since its editing began. */
   hasConflict() {
     const { draft, found, isBusy, isNew } = this;
-    return draft && !isNew && !isBusy && (found?.revision ?? null) !== draft.revision;
+    return draft && !isNew && !isBusy && (found?.tag ?? null) !== draft.tag;
   }
 
   /** Begins a key that does not exist yet; `done` gets it when it is written. */
@@ -126,12 +129,12 @@ export class Entry {
 
   edit() {
     const { found } = this;
-    this.begin(found.revision, textOf(found.value), found.ttl_ms || found.lease ? "keep" : "never");
+    this.begin(found, textOf(found.value), found.ttl_ms || found.lease ? "keep" : "never");
     this.root.querySelector("textarea").focus();
   }
 
-  begin(revision, text, expiry) {
-    this.draft = { revision, text, end: lineEnd(text), expiry, seconds: 3600 };
+  begin(found, text, expiry) {
+    this.draft = { ...base(found), text, end: lineEnd(text), expiry, seconds: 3600 };
     this.say("");
     this.changed();
   }
@@ -142,14 +145,14 @@ export class Entry {
     if (!key) return this.say("A key has at least one character.");
     const { text } = draft;
     const ttl = { keep: null, never: 0, after: Number(draft.seconds) }[draft.expiry];
-    const write = () => put(this.keyspace, key, withEnds(draft), draft.revision, ttl);
-    return this.change(key, write, async ({ revision }) => {
+    const write = () => put(this.keyspace, key, withEnds(draft), draft.tag, ttl);
+    return this.change(key, write, async (written) => {
       if (isNew) return this.done(key);
       // What was typed meanwhile is another change.
       if (draft.text === text) this.draft = null;
-      else draft.revision = revision;
+      else Object.assign(draft, base(written));
       await this.load();
-      return this.say(`Written at revision ${revision}.`);
+      return this.say(`Written at revision ${written.revision}.`);
     });
   }
 
@@ -165,7 +168,7 @@ export class Entry {
     if (!(await ask("Delete a key", text, ["yes", "Delete", "danger"]))) return;
     await this.change(
       key,
-      () => remove(keyspace, key, found.revision),
+      () => remove(keyspace, key, found.tag),
       () => this.load(),
     );
   }
@@ -420,7 +423,7 @@ export class Entry {
     const { draft, found } = this;
     const theirs = found ? textOf(found.value) : null;
     const take = (text) => () => {
-      this.draft = { ...draft, revision: found?.revision ?? null, text };
+      this.draft = { ...draft, ...base(found), text };
       this.root.querySelector("textarea").value = text;
       this.say("");
     };

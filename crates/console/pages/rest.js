@@ -108,35 +108,47 @@ export async function list(keyspace, prefix, { page, limit = 200 } = {}) {
   return { folders: [...answer.prefixes.map(encode), ...others], entries, next: answer.next };
 }
 
-/** Reads a key; `null` if it does not exist. */
+/**
+ * Returns the entity tag of an answer about `revision`. A proxy that compresses may have made the
+ * tag weak, extended it, or removed it.
+ */
+function tagOf(answer, revision) {
+  const [, tag] = /"(\d+(?:-\d+\.[0-9a-f]+)?)/.exec(answer.headers.get("etag") ?? "") ?? [];
+  return `"${tag ?? revision}"`;
+}
+
+/** Reads a key with its `tag`; `null` if it does not exist. */
 export async function get(keyspace, key) {
   try {
     const headers = { accept: "application/json" };
     const answer = await request(at(place(key), keyspace), { headers });
     const ttl = answer.headers.get("holdfast-ttl-ms");
-    return entryOf(await answer.json(), ttl && Number(ttl));
+    const entry = entryOf(await answer.json(), ttl && Number(ttl));
+    return { ...entry, tag: tagOf(answer, entry.revision) };
   } catch (error) {
     if (error.status === 404 && error.problem.code !== "UnknownKeyspace") return null;
     throw error;
   }
 }
 
-const condition = (revision) =>
-  revision === null ? { "if-none-match": "*" } : { "if-match": `"${revision}"` };
+const condition = (tag) => (tag === null ? { "if-none-match": "*" } : { "if-match": tag });
 
 /**
- * Writes a key if it still is at `revision`; `null` = if it does not exist. It expires after `ttl`
+ * Writes a key if it still has this `tag`; `null` = if it does not exist. It expires after `ttl`
  * seconds; 0 = never, `null` = as before.
  */
-export function put(keyspace, key, value, revision, ttl) {
-  const headers = { "content-type": "application/octet-stream", ...condition(revision) };
+export async function put(keyspace, key, value, tag, ttl) {
+  const headers = { "content-type": "application/octet-stream", ...condition(tag) };
   const query = ttl === null ? { keep_ttl: true } : { ttl: ttl ? `${ttl}s` : null };
-  return read(at(place(key), keyspace, query), { method: "PUT", headers, body: value });
+  const options = { method: "PUT", headers, body: value };
+  const answer = await request(at(place(key), keyspace, query), options);
+  const { revision } = await answer.json();
+  return { revision, tag: tagOf(answer, revision) };
 }
 
-/** Deletes a key if it still is at `revision`. */
-export const remove = (keyspace, key, revision) =>
-  read(at(place(key), keyspace), { method: "DELETE", headers: condition(revision) });
+/** Deletes a key if it still has this `tag`. */
+export const remove = (keyspace, key, tag) =>
+  read(at(place(key), keyspace), { method: "DELETE", headers: condition(tag) });
 
 /** Returns the versions of a key, the newest first, and whether they go back to its creation. */
 export async function history(keyspace, key, limit = 50) {

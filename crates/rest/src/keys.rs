@@ -41,7 +41,7 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
     let Some(entry) = entry else { return Err(Problem::no_key()) };
     let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
     let as_json = is_json(&asked.headers, header::ACCEPT);
-    let tag = Tag::of(&asked, &answer.header, entry.revision, as_json);
+    let tag = Tag::of(&asked, &answer.header, entry.revision);
     let mut headers = headers_of(&entry, tag, now_ms, staleness);
     if has_current(&asked.headers, tag) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());

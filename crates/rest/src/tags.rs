@@ -1,8 +1,9 @@
-//! Entity tags: `"7"`, `"7-json"`, `"7-12.c0ffee42"`, `"7-12.c0ffee42-json"`.
+//! Entity tags: `"7"`, `"7-12.c0ffee42"`.
 //!
 //! A tag begins with the revision. Revisions start again when a keyspace is dropped and created
 //! again, so in a keyspace that can be dropped the id of the range follows, which is never reused,
-//! and 32 bits of the id of the cluster. The JSON representation ends in `-json`.
+//! and 32 bits of the id of the cluster. The first keyspace of a name needs them too: its tags are
+//! the ones that must not match later. Representations share a tag; `Vary` tells them apart.
 //!
 //! Clients also build tags from revisions. Such a tag matches that revision in any range.
 
@@ -14,14 +15,12 @@ use crate::asked::ApiRequest;
 
 /// The first cluster version with tags that are more than a revision. Earlier nodes refuse them.
 const SUFFIXES_VERSION: u32 = 5;
-const JSON: &str = "-json";
 
 /// An entity tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag {
     pub revision: Revision,
     scope: Option<Scope>,
-    is_json: bool,
 }
 
 /// The range whose revision a tag names.
@@ -34,23 +33,22 @@ struct Scope {
 impl Tag {
     /// The tag that consists of a revision alone.
     pub fn bare(revision: Revision) -> Self {
-        Self { revision, scope: None, is_json: false }
+        Self { revision, scope: None }
     }
 
     /// The tag of a value at `revision` in the range that has answered with `header`.
-    pub fn of(asked: &ApiRequest, header: &Header, revision: Revision, is_json: bool) -> Self {
+    pub fn of(asked: &ApiRequest, header: &Header, revision: Revision) -> Self {
         if asked.gateway.version() < SUFFIXES_VERSION {
             return Self::bare(revision);
         }
         let is_permanent = matches!(&*asked.keyspace, "" | DEFAULT_KEYSPACE | ETCD_KEYSPACE);
         let scope = || Scope { range: header.range, cluster: cluster_of(asked) };
-        Self { revision, scope: (!is_permanent).then(scope), is_json }
+        Self { revision, scope: (!is_permanent).then(scope) }
     }
 
     /// Reads a strong tag with its quotes; `None` if it has another form.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_prefix('"')?.strip_suffix('"')?;
-        let (text, is_json) = text.strip_suffix(JSON).map_or((text, false), |rest| (rest, true));
         let (revision, scope) = match text.split_once('-') {
             None => (text, None),
             Some((revision, scope)) => {
@@ -60,7 +58,7 @@ impl Tag {
             }
         };
         let revision = Revision(revision.parse().ok().filter(|revision| *revision != 0)?);
-        Some(Self { revision, scope, is_json })
+        Some(Self { revision, scope })
     }
 
     /// Returns the only range in which it can match; `None` if it names none.
@@ -73,11 +71,10 @@ impl Tag {
 
     /// Returns the value of the header `ETag`.
     pub fn header(self) -> HeaderValue {
-        let Self { revision, scope, is_json } = self;
+        let Self { revision, scope } = self;
         let scope = scope.map(|Scope { range, cluster }| format!("-{}.{cluster:08x}", range.0));
         let scope = scope.unwrap_or_default();
-        let representation = if is_json { JSON } else { "" };
-        let text = format!("\"{revision}{scope}{representation}\"");
+        let text = format!("\"{revision}{scope}\"");
         HeaderValue::try_from(text).unwrap_or_else(|_| revision.0.into())
     }
 }
@@ -92,11 +89,11 @@ mod tests {
 
     #[test]
     fn a_tag_is_read_as_it_is_written_and_other_forms_are_refused() {
-        for text in ["7", "7-json", "7-12.00ffee42", "7-12.c0ffee42-json"] {
+        for text in ["7", "7-12.00ffee42"] {
             let quoted = format!("\"{text}\"");
             assert_eq!(Tag::parse(&quoted).unwrap().header(), quoted);
         }
-        for text in ["", "0", "-7", "7-", "7-12", "7-12.x", "7-json-json", "7-xml"] {
+        for text in ["", "0", "-7", "7-", "7-12", "7-12.x", "7-json"] {
             assert_eq!(Tag::parse(&format!("\"{text}\"")), None, "{text}");
         }
     }

@@ -163,7 +163,7 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
     };
     match answer.value {
         Outcome::Applied(done) => {
-            let tag = Tag::of(&asked, &answer.header, done.revision, false);
+            let tag = Tag::of(&asked, &answer.header, done.revision);
             let mut headers = HeaderMap::with_capacity(4);
             headers.insert(header::ETAG, tag.header());
             headers.insert(REVISION, done.revision.0.into());

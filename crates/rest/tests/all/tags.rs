@@ -1,4 +1,4 @@
-//! Entity tags identify one value of one keyspace, in one representation.
+//! Entity tags identify one value of one keyspace.
 
 use holdfast_gateway::api::Cluster;
 use holdfast_wire::v1::DropKeyspaceRequest;
@@ -44,7 +44,7 @@ async fn a_tag_of_a_dropped_keyspace_matches_nothing_in_its_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_representation_has_its_own_tag_and_both_are_conditions_of_writes() {
+async fn the_tag_in_a_permanent_keyspace_is_the_revision_in_both_representations() {
     let running = Running::start().await;
     running.at_newest_version().await;
     let revision = running.put("k", "v").await;
@@ -53,8 +53,7 @@ async fn each_representation_has_its_own_tag_and_both_are_conditions_of_writes()
     assert_eq!(raw.header("etag"), format!("\"{revision}\""));
     let json = running.ask_with(get, &[JSON], "").await;
     let tag = json.header("etag");
-    assert_ne!(tag, raw.header("etag"));
-    running.ask_with(get, &[("if-none-match", tag)], "").await.expect(200);
+    assert_eq!((tag, json.header("vary")), (raw.header("etag"), "accept"));
     running.ask_with(get, &[("if-none-match", tag), JSON], "").await.expect(304);
     running.ask_with("PUT /v1/keys/k", &[("if-match", tag)], "w").await.expect(200);
     running.ask_with("PUT /v1/keys/k", &[("if-match", tag)], "x").await.expect(412);
