@@ -253,30 +253,26 @@ impl Layout {
         self.folder(i).join("settings")
     }
 
-    /// Checks that the saved settings and process records of all nodes can be read. Otherwise a
-    /// node would start without its settings, such as its certificates, or count as stopped while
-    /// it runs.
-    ///
-    /// # Errors
-    /// The file, its problem and the remedy.
-    pub fn check_records(&self) -> Result<(), String> {
-        let read = |path: &Path| match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            read => read.map_err(|error| {
-                format!("cannot read {}: {error}; repair or delete it", path.display())
-            }),
-        };
-        for i in self.numbers() {
-            read(&self.settings_file(i))?;
+    /// The problems of saved settings and process records that cannot be read, each with its file
+    /// and the remedy. Such a node would start without its settings, such as its certificates, or
+    /// count as stopped while it runs.
+    pub fn damage(&self) -> Vec<String> {
+        let of_node = |i| [read_record(&self.settings_file(i)).err(), self.unknown_process(i)];
+        Self::existing(&self.root).into_iter().flat_map(of_node).flatten().collect()
+    }
+
+    /// The reason why it is unknown whether node `i` runs; `None` if that is known.
+    pub fn unknown_process(&self, i: u16) -> Option<String> {
+        let path = self.pid_file(i);
+        match read_record(&path) {
             // A power failure can leave the record empty.
-            let record = read(&self.pid_file(i))?;
-            if !record.is_empty() && Recorded::parse(&record).is_none() {
-                let path = self.pid_file(i);
+            Ok(record) if record.is_empty() || Recorded::parse(&record).is_some() => None,
+            Ok(_) => {
                 let path = path.display();
-                return Err(format!("{path} is damaged; stop node {i} if it runs, then delete it"));
+                Some(format!("{path} is damaged; stop node {i} if it runs, then delete it"))
             }
+            Err(problem) => Some(problem),
         }
-        Ok(())
     }
 
     /// The `--set` arguments of node `i`: the saved ones, overridden by those in `settings`.
@@ -374,6 +370,16 @@ impl Layout {
             self.http(i),
             seeds.join(", ")
         ))
+    }
+}
+
+/// Reads a file of a node; one that does not exist is empty.
+fn read_record(path: &Path) -> Result<String, String> {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| {
+            format!("cannot read {}: {error}; repair or delete it", path.display())
+        }),
     }
 }
 
@@ -526,9 +532,9 @@ mod tests {
         let settings: &[u8] = b"tls.dir=certs\n\xff";
         for (file, damaged) in [(layout.settings_file(1), settings), (layout.pid_file(1), b"4711")]
         {
-            assert_eq!(layout.check_records(), Ok(()));
+            assert!(layout.damage().is_empty());
             fs::write(&file, damaged).unwrap();
-            assert!(layout.check_records().unwrap_err().contains(file.to_str().unwrap()));
+            assert!(layout.damage().concat().contains(file.to_str().unwrap()));
             fs::write(&file, "").unwrap();
         }
     }

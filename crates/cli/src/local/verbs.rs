@@ -63,9 +63,6 @@ fn layout(arguments: &LocalArgs) -> Result<Layout> {
     if let Some(port_base) = arguments.port_base {
         layout.port_base = port_base;
     }
-    if layout.is_cluster() {
-        layout.check_records().map_err(refused)?;
-    }
     layout.read_addresses();
     layout.is_encrypted |= arguments.tls && !layout.is_cluster();
     layout.settings.clone_from(&arguments.settings);
@@ -80,6 +77,30 @@ fn existing(arguments: &LocalArgs) -> Result<Layout> {
     }
     let dir = arguments.dir.display();
     Err(refused(format!("there is no local cluster in {dir}; `holdfast local start` creates one")))
+}
+
+/// Refuses a command that starts or deletes nodes while one of them has a damaged file. The other
+/// commands warn of it, and work for the nodes that it does not affect.
+fn check_damage(verb: &Local) -> Result<()> {
+    let (arguments, is_refused) = match verb {
+        Local::Start(arguments) | Local::Restart(arguments) | Local::Wipe(arguments) => {
+            (arguments, true)
+        }
+        Local::Stop(arguments)
+        | Local::Kill(arguments)
+        | Local::Pause(arguments)
+        | Local::Resume(arguments)
+        | Local::Status(arguments)
+        | Local::Pids(arguments)
+        | Local::Logs(arguments) => (arguments, false),
+    };
+    for problem in Layout::standard(&arguments.dir, NODES_DEFAULT)?.damage() {
+        if is_refused {
+            return Err(refused(problem));
+        }
+        output::note(&format!("warning: {problem}"));
+    }
+    Ok(())
 }
 
 /// Refuses to start if the existing files are not the cluster that was asked for.
@@ -144,13 +165,17 @@ fn tell(form: Output, document: &Value) -> Result<Exit> {
 /// # Errors
 /// Usage errors and errors of the environment; the text says what to do.
 pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
+    check_damage(verb)?;
     match verb {
         Local::Start(arguments) => start(arguments, form).await,
         Local::Stop(arguments) => {
             let layout = layout(arguments)?;
-            let nodes = chosen(&layout, arguments)?;
-            stop(&layout, &nodes);
-            tell(form, &json!({"stopped": nodes}))
+            let nodes = chosen(&layout, arguments)?.into_iter();
+            let (known, unknown): (Vec<u16>, Vec<u16>) =
+                nodes.partition(|i| layout.unknown_process(*i).is_none());
+            stop(&layout, &known);
+            tell(form, &json!({"stopped": known}))?;
+            Ok(if unknown.is_empty() { Exit::Done } else { Exit::Failed })
         }
         Local::Kill(arguments) => {
             let node = signal(arguments, Signal::KILL)?;
@@ -576,6 +601,9 @@ fn stop(layout: &Layout, nodes: &[u16]) {
 fn signal(arguments: &LocalArgs, signal: Signal) -> Result<u16> {
     let layout = existing(arguments)?;
     let node = one(&layout, arguments)?;
+    if layout.unknown_process(node).is_some() {
+        return Err(refused(format!("the process of node {node} is unknown; no signal was sent")));
+    }
     let Some(process) = layout.process(node) else {
         return Err(refused(format!("node {node} is not running")));
     };
@@ -602,6 +630,7 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
         let ranges = told.as_ref().map(|status| status.replicas.len());
         let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |n| n.to_string());
         let shown = match pid {
+            None if layout.unknown_process(i).is_some() => "unknown".to_owned(),
             None => "down".to_owned(),
             Some(pid) if is_paused => format!("{pid} paused"),
             Some(pid) => pid.to_string(),
@@ -626,5 +655,6 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
     }
     problems.iter().for_each(|problem| output::note(problem));
     let healthy = problems.is_empty() && answering.len() == usize::from(layout.nodes);
-    Ok(if healthy { Exit::Done } else { Exit::Failed })
+    let is_known = layout.numbers().all(|i| layout.unknown_process(i).is_none());
+    Ok(if healthy && is_known { Exit::Done } else { Exit::Failed })
 }

@@ -84,6 +84,37 @@ fn status_is_that_of_the_cluster_in_the_folder() {
 }
 
 #[test]
+fn a_damaged_file_blocks_only_the_commands_that_start_or_delete_nodes() {
+    for (file, damaged, code) in [("n1/settings", &b"\xff"[..], 0), ("n1/pid", &b"4711"[..], 1)] {
+        let (dir, mock) = (tempfile::tempdir().unwrap(), Mock::start());
+        let dir = dir.path();
+        node(dir, 1, &mock.address);
+        assert!(local(dir, &["status"]).status.success());
+        fs::write(dir.join(file), damaged).unwrap();
+        let warned = |arguments: &[&str], code: i32| {
+            let output = local(dir, arguments);
+            assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
+            assert!(String::from_utf8_lossy(&output.stderr).contains(file), "{output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        assert_eq!(warned(&["status"], code).contains("unknown"), code != 0);
+        assert_eq!(warned(&["logs", "1"], 0), "a line\n");
+        node(dir, 2, &mock.address);
+        for verb in ["start", "restart", "wipe"] {
+            refused(&local(dir, &[verb]), file);
+        }
+        for (arguments, code) in [(&["kill", "2"][..], 0), (&["stop", "2"], 0), (&["stop"], code)] {
+            let mut process = Command::new("sleep").arg("60").spawn().unwrap();
+            let record = format!("{} {}\n", process.id(), start_time(process.id()));
+            fs::write(dir.join("n2/pid"), record).unwrap();
+            warned(arguments, code);
+            assert!(!process.wait().unwrap().success(), "{arguments:?}");
+        }
+        assert_eq!(fs::read(dir.join(file)).unwrap(), damaged);
+    }
+}
+
+#[test]
 fn commands_use_the_cluster_of_their_folder_unless_they_name_another_one() {
     let dir = tempfile::tempdir().unwrap();
     let (here, other) = (Mock::start(), Mock::start());
