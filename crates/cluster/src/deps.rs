@@ -165,7 +165,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Keeps connections to `nodes` with these addresses, and to no others.
     fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>);
 
-    /// How far this node's wall clock is from theirs; `None` while none of their clocks is known.
+    /// The offset of this node's wall clock from theirs; `None` while none of theirs is known.
     fn clock_skew(&self) -> Option<crate::ClockSkew> {
         None
     }

@@ -2,7 +2,7 @@
 
 use holdfast_model::NodeId;
 
-/// How far this node's wall clock is from the others.
+/// The offset of this node's wall clock from the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockSkew {
     /// Milliseconds by which this node's clock is ahead; negative if it is behind.

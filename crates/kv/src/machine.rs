@@ -338,11 +338,7 @@ impl StateMachine {
         self.progress.advance(positions.into_iter(), memberships, changes.point);
         self.progress.forget_before(self.engine.durable_point());
         self.shared.live.set(self.progress.tally.known());
-        if self.unindexed >= UNINDEXED_MAX {
-            self.unindexed = 0;
-            self.raise_floors(changes.point.clock_ms)?;
-            self.publish_counters();
-        }
+        self.raise_floors_if_due(changes.point.clock_ms)?;
         Ok(ApplyResult {
             outcomes,
             revisions,
@@ -355,6 +351,16 @@ impl StateMachine {
             point: changes.point,
             lag_ms: changes.lag_ms,
         })
+    }
+
+    /// Raises the floors once enough has been removed from the expiry index.
+    fn raise_floors_if_due(&mut self, clock_ms: u64) -> Result<()> {
+        if self.unindexed >= UNINDEXED_MAX {
+            self.unindexed = 0;
+            self.raise_floors(clock_ms)?;
+            self.publish_counters();
+        }
+        Ok(())
     }
 
     /// Lets the engine drop the keys that are outside the span since the entry at `since`, or an

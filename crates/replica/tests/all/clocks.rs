@@ -40,7 +40,7 @@ async fn exists(cluster: &Cluster, key: &str) -> bool {
 
 /// An earlier release left such a log where the first leader's clock was off.
 #[tokio::test(start_paused = true)]
-async fn a_range_whose_clock_is_near_1970_without_a_lag_expires_nothing_early() {
+async fn a_range_clock_near_1970_expires_nothing_early() {
     let mut cluster =
         Cluster::start_with_walls(Walls::Behind(Duration::from_secs(1_699_999_000))).await;
     *cluster.net.walls.lock() = Walls::Disagree;
@@ -136,7 +136,7 @@ async fn a_new_leader_never_shows_what_expired_before_it_applied_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_isolated_follower_claims_no_freshness_after_the_clocks_were_stepped_back() {
+async fn a_staleness_bound_holds_after_clocks_were_stepped_back() {
     let mut cluster = Cluster::start(3).await;
     cluster.clock.set_ahead(HOUR);
     restart(&mut cluster, &[1, 2, 3], SECOND, Walls::Agree).await;

@@ -97,7 +97,7 @@ fn five_nodes() -> Options {
 }
 
 #[test]
-fn a_name_stays_reserved_while_a_minority_can_serve_the_dropped_keyspace() {
+fn a_dropped_name_stays_reserved_while_a_minority_can_serve_it() {
     for version in [NEWEST, 2] {
         assert_holds_with(five_nodes(), move |cluster| {
             bootstrap(cluster, version)?;

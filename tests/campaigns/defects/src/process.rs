@@ -47,6 +47,9 @@ impl Programs {
             Scenario::Simulation { seed } => {
                 ("defects", vec!["simulation".to_owned(), seed.to_string()])
             }
+            Scenario::Swarm { first, .. } => {
+                ("defects", vec!["trial".to_owned(), first.to_string()])
+            }
             Scenario::Storage { campaign, first, .. } => {
                 ("defects", vec!["storage".to_owned(), campaign.to_owned(), first.to_string()])
             }
@@ -101,7 +104,7 @@ fn try_run(programs: &Programs, scenario: Scenario, defect: Option<Defect>) -> i
     // Read by separate threads, so that a process with much output does not block on a full pipe.
     let said = [reader(child.stdout.take()), reader(child.stderr.take())];
     let time = match scenario {
-        Scenario::Simulation { .. } => SIMULATION_MAX,
+        Scenario::Simulation { .. } | Scenario::Swarm { .. } => SIMULATION_MAX,
         Scenario::Test { .. } | Scenario::Storage { .. } => RUN_MAX,
     };
     let status = wait(&mut child, time)?;

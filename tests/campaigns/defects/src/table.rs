@@ -25,6 +25,13 @@ pub enum Scenario {
         /// The seed.
         seed: u64,
     },
+    /// Seeds of the swarm, which are not tailored to any defect either.
+    Swarm {
+        /// The first seed.
+        first: u64,
+        /// The last seed.
+        last: u64,
+    },
     /// Crash images and faults of the engine and the journal.
     Storage {
         /// The campaign.
@@ -41,7 +48,7 @@ impl Scenario {
     pub fn layer(self) -> &'static str {
         match self {
             Self::Test { suite, .. } => suite,
-            Self::Simulation { .. } => "simulation",
+            Self::Simulation { .. } | Self::Swarm { .. } => "simulation",
             Self::Storage { .. } => "storage",
         }
     }
@@ -50,6 +57,9 @@ impl Scenario {
     pub fn seeds(self) -> Vec<Self> {
         match self {
             Self::Test { .. } | Self::Simulation { .. } => vec![self],
+            Self::Swarm { first, last } => {
+                (first..=last).map(|seed| Self::Swarm { first: seed, last: seed }).collect()
+            }
             Self::Storage { campaign, first, last } => (first..=last)
                 .map(|seed| Self::Storage { campaign, first: seed, last: seed })
                 .collect(),
@@ -62,6 +72,7 @@ impl fmt::Display for Scenario {
         match self {
             Self::Test { module, name, .. } => write!(f, "{module}::{name}"),
             Self::Simulation { seed } => write!(f, "simulation {seed}"),
+            Self::Swarm { first, .. } => write!(f, "swarm {first}"),
             Self::Storage { campaign, first, .. } => write!(f, "{campaign} {first}"),
         }
     }
@@ -275,13 +286,14 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         d::SLEEPER_TELLS_NO_TIME,
         &[replica("sleep", "no_key_expires_early_because_its_range_has_slept")],
     ),
+    (d::UNREACHABLE_LEADER_STAYS, &[Scenario::Swarm { first: 1_000, last: 1_030 }]),
     (
         d::NAME_FREED_BEFORE_CLOSE,
-        &[testkit("names", "a_name_stays_reserved_while_a_minority_can_serve_the_dropped_keyspace")],
+        &[testkit("names", "a_dropped_name_stays_reserved_while_a_minority_can_serve_it")],
     ),
     (
         d::RANGE_TIME_STARTS_AT_ZERO,
-        &[replica("clocks", "a_range_whose_clock_is_near_1970_without_a_lag_expires_nothing_early")],
+        &[replica("clocks", "a_range_clock_near_1970_expires_nothing_early")],
     ),
     (
         d::TERM_SETTLED_BEFORE_APPLY,
@@ -289,7 +301,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::BOUND_FROM_WALL_CLOCK,
-        &[replica("clocks", "an_isolated_follower_claims_no_freshness_after_the_clocks_were_stepped_back")],
+        &[replica("clocks", "a_staleness_bound_holds_after_clocks_were_stepped_back")],
     ),
     (
         d::VOID_JOB_COMMITS,

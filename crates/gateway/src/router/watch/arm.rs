@@ -243,10 +243,8 @@ impl Arm {
                         // The token was valid when the watch began. A client that opens another
                         // watch gets another one; this one would lack the events of the range.
                         Err(error) if error.is_unauthenticated() => {
-                            return ArmItem::Failed(ApiError::NotHere(
-                                "the watch broke, and the token it was opened with has ended"
-                                    .into(),
-                            ));
+                            let why = "the watch broke, and the token it was opened with has ended";
+                            return ArmItem::Failed(ApiError::NotHere(why.into()));
                         }
                         // A node that is stopping opens no source any more.
                         Err(error) if error.is_elsewhere() && self.is_serving() => {
