@@ -49,7 +49,9 @@ fn spoil(cluster: &Cluster, machine: usize, keyspace: &str) -> Arc<Hosted> {
     }
     let disk = cluster.disk(machine);
     let files = disk.files(&hosted.replica.options().dir).expect("the disk works").into_iter();
-    let (path, content) = files.max_by_key(|(_, content)| content.len()).expect("it has files");
+    let data =
+        files.filter(|(path, _)| path.extension().is_some_and(|e| e == "tbl" || e == "blob"));
+    let (path, content) = data.max_by_key(|(_, content)| content.len()).expect("it has files");
     disk.mark_bad(&path, content.len() as u64 / 2, 1).expect("the file exists");
     hosted
 }
@@ -103,13 +105,13 @@ fn a_replica_with_a_bad_sector_is_retired_only_when_the_other_nodes_are_up() {
 }
 
 #[test]
-fn bad_sectors_in_three_replicas_of_a_node_retire_at_most_one() {
+fn bad_sectors_in_three_replicas_of_a_node_retire_only_one() {
     play(|cluster| {
         let names = ["a", "b", "c"];
         names.into_iter().try_for_each(|name| create(cluster, name, 3))?;
         let spoiled = names.map(|name| spoil(cluster, 0, name));
         spoiled.iter().try_for_each(|hosted| scrub(cluster, hosted))?;
         let failures: Vec<_> = spoiled.iter().filter_map(|one| one.replica.failure()).collect();
-        expect(failures.len() <= 1, failures)
+        expect(failures.len() == 1, failures)
     });
 }
