@@ -33,6 +33,8 @@ const CALM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const CALM_AFTER: Duration = Duration::from_secs(10);
 /// Pause after a job has failed for lack of space.
 const SPACE_WAIT: Duration = Duration::from_millis(500);
+/// Time without compactions in an engine after one has met a bad sector.
+const BAD_SECTOR_WAIT: Duration = Duration::from_secs(60);
 /// Shortest time between two memtables that are sealed to free journal segments.
 const JOURNAL_SEAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for which memory of flushed memtables waits for the next ones, and after which a memtable
@@ -71,6 +73,8 @@ struct JobsShared {
     corrupt: Mutex<BTreeMap<GroupId, String>>,
     /// Kinds of jobs that fail, by engine, with their failures since they last succeeded.
     failing: Mutex<BTreeMap<(GroupId, JobKind), u64>>,
+    /// Engines whose compaction has met a bad sector, each with the time of its next attempt.
+    postponed: Mutex<BTreeMap<GroupId, Duration>>,
     /// The end of the journal at the last look.
     journal_end: AtomicU64,
     /// Time of the last write or job, milliseconds of the monotonic clock.
@@ -115,6 +119,7 @@ impl Jobs {
             sectors,
             corrupt: Mutex::default(),
             failing: Mutex::default(),
+            postponed: Mutex::default(),
             journal_end: AtomicU64::new(0),
             busy_at: AtomicU64::new(0),
         });
@@ -138,6 +143,7 @@ impl Jobs {
     pub(super) fn remove(&self, group: GroupId) {
         self.shared.engines.lock().remove(&group);
         self.shared.failing.lock().retain(|(failing, _), _| *failing != group);
+        self.shared.postponed.lock().remove(&group);
     }
 
     /// Returns a hook that wakes the workers when there may be work. Cheap enough for every apply.
@@ -240,8 +246,12 @@ impl JobsShared {
             self.engines.lock().iter().map(|(g, e)| (*g, Arc::clone(e))).collect();
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
         let has_failed = |group| self.failing.lock().contains_key(&(group, JobKind::Flush));
+        let is_postponed = |group| {
+            self.postponed.lock().get(&group).is_some_and(|next| self.clock.monotonic() < *next)
+        };
         let next_of = |(group, engine): &(GroupId, Arc<Engine>)| {
             let job = match duty {
+                Duty::All if is_postponed(*group) => engine.next_flush(),
                 // The flush may be done by now: not only these workers flush.
                 Duty::All if engine.is_flush_due() && has_failed(*group) => {
                     engine.next_compaction()
@@ -279,11 +289,15 @@ impl JobsShared {
         } else if error.is_corruption() && !error.is_bad_sector() {
             self.give_up(group, &error);
         } else {
+            self.note_failure(group, kind, &error);
             if error.is_bad_sector() {
                 self.sectors.report(group, &error.to_string(), Access::Job);
             }
-            self.note_failure(group, kind, &error);
-            return Turn::Rest(SPACE_WAIT);
+            if !error.is_bad_sector() || kind != JobKind::Compaction {
+                return Turn::Rest(SPACE_WAIT);
+            }
+            // It would fail again at once, and keep this worker from the other engines.
+            self.postponed.lock().insert(group, self.clock.monotonic() + BAD_SECTOR_WAIT);
         }
         Turn::Again
     }
@@ -532,6 +546,33 @@ mod tests {
         (jobs.hook())();
         assert_eq!(told.recv_timeout(PATIENCE), Ok(false), "the flush has begun");
         drop(release);
+        jobs.stop();
+    }
+
+    #[test]
+    fn a_compaction_that_meets_a_bad_sector_is_postponed() {
+        let (disk, memory, clock) = (SimDisk::new(), memory(), Arc::new(SimClock::default()));
+        let engine = engine(&disk, &memory, 1, 1);
+        for _ in 0..2 {
+            write(&engine, 100);
+            engine.seal();
+            engine.next_flush().unwrap().run().unwrap();
+        }
+        for (path, _) in disk.files(Path::new("/1")).unwrap() {
+            if path.extension().is_some_and(|extension| extension == "tbl") {
+                disk.mark_bad(&path, 0, 1).unwrap();
+            }
+        }
+        let journal = journal(&disk, clock.clone()).0;
+        let jobs = start_with(journal, memory, clock.clone(), (&Workers::Threads, 0));
+        jobs.add(group(1), engine);
+        let failures = || {
+            jobs.shared.step(Duty::All);
+            jobs.shared.failing.lock().get(&(group(1), JobKind::Compaction)).copied()
+        };
+        assert_eq!([failures(), failures(), failures()], [Some(1); 3]);
+        clock.advance(BAD_SECTOR_WAIT);
+        assert_eq!([failures(), failures(), failures()][2], Some(2));
         jobs.stop();
     }
 

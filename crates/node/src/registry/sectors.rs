@@ -4,7 +4,8 @@
 //! Invariants:
 //! * Bad sectors of several replicas within [`WINDOW`] are a failing disk, and retire nothing. A
 //!   file carries this across restarts, each of which would otherwise retire one more replica.
-//! * A replica is retired only if the other voters on connected nodes are a majority.
+//! * A voter is retired only if the other voters on connected nodes are a majority, and the members
+//!   of its range are not changing: the change may be the repair of another voter.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -155,7 +156,9 @@ impl Registry {
         };
         let is_connected = |node| self.inner.deps.peers.is_connected(node);
         let membership = hosted.replica.membership();
-        if has_majority_without(&membership, group.replica, is_connected) {
+        if has_majority_without(&membership, group.replica, is_connected)
+            && !may_be_needed_for_repair(&membership, group.replica)
+        {
             hosted.replica.report_damage(&reason);
             return;
         }
@@ -164,7 +167,7 @@ impl Registry {
                 range = %group.range,
                 replica = %group.replica,
                 %reason,
-                "the replica has a bad sector, and is kept because its range has no majority \
+                "the replica has a bad sector, and is kept because its range may have no majority \
                  without it: start the nodes that are down, or restore the keyspace from a backup"
             );
         }
@@ -191,6 +194,13 @@ fn has_majority_without(
     let has_majority =
         |voters: &BTreeSet<ReplicaId>| 2 * voters.iter().filter(answers).count() > voters.len();
     membership.voters.iter().all(has_majority)
+}
+
+/// Whether `own` votes while the members of its range change. A voter that is being replaced may be
+/// retired although its node is connected.
+fn may_be_needed_for_repair(membership: &MembershipInfo, own: ReplicaId) -> bool {
+    let is_changing = |voters: &BTreeSet<ReplicaId>| voters.len() < membership.members.len();
+    membership.voters.iter().any(|voters| voters.contains(&own) && is_changing(voters))
 }
 
 #[cfg(test)]
@@ -240,6 +250,21 @@ mod tests {
         assert_eq!(*machine.aborts.lock(), 8);
         machine.clock.advance(WINDOW);
         assert!(may_retire(&machine.start(&disk), 2, Access::Job), "the disk has recovered");
+    }
+
+    #[test]
+    fn a_voter_is_kept_while_another_one_is_being_replaced() {
+        let is_kept = |sets: &[&[u64]], members: u64| {
+            let voters = sets.iter().map(|set| set.iter().copied().map(ReplicaId).collect());
+            let members = (1..=members).map(|id| (ReplicaId(id), NodeId(id))).collect();
+            let membership =
+                MembershipInfo { voters: voters.collect(), members, ..MembershipInfo::default() };
+            may_be_needed_for_repair(&membership, ReplicaId(1))
+        };
+        assert!(is_kept(&[&[1, 2, 3]], 4), "a learner is catching up");
+        assert!(is_kept(&[&[1, 2, 3], &[1, 2, 4]], 4));
+        assert!(!is_kept(&[&[1, 2, 3]], 3));
+        assert!(!is_kept(&[&[2, 3, 4]], 4), "it is the learner");
     }
 
     #[test]

@@ -18,7 +18,14 @@ async fn create(running: &Running, name: &str) {
     let limits = Some(KeyspaceLimits { bytes_per_second: Some(1_000), ..Default::default() });
     let name = name.to_owned();
     let request = holdfast_wire::v1::AlterKeyspaceRequest { name, limits, ..Default::default() };
-    Cluster::alter_keyspace(running.gateway(), &running.call(), request).await.unwrap();
+    let altered = Cluster::alter_keyspace(running.gateway(), &running.call(), request).await;
+    let name = altered.unwrap().keyspace.unwrap().name;
+    // The limit applies once the node's map has it.
+    let call = running.call();
+    while !running.gateway().map(&call).unwrap().keyspaces[&name].limits.has_rate() {
+        assert!(!call.deadline.has_passed(), "the map lacks the limit");
+        holdfast_runtime::sleep(std::time::Duration::from_millis(5)).await;
+    }
 }
 
 async fn txn(running: &Running, keyspace: &str, txn: &Value) -> u16 {

@@ -159,6 +159,7 @@ fn complete_files_with_padding_or_other_kinds_of_certificates_are_accepted() {
 }
 
 #[test]
+#[allow(clippy::disallowed_types)] // The keyring reads real files.
 fn a_file_beyond_the_size_limit_is_refused_instead_of_truncated() {
     let ca = Authority::new("one");
     let folder = Folder::of(&[&ca], &ca, ANNA, ca.revoke(&[]).as_bytes());
