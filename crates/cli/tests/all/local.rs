@@ -85,7 +85,7 @@ fn status_is_that_of_the_cluster_in_the_folder() {
 
 #[test]
 fn a_damaged_file_blocks_only_the_commands_that_start_or_delete_nodes() {
-    for (file, damaged, code) in [("n1/settings", &b"\xff"[..], 0), ("n1/pid", &b"4711"[..], 1)] {
+    for (file, damaged, code) in [("n1/settings", &b"\xff"[..], 0), ("n1/pid", &b"4711"[..], 3)] {
         let (dir, mock) = (tempfile::tempdir().unwrap(), Mock::start());
         let dir = dir.path();
         node(dir, 1, &mock.address);
