@@ -201,6 +201,11 @@ impl Progress {
         }
     }
 
+    /// Whether data that expired at range time `clock_ms` must no longer be shown by this leader.
+    pub(crate) fn is_long_past(&self, clock_ms: u64) -> bool {
+        clock_ms < self.leadership.leader_time_ms().saturating_sub(SHOWN_LATE_MAX_MS)
+    }
+
     /// Whether data that expired before `upto_ms` is shown. Data with an expiry time of its
     /// own is hidden once the applied clock has reached that time; the keys of a lease are
     /// removed only with its revocation.

@@ -136,6 +136,20 @@ async fn a_new_leader_never_shows_what_expired_before_it_applied_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_key_that_expired_before_it_was_committed_is_not_shown() {
+    let cluster = Cluster::start_on_clocks([100; 3]).await;
+    cluster.settle().await;
+    let leader = cluster.leader().await;
+    *cluster.net.delay.lock() = Duration::from_millis(20);
+    let paused = async {
+        sleep(Duration::from_millis(10)).await;
+        cluster.clocks[&leader.id()].skip(60 * SECOND);
+        read(leader, "k", ReadLevel::Linearizable).await
+    };
+    assert_eq!(tokio::join!(put_for(&cluster, "k", SECOND), paused).1, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_staleness_bound_holds_after_clocks_were_stepped_back() {
     let mut cluster = Cluster::start(3).await;
     cluster.clock.set_ahead(HOUR);
