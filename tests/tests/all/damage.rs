@@ -10,11 +10,10 @@ use holdfast_tests::{Cluster, Options, eventually, scenario};
 const LIMIT: Duration = Duration::from_secs(60);
 const KEYS: usize = 200;
 
-/// Returns the failure that node `i` reports for its replica of `range`.
-async fn failure(cluster: &Cluster, i: usize, range: u64) -> Result<String> {
+/// Returns the id of the replica of `range` on node `i`, and the failure that it reports.
+async fn replica(cluster: &Cluster, i: usize, range: u64) -> Result<Option<(u64, String)>> {
     let replicas = cluster.status(i).await?.replicas;
-    let replica = replicas.into_iter().find(|r| r.range_id == range);
-    Ok(replica.context("no replica there")?.failure)
+    Ok(replicas.into_iter().find(|r| r.range_id == range).map(|r| (r.replica_id, r.failure)))
 }
 
 /// Reads every key from node `i` directly, at any age; no answer may be wrong. Returns the number
@@ -49,6 +48,7 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
             Ok(())
         })
         .await?;
+        let (former, _) = replica(cluster, damaged, range).await?.context("no replica there")?;
         // A clean shutdown writes all data to tables.
         cluster.node_mut(damaged).stop().await?;
         ensure!(cluster.node(damaged).damage_tables(range)? > 0, "there are tables");
@@ -57,13 +57,16 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
             cluster.answers(damaged).await?;
             eventually(LIMIT, async || {
                 read_there(cluster, damaged).await?;
-                let failure = failure(cluster, damaged, range).await?;
-                ensure!(!failure.is_empty(), "nobody has noticed");
+                let found = replica(cluster, damaged, range).await?;
+                let (id, failure) = found.context("no replica there")?;
+                // The cluster may have replaced it already.
+                ensure!(id != former || !failure.is_empty(), "the damage is not noticed");
                 Ok(())
             })
             .await?;
             let problems = cluster.cli().run("cluster status")?;
-            ensure!(problems.stderr.contains("replica of range"), "{problems:?}");
+            let is_kept = replica(cluster, damaged, range).await?.is_some_and(|r| r.0 == former);
+            ensure!(!is_kept || problems.stderr.contains("replica of range"), "{problems:?}");
             client.put("{damage}/after", "v").await?;
             ensure!(client.get("{damage}/7").await?.is_some(), "the others serve it");
             ensure!(cluster.node_mut(damaged).is_running(), "its other replicas go on");
