@@ -59,7 +59,7 @@ fn freshness(read: &Read, floors: &[(Duration, u64)], clocks: &Clocks) -> Result
         Freshness::Linearizable => Some(Duration::ZERO),
         _ if clocks.may_stop => None,
         Freshness::Lease => Some(Duration::ZERO),
-        // Only a bound that nobody relied on may depend on wall clocks.
+        // Only a bound that no read relied on may depend on wall clocks.
         Freshness::Follower { max: None, is_clock_based: true, .. } => None,
         Freshness::Follower { bound, .. } => Some(bound),
     };

@@ -28,9 +28,9 @@ pub(super) struct Space {
     /// Bytes that can be written before growth is refused, once `is_known`.
     room_bytes: AtomicU64,
     is_known: AtomicBool,
-    /// Clients' writes are refused because the journal has no room.
+    /// Clients' writes are refused because the journal is full.
     journal_refuses: Lasting,
-    /// Logs do not advance because the journal has no room.
+    /// Logs do not advance because the journal is full.
     logs_stand_still: Lasting,
     /// Data waits to be written to the journal, and none becomes durable.
     disk_hangs: Lasting,
@@ -97,17 +97,17 @@ impl Registry {
         self.inner.space.available_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether clients' writes have been refused for some seconds because the journal has no room.
+    /// Whether clients' writes have been refused for some seconds because the journal is full.
     pub fn is_journal_full(&self) -> bool {
         self.inner.space.journal_refuses.has_lasted(MOMENT, self.now())
     }
 
-    /// Whether logs have not advanced for some seconds because the journal has no room.
+    /// Whether logs have not advanced for some seconds because the journal is full.
     pub fn do_logs_stand_still(&self) -> bool {
         self.inner.space.logs_stand_still.has_lasted(MOMENT, self.now())
     }
 
-    /// Returns the time for which logs have not advanced because the journal has no room.
+    /// Returns the time for which logs have not advanced because the journal is full.
     pub fn logs_stand_still_for(&self) -> Duration {
         self.inner.space.logs_stand_still.lasted(self.now())
     }

@@ -84,7 +84,7 @@ pub(crate) struct Leadership {
     times: Mutex<Times>,
     /// Notified when a clock that had to wait starts.
     started: Notify,
-    /// Range clock and monotonic time of the last apply, from which a new leader goes on if it has
+    /// Range clock and monotonic time of the last apply, from which a new leader starts if it has
     /// received no other leader's range time.
     applied_clock_ms: AtomicU64,
     applied_at_nanos: AtomicU64,
@@ -129,7 +129,7 @@ impl Leadership {
     pub(crate) fn replication_state(&self) -> ReplicationState {
         let [is_voter, is_heard, is_stalled] =
             [&self.is_voter, &self.is_heard, &self.is_stalled].map(|f| f.load(Ordering::Acquire));
-        // Without a leader nothing at all would be served: it goes on until it has handed over.
+        // Without a leader nothing at all would be served: it serves until it is replaced.
         let is_trusted = !self.is_distrusted() || self.is_leader();
         match (is_voter && is_trusted, is_heard, is_stalled) {
             (false, ..) => ReplicationState::Outside,
