@@ -2,7 +2,7 @@
 //!
 //! Faults that are scheduled by time rarely hit a window of a millisecond, so the code reports its
 //! windows itself. Every [`sometimes!`](crate::sometimes) is such a point; [`delay`] marks the gap
-//! between a read and the write that depends on it.
+//! between a read and the write that depends on it, and [`fails`] a step that may lack a resource.
 //!
 //! Invariants:
 //! * Outside a simulation a point does nothing, and costs one relaxed load.
@@ -36,6 +36,9 @@ pub trait Simulator {
 
     /// Returns the time for which the running task stalls at `point`, if it does.
     fn delay(&self, point: &'static str) -> Option<Duration>;
+
+    /// Whether the step at `point` fails this time.
+    fn fails(&self, point: &'static str) -> bool;
 
     /// Whether `variant` is in effect. The result must not change during a run.
     fn chooses(&self, variant: Variant) -> bool;
@@ -88,6 +91,12 @@ pub fn delay(point: &'static str) -> Option<Duration> {
     simulator()?.delay(point)
 }
 
+/// Whether the step at `point` must fail as if a resource were exhausted; never in production.
+#[inline]
+pub fn fails(point: &'static str) -> bool {
+    simulator().is_some_and(|simulator| simulator.fails(point))
+}
+
 /// Whether `variant` is in effect; never in production.
 #[inline]
 pub fn is_chosen(variant: Variant) -> bool {
@@ -111,6 +120,10 @@ mod tests {
             Some(Duration::from_secs(1))
         }
 
+        fn fails(&self, _: &'static str) -> bool {
+            true
+        }
+
         fn chooses(&self, variant: Variant) -> bool {
             variant == Variant::SlowSync
         }
@@ -125,7 +138,9 @@ mod tests {
         marks::muted(|| crate::sometimes!(TORN_TAIL_RECOVERED));
         assert_eq!(delay("point"), Some(Duration::from_secs(1)));
         assert!(is_chosen(Variant::SlowSync) && !is_chosen(Variant::TinyWatchBuffer));
+        assert!(fails("point"));
         drop(installed);
+        assert!(!fails("point"));
         crate::sometimes!(VOTE_REFUSED);
         assert_eq!(*recorder.0.borrow(), [marks::LEADER_SLEPT]);
         assert_eq!(marks::passed(marks::TORN_TAIL_RECOVERED), 0);

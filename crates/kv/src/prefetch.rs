@@ -96,7 +96,8 @@ impl Again {
     }
 
     fn is_long(self) -> bool {
-        self.has_value || self.keys > SHORT_KEYS_MAX || self.bytes > SHORT_BYTES_MAX
+        let keys_max = holdfast_env::squeezed!("short entries", SHORT_KEYS_MAX, 0);
+        self.has_value || self.keys > keys_max || self.bytes > SHORT_BYTES_MAX
     }
 }
 

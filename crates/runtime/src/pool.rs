@@ -208,6 +208,10 @@ impl Pool {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolError> {
+        // The type of the job tells the callers apart.
+        if holdfast_env::buggify::fails(std::any::type_name_of_val(&job)) {
+            return Err(PoolError::Full);
+        }
         let (sender, receiver) = oneshot::channel();
         self.execute(move || drop(sender.send(job())))?;
         receiver.await.map_err(|_| PoolError::Panicked)

@@ -166,6 +166,9 @@ impl Registry {
         } else {
             holdfast_env::sometimes!(CREATION_CONTINUED);
         }
+        if holdfast_env::buggify::fails("open a new replica") {
+            return Err(std::io::Error::other("too many open files").into());
+        }
         self.insert(self.open_replica(group, descriptor).await?);
         Ok(())
     }

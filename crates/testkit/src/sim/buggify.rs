@@ -22,7 +22,7 @@ const ENABLED_PERCENT: u8 = 50;
 const FIRING_PERCENT: u8 = 30;
 /// Maximum number of faults at one rare state in a run.
 const FAULTS_MAX: u32 = 2;
-/// Maximum number of stalls at one point in a run.
+/// Maximum number of stalls or failures at one point in a run.
 const STALLS_MAX: u32 = 6;
 /// Longest pause or stall, in milliseconds: longer than an election takes.
 const DELAY_MAX_MS: u64 = 5_000;
@@ -129,6 +129,12 @@ impl Simulator for Buggify {
         let name = &self.machines[machine].name;
         self.trace.say(name, format_args!("stalls for {delay:?} at \"{point}\""));
         Some(delay)
+    }
+
+    fn fails(&self, point: &'static str) -> bool {
+        let Some((machine, _)) = self.fires(point, STALLS_MAX) else { return false };
+        self.trace.say(&self.machines[machine].name, format_args!("fails at \"{point}\""));
+        true
     }
 
     fn chooses(&self, variant: Variant) -> bool {
