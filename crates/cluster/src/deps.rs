@@ -31,6 +31,9 @@ pub trait LocalReplicas: Send + Sync + 'static {
     /// The retired ones among them: they are reported as damaged, so that they are replaced.
     fn retired(&self) -> Vec<GroupId>;
 
+    /// The replicas with a bad sector, each with the error. They vote until they are replaced.
+    fn unreadable(&self) -> BTreeMap<GroupId, String>;
+
     /// All replicas with a log on this node, whether or not they run.
     fn logged(&self) -> Vec<GroupId>;
 

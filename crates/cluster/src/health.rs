@@ -99,11 +99,12 @@ impl System {
             self.unfinished_change(),
             self.transport.clock_skew().and_then(|skew| skew.problem()),
         ];
-        let not_running = self.registry.not_running().into_iter();
-        let not_running = not_running.map(|(group, why)| {
+        let mut unfit = self.registry.unreadable();
+        unfit.extend(self.registry.not_running());
+        let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
-        let problems = found.into_iter().flatten().chain(not_running);
+        let problems = found.into_iter().flatten().chain(unfit);
         problems.chain(self.divergent_ranges()).collect()
     }
 

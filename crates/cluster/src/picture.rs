@@ -141,11 +141,11 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         .collect();
     let mut by_range = records.by_range();
     let leaders = heard.leaders();
-    let retired: BTreeSet<ReplicaId> = heard
-        .reports
-        .values()
-        .flat_map(|report| report.damaged_replica_ids.iter().copied().map(ReplicaId))
-        .collect();
+    let reported = |ids: fn(&NodeReport) -> &Vec<u64>| -> BTreeSet<ReplicaId> {
+        heard.reports.values().flat_map(ids).copied().map(ReplicaId).collect()
+    };
+    let retired = reported(|report| &report.damaged_replica_ids);
+    let unreadable = reported(|report| &report.unreadable_replica_ids);
     let mut ranges = BTreeMap::new();
     for (id, record) in &records.ranges {
         // A plan has no leader; the one that is elected publishes itself.
@@ -159,16 +159,24 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let of_range = by_range.remove(id).unwrap_or_default();
         // Newcomers have a record before they are members.
         let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
-        // A replica that differs votes, and is needed while another member is silent.
-        let are_heard = copy.members.values().all(|node| !heard.silences.contains_key(node));
-        let differs = records.distrusted(*id).filter(|_| are_heard);
+        // A replica that differs or has a bad sector votes, and is needed while another member is
+        // silent or retired. For the same reason, only one of them is replaced at a time.
+        let are_fit = copy
+            .members
+            .iter()
+            .all(|(id, node)| !heard.silences.contains_key(node) && !retired.contains(id));
+        let has_spare = copy.voters.iter().any(|voters| voters.len() > 2);
+        let with_bad_sector = copy.members.keys().find(|id| has_spare && unreadable.contains(id));
+        let unfit = records.distrusted(*id).filter(|id| known.clone().any(|known| known == *id));
+        let unfit = unfit.or(with_bad_sector.copied()).filter(|_| are_fit);
         let (wrong, is_doubtful) = differing(records, *id, &copy);
         let range = Range {
             replicas_wanted: *replicas_wanted as usize,
             leader: led.map(|(node, _)| *node).filter(|node| !heard.silences.contains_key(node)),
             bytes: led.map(|(_, led)| led.bytes),
-            retired: known.filter(|id| retired.contains(id) || differs == Some(*id)).collect(),
+            retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
             wrong,
+            unreadable: copy.members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
             is_doubtful,
             records: of_range,
             caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
@@ -396,6 +404,26 @@ mod tests {
             let plan = plan_moves(&picture(&records, &heard).unwrap());
             assert_eq!(!plan.decisions.is_empty(), is_given_up, "{record:?}: {plan:?}");
         }
+    }
+
+    #[test]
+    fn a_voter_that_differs_or_has_a_bad_sector_goes_only_while_all_others_are_fit() {
+        let unfit = |distrusted_replica_id, damaged: &[u64], unreadable: &[u64]| {
+            let (mut records, mut heard) = (records(3), heard(3));
+            let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() };
+            let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
+            records.set(&key, Some(&value), 6).unwrap();
+            let report = heard.reports.get_mut(&NodeId(2)).unwrap();
+            report.damaged_replica_ids = damaged.to_vec();
+            report.unreadable_replica_ids = unreadable.to_vec();
+            let range = picture(&records, &heard).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            range.retired.iter().map(|id| id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(unfit(1_000, &[1_002], &[]), [1_002]);
+        assert_eq!(unfit(0, &[1_002], &[1_000]), [1_002]);
+        assert_eq!(unfit(0, &[], &[1_001, 1_002]), [1_001]);
+        assert_eq!(unfit(1_002, &[], &[1_001]), [1_002]);
+        assert_eq!(unfit(7_777, &[], &[1_001]), [1_001], "the one that differed has gone");
     }
 
     #[test]

@@ -184,6 +184,10 @@ mod tests {
             Vec::new()
         }
 
+        fn unreadable(&self) -> BTreeMap<GroupId, String> {
+            BTreeMap::new()
+        }
+
         fn logged(&self) -> Vec<GroupId> {
             Vec::new()
         }

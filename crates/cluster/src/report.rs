@@ -25,10 +25,17 @@ impl System {
         let led = hosted.values().filter(|hosted| hosted.leads());
         let Slots { incoming, outgoing } = self.transport.free_slots();
         let space = self.registry.space();
+        // One that needed its bad sector to apply an entry has stopped, and no longer votes.
+        let (stopped, unreadable): (Vec<_>, Vec<_>) =
+            self.registry.unreadable().into_keys().partition(|group| {
+                hosted.get(&group.range).is_some_and(|hosted| hosted.replica.failure().is_some())
+            });
+        let damaged = self.registry.retired().into_iter().chain(stopped);
         NodeReport {
             room_bytes: reported_room(space.room_bytes),
             stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
-            damaged_replica_ids: self.registry.retired().iter().map(|id| id.replica.0).collect(),
+            damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
+            unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
             led: led.map(|hosted| led_range(hosted, &connected)).collect(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,

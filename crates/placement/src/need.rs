@@ -99,8 +99,8 @@ impl Planner<'_> {
     }
 
     /// Returns `count` voters to do without: those that are lost, then those with wrong content,
-    /// then others in trouble, then silent ones, then those whose zone has another, then those on
-    /// the fullest nodes.
+    /// then those with a bad sector, then others in trouble, then silent ones, then those whose
+    /// zone has another, then those on the fullest nodes.
     fn least_useful(&self, range: &Range, count: usize) -> Vec<ReplicaId> {
         let mut chosen = Vec::new();
         while chosen.len() < count {
@@ -112,7 +112,8 @@ impl Planner<'_> {
                 let rank = (trouble.is_none(), trouble, Reverse(silence), Reverse(zones(&with)));
                 // A lost replica does not answer: those that stay have to be a majority.
                 let is_there = trouble != Some(Cause::Lost);
-                ((is_there, !range.wrong.contains(id), rank), self.relief(range, *id))
+                let is_sound = (!range.wrong.contains(id), !range.unreadable.contains(id));
+                ((is_there, is_sound, rank), self.relief(range, *id))
             };
             let rest = range.voters().iter().copied().filter(|id| !chosen.contains(id));
             let keyed = rest.map(|id| (key(&id), id));

@@ -85,10 +85,12 @@ pub struct Range {
     pub leader: Option<NodeId>,
     /// The bytes of one replica, if known.
     pub bytes: Option<u64>,
-    /// Replicas to be replaced: they reported damage, or differ from the others.
+    /// Replicas to be replaced: they reported damage or a bad sector, or differ from the others.
     pub retired: BTreeSet<ReplicaId>,
     /// Members whose content differs from that of a majority. They go first, after lost ones.
     pub wrong: BTreeSet<ReplicaId>,
+    /// Members with a bad sector. They go next.
+    pub unreadable: BTreeSet<ReplicaId>,
     /// Whether members differ without proof of which are wrong. Then none is given up without need,
     /// until all of those in `wrong` are lost.
     pub is_doubtful: bool,

@@ -167,12 +167,13 @@ impl Planner<'_> {
             Cause::Missing => range.voters().len() < wanted,
             Cause::Surplus => range.voters().len() > wanted,
             Cause::Damaged => {
-                // A replica that only differs votes, and is needed while another one is lost.
-                let is_lost = |(cause, id): (Cause, ReplicaId)| {
-                    cause == Cause::Lost && !planned_move.remove.contains(&id)
+                // A replica that only differs or has a bad sector still votes. It is needed while
+                // another one is lost or retired, which can happen before the next review.
+                let is_out = |(cause, id): (Cause, ReplicaId)| {
+                    cause <= Cause::Lost && !planned_move.remove.contains(&id)
                 };
                 planned_move.remove.iter().any(|id| range.retired.contains(id))
-                    || !self.worst(range).is_some_and(is_lost)
+                    || !(planned_move.add.is_empty() || self.worst(range).is_some_and(is_out))
             }
             Cause::Zones | Cause::Balance => true,
         }

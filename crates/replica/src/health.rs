@@ -5,7 +5,7 @@
 //! * A replica whose log or state is found damaged takes no further part from that moment on: no
 //!   vote, no acknowledgement, no read. Damage cannot be undone, so neither can the verdict.
 //! * The verdict outlives the process: the journal keeps it.
-//! * A bad sector is no such verdict: the read fails, and the node decides.
+//! * A bad sector is no such verdict: the read fails, and the cluster replaces the replica.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -184,6 +184,7 @@ impl LocalReplicas for NoReplicas {
         hosted() -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
         not_running() -> BTreeMap<GroupId, String>;
         retired() -> Vec<GroupId>;
+        unreadable() -> BTreeMap<GroupId, String>;
         logged() -> Vec<GroupId>;
         begin_creation() -> Box<dyn Send + Sync>;
         create(Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>>;

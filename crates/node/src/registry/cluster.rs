@@ -26,6 +26,10 @@ impl LocalReplicas for Registry {
         self.retired().into_keys().collect()
     }
 
+    fn unreadable(&self) -> BTreeMap<GroupId, String> {
+        self.unreadable()
+    }
+
     fn logged(&self) -> Vec<GroupId> {
         self.journal().groups()
     }

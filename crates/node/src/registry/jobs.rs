@@ -210,7 +210,7 @@ impl JobsShared {
             && let Some((group, error)) = self.scrub.step(&self.engines)
         {
             match error.is_bad_sector() {
-                true => self.sectors.report(group, &error.to_string(), Access::Scrub),
+                true => self.sectors.report(group, &error.to_string(), Access::Background),
                 false => self.give_up(group, &error),
             }
         }
@@ -291,7 +291,7 @@ impl JobsShared {
         } else {
             self.note_failure(group, kind, &error);
             if error.is_bad_sector() {
-                self.sectors.report(group, &error.to_string(), Access::Job);
+                self.sectors.report(group, &error.to_string(), Access::Background);
             }
             if !error.is_bad_sector() || kind != JobKind::Compaction {
                 return Turn::Rest(SPACE_WAIT);
@@ -499,10 +499,7 @@ mod tests {
         workers: (&Workers, usize),
     ) -> Jobs {
         let fatal: Fatal = Arc::new(|reason: &str| panic!("{reason}"));
-        let (disk, entropy) = (Arc::new(SimDisk::new()), Arc::new(SimEntropy::new(1)));
-        let environment = crate::registry::Environment { disk, clock: clock.clone(), entropy };
-        let sectors = Sectors::open(environment, Path::new("/"), fatal.clone());
-        Jobs::start(workers, 0, journal, memory, clock, fatal, sectors).unwrap()
+        Jobs::start(workers, 0, journal, memory, clock, fatal, Arc::default()).unwrap()
     }
 
     /// Makes every write to a table of engine 1 wait until the sender is dropped, and reports for

@@ -379,7 +379,7 @@ impl Registry {
         let mut beat = holdfast_runtime::interval(TEND_INTERVAL);
         for turn in (0..CALM_TURNS).cycle() {
             beat.tick().await;
-            self.handle_bad_sector();
+            self.relieve_hindered_leaders();
             let retired = self.inner.store.journal.retired_groups();
             for (number, hosted) in self.hosted().values().enumerate() {
                 if hosted.replica.is_calm() && number % CALM_TURNS != turn {

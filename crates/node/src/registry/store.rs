@@ -92,7 +92,7 @@ impl Store {
         );
         let memory = Shared::with_clock(options.memory.clone(), environment.clock.clone())?;
         let memory = Arc::new(memory);
-        let sectors = Sectors::open(environment.clone(), &options.data_dir, fatal.clone());
+        let sectors = Arc::<Sectors>::default();
         let jobs = Jobs::start(
             (workers, options.job_threads),
             options.scrub_bytes_per_second,

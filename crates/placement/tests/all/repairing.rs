@@ -398,6 +398,35 @@ fn a_range_that_shrinks_loses_its_wrong_replicas_first_and_waits_while_they_are_
 }
 
 #[test]
+fn a_range_that_shrinks_does_not_keep_a_replica_with_a_bad_sector() {
+    let mut cluster = one_range(3);
+    cluster.range_mut(1).replicas_wanted = 1;
+    silence(&mut cluster, 2, Duration::from_secs(1));
+    for bad in [1_000, 1_002].map(ReplicaId) {
+        cluster.range_mut(1).unreadable = [bad].into();
+        let plan = plan_moves(&cluster.picture);
+        let remove = planned_move(&plan).map(|planned_move| &planned_move.remove);
+        assert_eq!(remove, Some(&[bad, ReplicaId(1_001)].into()));
+    }
+}
+
+#[test]
+fn the_removal_of_an_unfit_voter_is_given_up_when_another_one_is_retired() {
+    for nodes in [3, 4] {
+        let mut cluster = one_range(nodes);
+        let removed = |cluster: &Cluster| {
+            cluster.range(1).records.planned_move.as_ref().map(|planned| planned.remove.clone())
+        };
+        cluster.range_mut(1).retired = [ReplicaId(1_000)].into();
+        cluster.decide();
+        assert_eq!(removed(&cluster), Some([ReplicaId(1_000)].into()));
+        cluster.range_mut(1).retired = [ReplicaId(1_001)].into();
+        cluster.decide();
+        assert_ne!(removed(&cluster), Some([ReplicaId(1_000)].into()), "{nodes} nodes");
+    }
+}
+
+#[test]
 fn a_replica_that_differs_from_a_majority_without_proof_is_given_up_once_it_is_lost() {
     let mut cluster = one_range(3);
     let range = cluster.range_mut(1);

@@ -131,6 +131,9 @@ pub struct NodeReport {
     /// Time for which its logs have not advanced because the journal is full; 0 = they advance.
     #[prost(uint64, tag = "7")]
     pub stalled_ms: u64,
+    /// Its replicas that have a bad sector, and still vote.
+    #[prost(uint64, repeated, tag = "8")]
+    pub unreadable_replica_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedRange {
