@@ -2,10 +2,47 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use holdfast_tests::{Options, WrongClock, eventually, http_get_as, scenario};
+use anyhow::{Context, Result, ensure};
+use holdfast_tests::{Cluster, Options, WrongClock, eventually, http_get_as, scenario};
+
+use crate::released::expected;
 
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Data of release fcd813d4 with range clocks in 1970; see `tests/data/README.md`.
+const CLOCK_1970: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/clock-1970-fcd813d4.tar.gz");
+
+/// Writes to the ranges whose clocks are in 1970, and checks that their keys and locks are alive.
+async fn nothing_has_expired(cluster: &Cluster) -> Result<()> {
+    let client = cluster.client().await?.keyspace("skewed");
+    for key in expected(cluster, "keys.txt")?.lines() {
+        // A write advances the range's clock; the tag leads it to the range of the key.
+        client.put(format!("{{{key}}}/later"), "v").await?;
+        ensure!(client.get(key.to_owned()).await?.is_some(), "{key} has expired");
+    }
+    for name in expected(cluster, "locks.txt")?.lines() {
+        let lock = client.lock(name.to_owned()).inspect().await?;
+        ensure!(lock.held && lock.remaining > Duration::from_secs(3_000), "{name}: {lock:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn data_with_range_clocks_in_1970_opens_without_expiring_anything() {
+    scenario(Options::kept(3, CLOCK_1970), async |cluster| {
+        nothing_has_expired(cluster).await?;
+        for i in 1..=3 {
+            cluster.node_mut(i).kill()?;
+        }
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+        }
+        for i in 1..=3 {
+            cluster.answers(i).await?;
+        }
+        cluster.healthy().await?;
+        nothing_has_expired(cluster).await
+    });
+}
 
 #[test]
 fn status_and_metrics_report_the_node_whose_clock_is_off() {

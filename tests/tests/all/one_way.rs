@@ -1,8 +1,10 @@
-//! A node that is unreachable in one direction. The simulation checks how soon the others serve.
+//! A node that is unreachable in one direction. The simulation checks how soon the others serve;
+//! these tests print it for each API (`--nocapture`).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
 use holdfast_client::Client;
 use holdfast_model::ETCD_KEYSPACE;
 use holdfast_tests::{Cluster, Options, eventually, http_get, http_status, scenario};
@@ -51,31 +53,54 @@ async fn use_sdk(client: &Client) -> Result<()> {
     Ok(())
 }
 
+/// Uses all APIs at once through the nodes `others`, and prints when each has served every range.
+async fn use_all(cluster: &Cluster, client: &Client, others: &[usize]) -> Result<()> {
+    let began = Instant::now();
+    let served = |api: &'static str, result: Result<()>| {
+        println!("{api} has served every range after {:.1?}", began.elapsed());
+        result.context(api)
+    };
+    let etcd = try_join_all(others.iter().map(|&i| async move {
+        served("etcd", eventually(PATIENCE, async || use_etcd(cluster, i).await).await)
+    }));
+    let rest = try_join_all(others.iter().map(|&i| async move {
+        let rest = async || {
+            let address = cluster.node(i).http.clone();
+            spawn_blocking(move || use_rest(&address)).await?
+        };
+        served("REST", eventually(PATIENCE, rest).await)
+    }));
+    let sdk = async { served("SDK", eventually(PATIENCE, async || use_sdk(client).await).await) };
+    tokio::try_join!(etcd, rest, sdk).map(drop)
+}
+
 #[test]
-fn the_others_serve_all_apis_while_the_peer_port_of_a_leader_is_blocked() {
+fn the_others_serve_all_apis_while_a_leader_is_unreachable_in_either_direction() {
     scenario(Options::nodes(3).linked(), async |cluster| {
         let client = cluster.client().await?;
-        let (blocked, _) = cluster.leader_of(&client.keyspace(ETCD_KEYSPACE), "k").await?;
-        let others: Vec<usize> = (1..=3).filter(|i| *i != blocked).collect();
-        others.iter().for_each(|i| cluster.links().block_dialing(*i, blocked, true));
-        for &i in &others {
-            eventually(PATIENCE, async || use_etcd(cluster, i).await).await.context("etcd")?;
-            let rest = async || {
-                let address = cluster.node(i).http.clone();
-                spawn_blocking(move || use_rest(&address)).await?
+        for is_inbound in [true, false] {
+            let (blocked, _) = cluster.leader_of(&client.keyspace(ETCD_KEYSPACE), "k").await?;
+            let others: Vec<usize> = (1..=3).filter(|i| *i != blocked).collect();
+            let block = |is_blocked| {
+                for &other in &others {
+                    let (from, to) = if is_inbound { (other, blocked) } else { (blocked, other) };
+                    cluster.links().block_dialing(from, to, is_blocked);
+                }
             };
-            eventually(PATIENCE, rest).await.context("REST")?;
+            block(true);
+            use_all(cluster, &client, &others).await?;
+            let has_left = async || {
+                let led = cluster.led_by(blocked).await?;
+                ensure!(led.is_empty(), "it still leads {led:?}");
+                let problems = cluster.status(blocked).await?.problems.join("; ");
+                let is_reported = problems.contains("cannot connect to this node");
+                ensure!(is_reported || !is_inbound, "it reports {problems:?}");
+                Ok(())
+            };
+            eventually(PATIENCE, has_left).await?;
+            block(false);
+            cluster.healthy().await?;
         }
-        eventually(PATIENCE, async || use_sdk(&client).await).await.context("SDK")?;
-        let has_left = async || {
-            let led = cluster.led_by(blocked).await?;
-            ensure!(led.is_empty(), "it still leads {led:?}");
-            let problems = cluster.status(blocked).await?.problems.join("; ");
-            ensure!(problems.contains("cannot connect to this node"), "it reports {problems:?}");
-            Ok(())
-        };
-        eventually(PATIENCE, has_left).await?;
-        others.iter().for_each(|i| cluster.links().block_dialing(*i, blocked, false));
-        cluster.healthy().await
+        Ok(())
     });
 }
