@@ -158,7 +158,7 @@ score: ## the scorecard, all of it or PARTS="torture leases …", written to tes
 
 defects: ## seeded defects under their scenarios, or under SEEDS=1000 undirected seeds (BUDGET=180)
 	@CARGO="$(CARGO)" tests/campaigns/defects/run \
-		$(if $(SEEDS),--random $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
+		$(if $(SEEDS),--random $(or $(SEED),1000) $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
 
 coverage: ## functions that random simulations never run (RUNS=200 SEED=first)
 	@CARGO="$(CARGO)" tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)

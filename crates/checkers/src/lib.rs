@@ -8,6 +8,7 @@
 //! * An operation of unknown outcome may take effect at any later time, or never.
 
 pub mod check;
+pub mod commits;
 pub mod history;
 pub mod kv;
 pub mod liveness;

@@ -13,6 +13,9 @@ use crate::check::Finding;
 pub const ESTABLISHED: Duration = Duration::from_secs(2);
 /// The longest time for which a request may fail while at most one node is faulty.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
+/// The longest time until two nodes are connected after a fault: an attempt that times out, a
+/// pause, and one that succeeds.
+const RECONNECT_MAX: Duration = Duration::from_millis(2_500);
 /// The time for which a node waits for its disk before it gives its leaderships away.
 const DISK_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -79,6 +82,34 @@ impl Faults {
         let ends = self.links.iter().flat_map(|(a, b)| [a, b]);
         let mut suspects = self.nodes.iter().chain(ends);
         *self == Self::default() || (!self.are_of(node) && suspects.any(|one| self.are_of(*one)))
+    }
+}
+
+/// The faults whose effect may last, because nodes take time to connect again.
+#[derive(Clone, Debug, Default)]
+pub struct RecentFaults {
+    /// The last time at which each node, and each link, was faulty.
+    nodes: BTreeMap<usize, Duration>,
+    links: BTreeMap<(usize, usize), Duration>,
+}
+
+impl RecentFaults {
+    /// Notes the current faults.
+    pub fn note(&mut self, now: Duration, faults: &Faults) {
+        self.nodes.extend(faults.nodes.iter().map(|node| (*node, now)));
+        self.links.extend(faults.links.iter().map(|link| (*link, now)));
+    }
+
+    /// Returns the faults that are present, or have ended a moment ago.
+    pub fn at(&self, now: Duration) -> Faults {
+        fn recent<T: Copy + Ord>(all: &BTreeMap<T, Duration>, now: Duration) -> BTreeSet<T> {
+            all.iter().filter(|(_, at)| now - **at < RECONNECT_MAX).map(|(one, _)| *one).collect()
+        }
+        Faults {
+            nodes: recent(&self.nodes, now),
+            links: recent(&self.links, now),
+            ..<_>::default()
+        }
     }
 }
 
@@ -151,6 +182,16 @@ mod tests {
         assert!(!may_stall(6, &[], &[(0, 1), (1, 2)]) && !may_stall(6, &[], &[(1, 2)]));
         assert!(may_stall(6, &[0], &[]) && may_stall(6, &[], &[(0, 1)]));
         assert!(may_stall(6, &[1, 2], &[]) && may_stall(6, &[2], &[(0, 1)]));
+    }
+
+    #[test]
+    fn fault_counts_until_the_nodes_can_have_connected_again() {
+        let faults = Faults { nodes: [2].into(), links: [(0, 1)].into(), has_slow_disk: false };
+        let mut recent = RecentFaults::default();
+        recent.note(Duration::from_secs(1), &faults);
+        recent.note(Duration::from_secs(2), &Faults::default());
+        assert_eq!(recent.at(Duration::from_secs(3)), faults);
+        assert_eq!(recent.at(Duration::from_secs(4)), Faults::default());
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::error::{Error, ReadError, Result};
 use crate::promises::{self, Promise};
 use crate::raft::late_commits::LateCommits;
 use crate::raft::snapshot::Incoming;
-use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
+use crate::raft::types::{AppendEntries, Fatal, Snapshot, Vote, VoteResponse};
 use crate::raft::{convert, runtime, snapshot};
 use crate::replica::{Inner, Replica};
 
@@ -87,7 +87,7 @@ impl Replica {
         self.inner.check_ready()?;
         let clock_ms = request.clock_ms;
         let request = convert::append_from_wire(request)?;
-        self.inner.heard_in(request.vote.leader_id.term, clock_ms);
+        self.inner.heard_from(&request.vote, clock_ms);
         let inner = &self.inner;
         let appended = runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
         Ok(match appended.await {
@@ -126,7 +126,7 @@ impl Replica {
             let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
             return Ok(convert::vote_response_to_wire(&granted, None));
         }
-        let promise = Promise::vote(&vote.vote);
+        let promise = Promise::vote(&vote.vote, request.leadership_transfer);
         let context = inner.context.clone();
         let response = match request.pre_vote {
             true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
@@ -283,7 +283,7 @@ fn requests_of(
         let clock_ms = request.clock_ms;
         match convert::append_from_wire(*request) {
             Ok(mut request) => {
-                inner.heard_in(request.vote.leader_id.term, clock_ms);
+                inner.heard_from(&request.vote, clock_ms);
                 late.hold_back(&mut request, inner.is_watched(), inner.clock.monotonic());
                 Some((request, (inner, requests, entered, late)))
             }
@@ -470,11 +470,14 @@ impl Inner {
         if self.health.is_good() { Ok(()) } else { Err(ReadError::Stopped) }
     }
 
-    /// Records a message of the leader of `term` and its range time, unless that leader is
+    /// Records a message of the leader with `vote` and its range time, unless that leader is
     /// known to be deposed: its messages renew no lease, and must not keep a follower from
     /// looking for the current leader.
-    fn heard_in(&self, term: u64, clock_ms: u64) {
-        if term >= self.leadership.info().term.0 || defect!(DEPOSED_LEADER_HEARD) {
+    fn heard_from(&self, vote: &Vote, clock_ms: u64) {
+        let (term, leader) = (vote.leader_id.term, vote.leader_id.node_id);
+        let is_current = term >= self.leadership.info().term.0
+            && self.leadership.note_leader(Term(term), leader);
+        if is_current || defect!(DEPOSED_LEADER_HEARD) {
             self.heard();
             self.sleep.note_leader(false);
             self.leadership.note_leader_time(Term(term), clock_ms);

@@ -39,6 +39,7 @@ mod replica;
 mod sleep;
 mod standstill;
 mod status;
+mod unapplied;
 
 pub use admission::{Admission, Permit};
 pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};

@@ -24,14 +24,16 @@ pub enum Promise {
         term: u64,
         /// The id of the replica that got it.
         candidate: u64,
+        /// Whether the leader asked for the election, and thereby gave up its lease.
+        is_transfer: bool,
     },
     /// Its log contains all entries up to this one.
     Entry(LogPosition),
 }
 
 impl Promise {
-    pub(crate) fn vote(vote: &Vote) -> Self {
-        Self::Vote { term: vote.leader_id.term, candidate: vote.leader_id.node_id.0 }
+    pub(crate) fn vote(vote: &Vote, is_transfer: bool) -> Self {
+        Self::Vote { term: vote.leader_id.term, candidate: vote.leader_id.node_id.0, is_transfer }
     }
 
     pub(crate) fn entry(log_id: &LogId) -> Self {
@@ -44,7 +46,7 @@ impl Promise {
         let vote = journal.vote(group).and_then(|bytes| codec::decode_vote(&bytes).ok());
         let vote = vote.map(|vote| (vote.leader_id.term, vote.leader_id.node_id.0));
         match self {
-            Self::Vote { term, candidate } => vote >= Some((term, candidate)),
+            Self::Vote { term, candidate, .. } => vote >= Some((term, candidate)),
             Self::Entry(entry) => {
                 journal.position(group, entry.index) == Some(entry)
                     || journal.log_state(group).purged.is_some_and(|at| at.index >= entry.index)

@@ -31,6 +31,7 @@ use crate::raft::Group;
 use crate::raft::types::{Callback, Encoded, TypeConfig, WriteResult};
 use crate::removals::{IntervalKeys, KEYS_PER_ENTRY_MAX, keys_removed, read_keys_removed};
 use crate::sleep::Sleep;
+use crate::unapplied::{Unapplied, shortest_lifetime_ms};
 
 /// Maximum number of commands of one entry; bounds the work of packing and apply in one turn of the
 /// reactor.
@@ -93,6 +94,8 @@ pub(crate) struct Proposal {
     command: Bytes,
     /// About how many keys it removes.
     keys_removed: u64,
+    /// The shortest lifetime that it may start.
+    lifetime_ms: Option<u64>,
     claim: Arc<Claim>,
     answer: Answer,
 }
@@ -118,6 +121,7 @@ pub(crate) struct Proposer {
     intervals: IntervalKeys,
     /// Threads that may wait for the disk.
     reads: Pool,
+    pub(crate) unapplied: Arc<Unapplied>,
 }
 
 impl Proposer {
@@ -130,8 +134,17 @@ impl Proposer {
     ) -> (Self, mpsc::Receiver<Box<Proposal>>) {
         let (queue, proposals) = mpsc::channel(PROPOSALS_WAITING_MAX);
         let intervals = IntervalKeys::default();
-        let proposer =
-            Self { queue, leadership, range_budget, node_budget, growth, reader, intervals, reads };
+        let proposer = Self {
+            queue,
+            leadership,
+            range_budget,
+            node_budget,
+            growth,
+            reader,
+            intervals,
+            reads,
+            unapplied: Arc::default(),
+        };
         (proposer, proposals)
     }
 
@@ -162,7 +175,13 @@ impl Proposer {
         };
         let encoded = command.to_bytes();
         let claimed = claim.clone();
-        let proposal = Proposal { command: encoded, keys_removed, claim: claimed, answer };
+        let proposal = Proposal {
+            command: encoded,
+            keys_removed,
+            lifetime_ms: shortest_lifetime_ms(command),
+            claim: claimed,
+            answer,
+        };
         self.queue.try_send(Box::new(proposal)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => overloaded("waiting commands of the range"),
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -371,12 +390,14 @@ struct Load {
     count: usize,
     /// Their bytes, likewise.
     bytes: usize,
+    /// The shortest lifetime that one of them may start.
+    lifetime_ms: Option<u64>,
 }
 
 impl Load {
     fn clear(&mut self) {
         self.commands.clear();
-        (self.count, self.bytes) = (0, 0);
+        (self.count, self.bytes, self.lifetime_ms) = (0, 0, None);
     }
 
     fn add(&mut self, command: Bytes) {
@@ -407,6 +428,7 @@ pub(crate) struct Packer {
     leadership: Arc<Leadership>,
     growth: Arc<Growth>,
     flight: Arc<Flight>,
+    unapplied: Arc<Unapplied>,
     /// Time for which openraft accepts a leader's writes although no quorum answers it.
     lease: Duration,
     clock: Arc<dyn Clock>,
@@ -438,6 +460,7 @@ impl Packer {
             leadership,
             growth,
             flight,
+            unapplied: proposer.unapplied.clone(),
             lease,
             clock,
             journal,
@@ -545,6 +568,8 @@ impl Packer {
             }
             if proposal.claim.mark_proposed() {
                 keys_removed = removed;
+                let lifetimes = self.load.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
+                self.load.lifetime_ms = lifetimes.min();
                 self.load.add(proposal.command);
                 answers.push(proposal.answer);
             }
@@ -569,8 +594,10 @@ impl Packer {
         };
         let envelope = self.load.pack(stamp_ms, lag_ms);
         let airborne = self.flight.take_off();
+        let pending =
+            self.load.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
         let callback = Callback::new(move |result: WriteResult| {
-            drop(airborne);
+            drop((airborne, pending));
             distribute(answers, result);
         });
         // If openraft has stopped, it drops the callback and the answers with it:

@@ -28,6 +28,7 @@ use crate::raft::machine::Progress;
 use crate::raft::network::NetworkShared;
 use crate::replica::Replica;
 use crate::sleep::Sleep;
+use crate::unapplied::Unapplied;
 
 /// Longest duration of one round, after which it is given up and its reads decide how to go on.
 const ROUND_MAX: Duration = Duration::from_millis(1_000);
@@ -95,6 +96,7 @@ pub(crate) struct RoundTask {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timings: Timings,
     pub(crate) sleep: Arc<Sleep>,
+    pub(crate) unapplied: Arc<Unapplied>,
 }
 
 impl RoundTask {
@@ -176,6 +178,7 @@ impl RoundTask {
         let caught_up = async {
             self.leadership.settled().await;
             obstacle = "expired data cannot be removed yet";
+            self.unapplied.none_ended_before(|| self.progress.shown_upto_ms()).await;
             self.progress.nothing_shown_late().await;
         };
         if timeout(ROUND_MAX, caught_up).await.is_err() {
@@ -199,15 +202,13 @@ impl RoundTask {
             // Those that still wait for heartbeats of other ranges must not hold them up.
             self.network.probed.notify_waiters();
         }
-        let checked = (*self.progress.applied.borrow(), self.leadership.applied_ms());
         let linearizer = self.raft.get_read_linearizer(option).await;
         drop(hurry);
         match linearizer {
             Ok(linearizer) => {
                 let log_id = *linearizer.read_log_id().log_id();
                 let leader = self.network.replica;
-                let index = self.index_after_expiry(log_id.index, checked).await?;
-                Ok(ReadIndex { term: log_id.leader_id.term, leader, index })
+                Ok(ReadIndex { term: log_id.leader_id.term, leader, index: log_id.index })
             }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Err(ReadError::NotLeader { leader: leader_of(&forward) })
@@ -216,26 +217,6 @@ impl RoundTask {
                 Err(ReadError::NoQuorum(error.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
-        }
-    }
-
-    /// Returns `index`, or a later one if entries that were committed after a stall hold data that
-    /// has expired by now. Before the round, the state was checked at an index and a range time.
-    async fn index_after_expiry(&self, index: u64, checked: (u64, u64)) -> Result<u64, ReadError> {
-        let (checked_index, checked_ms) = checked;
-        let applied = &self.progress.applied;
-        let newest = index.max(*applied.borrow());
-        if newest == checked_index || !self.progress.is_long_past(checked_ms) {
-            return Ok(index);
-        }
-        let expired = async {
-            // The sender lives as long as `self`.
-            let _ = applied.subscribe().wait_for(|applied| *applied >= index).await;
-            self.progress.nothing_shown_late().await;
-        };
-        match Box::pin(timeout(ROUND_MAX, expired)).await {
-            Ok(()) => Ok(index.max(*applied.borrow())),
-            Err(_) => Err(ReadError::NoQuorum("the leader's state is behind its log".into())),
         }
     }
 

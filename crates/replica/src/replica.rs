@@ -668,6 +668,7 @@ impl Inner {
             clock: self.clock.clone(),
             timings: self.options.timings.clone(),
             sleep: self.sleep.clone(),
+            unapplied: self.proposer.unapplied.clone(),
         });
         for _ in 0..RoundTask::at_once() {
             self.spawn(rounds.clone().run());

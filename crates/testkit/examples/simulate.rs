@@ -3,7 +3,7 @@
 //! * `simulate replay SEED [SECONDS]` runs one seed of the swarm and prints its trace.
 //! * `simulate harsh SEED [SECONDS]` does the same with the long configuration that tests replay.
 //! * `simulate campaign RUNS [FIRST [SECONDS]]` runs many seeds and keeps the evidence of failures.
-//! * `simulate defects SEEDS SECONDS [NAME...]` searches for seeded defects, in a build with them.
+//! * `simulate defects FIRST SEEDS SECONDS [NAME...]` searches for seeded defects, if compiled in.
 //! * `simulate coverage` reports how often the last campaign met each kind of fault and rare state.
 //! * `simulate leases SCHEDULES [FIRST]` looks for stale lease reads.
 //! * `simulate steps RUNS [FIRST]` kills a party of a move at one of its steps, once in each run.
@@ -43,7 +43,8 @@ const SCHEDULES_PER_SEED: u64 = 50;
 const RUNS_FOR_ALL: u64 = 1_000;
 
 const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FIRST [SECONDS]] | \
-                     simulate harsh SEED [SECONDS] | simulate defects SEEDS SECONDS [NAME...] | \
+                     simulate harsh SEED [SECONDS] | \
+                     simulate defects FIRST SEEDS SECONDS [NAME...] | \
                      simulate coverage | simulate leases SCHEDULES [FIRST] | \
                      simulate steps RUNS [FIRST] | simulate step SEED | \
                      simulate hash SEED | simulate same SEEDS [FIRST]";
@@ -59,8 +60,8 @@ fn kept(name: &str) -> PathBuf {
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    if let ["defects", seeds, seconds, names @ ..] = words.as_slice() {
-        return search::search(seeds, seconds, names);
+    if let ["defects", first, seeds, seconds, names @ ..] = words.as_slice() {
+        return search::search(first, seeds, seconds, names);
     }
     let numbers: Option<Vec<u64>> =
         arguments.iter().skip(1).map(|text| text.parse::<u64>().ok()).collect();

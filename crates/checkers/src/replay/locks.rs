@@ -5,6 +5,7 @@ use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease};
 use holdfast_kv::{LockOutcome, LockStanding, LockState, Outcome, Refusal};
 use holdfast_model::Revision;
 
+use super::Holders;
 use super::model::{Model, Subject};
 
 /// A holder or a waiter.
@@ -47,6 +48,12 @@ impl Model {
             return state;
         }
         LockState { waiters: state.waiters, ..LockState::default() }
+    }
+
+    /// Returns the owners and tokens that reads show.
+    pub(super) fn holders(&self) -> Holders {
+        let states = self.locks.keys().map(|name| (name.clone(), self.lock_state(name)));
+        states.map(|(name, state)| (name, (state.owner, state.token.0))).collect()
     }
 
     pub(super) fn acquire(&mut self, acquire: &LockAcquire) -> Outcome {
@@ -97,6 +104,8 @@ impl Model {
         let subject = Subject::Lock(name.clone());
         let set_ms = self.timer(&subject).unwrap_or(u64::MAX);
         self.set_timer(subject, lock.0.first().map(|holder| holder.expires_at_ms.min(set_ms)));
+        self.lock_expiries
+            .extend(lock.0.first().map(|holder| (holder.token, holder.expires_at_ms)));
         self.locks.insert(name.clone(), lock);
         result
     }

@@ -4,7 +4,8 @@
 //! The log removes all uncertainty: it shows which requests of unknown outcome took effect, and in
 //! which order. So every outcome, read, watch event and replica state has exactly one right value.
 //!
-//! Owns: the record of one range ([`Ledger`]), the model, and the promises about time.
+//! Owns: the record of one range ([`Ledger`]), its random requests, the model, and the promises
+//! about time.
 //! Must never know: how the state machine stores or computes anything; only its commands and
 //! outcomes are shared with it.
 //! Invariants:
@@ -13,6 +14,7 @@
 //! Source: the auditor of TigerBeetle's simulator.
 
 mod locks;
+pub mod mix;
 mod model;
 mod outcomes;
 mod reads;
@@ -21,7 +23,7 @@ mod sessions;
 mod tests;
 mod time;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -118,8 +120,8 @@ pub enum Shown {
     Key(Bytes, Option<Entry>),
     /// A key and its entry at an earlier revision.
     Past(Bytes, u64, Option<Entry>),
-    /// A lock.
-    Lock(LockState),
+    /// The name of a lock, and its state.
+    Lock(Bytes, LockState),
 }
 
 /// A successful read.
@@ -205,10 +207,18 @@ struct Execution {
     outcomes: Vec<Outcome>,
 }
 
+/// The owner and the token of each lock.
+type Holders = BTreeMap<Bytes, (Bytes, u64)>;
+
 /// The result of replaying a log.
 struct Replay {
     model: Model,
     ticks: Vec<Tick>,
+    /// The range times of all entries.
+    clocks_ms: BTreeSet<u64>,
+    /// The holders of locks after each entry, by its revision and range time. Not every change of a
+    /// lock takes a revision.
+    holders: BTreeMap<(u64, u64), Vec<Holders>>,
     /// The executions of each command, by its encoding.
     executions: BTreeMap<Bytes, (Command, Vec<Execution>)>,
 }
@@ -232,7 +242,8 @@ impl Ledger {
             samples.entry(sample.index).or_default().push(sample);
         }
         let mut model = Model::new(self.session_idle_ms());
-        let mut ticks = Vec::new();
+        let (mut ticks, mut clocks_ms) = (Vec::new(), BTreeSet::from([0]));
+        let mut holders: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut executions: BTreeMap<Bytes, (Command, Vec<Execution>)> = BTreeMap::new();
         for (&index, Logged { term, seen, envelope }) in &self.log {
             model.clock_ms = model.clock_ms.max(envelope.stamp_ms);
@@ -242,6 +253,8 @@ impl Ledger {
                 let known = executions.entry(command.to_bytes());
                 known.or_insert_with(|| (command.clone(), Vec::new())).1.push(execution);
             }
+            clocks_ms.insert(clock_ms);
+            holders.entry((model.revision, clock_ms)).or_default().push(model.holders());
             if !envelope.commands.is_empty() {
                 let revision = model.revision;
                 let has_lag = envelope.lag_ms.is_some();
@@ -253,7 +266,7 @@ impl Ledger {
         }
         match samples.last_key_value() {
             Some((index, _)) => Err(Finding::Undecided(format!("the log lacks entry {index}"))),
-            None => Ok(Replay { model, ticks, executions }),
+            None => Ok(Replay { model, ticks, clocks_ms, holders, executions }),
         }
     }
 

@@ -38,6 +38,8 @@ pub(super) struct Model {
     /// The leases that expired, each with its expiry and the range time of its removal.
     pub(super) expired_leases: BTreeMap<u64, (u64, u64)>,
     pub(super) locks: BTreeMap<Bytes, Lock>,
+    /// The last expiry of each grant of a lock, by its token.
+    pub(super) lock_expiries: BTreeMap<u64, u64>,
     pub(super) sessions: BTreeMap<Bytes, Session>,
     pub(super) session_idle_ms: u64,
     /// The positions of each key's changes in `changes`.

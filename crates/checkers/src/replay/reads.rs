@@ -39,13 +39,23 @@ fn content(read: &Read, replay: &Replay) -> Result<(), Finding> {
     if read.revision > model.revision {
         return Err(Finding::Violation(format!("the log ends before {read:?}")));
     }
+    if !replay.clocks_ms.contains(&read.clock_ms) {
+        return Err(Finding::Violation(format!("no entry has the range time of {read:?}")));
+    }
     let (shown, expected) = match &read.shown {
         Shown::Key(key, shown) => {
             (shown, model.at(key, read.revision).filter(|entry| is_alive(entry, read.clock_ms)))
         }
         Shown::Past(key, revision, shown) => (shown, model.at(key, *revision)),
-        // Not every change of a lock takes a revision; samples compare them by index.
-        Shown::Lock(_) => return Ok(()),
+        Shown::Lock(name, state) => {
+            let mut known =
+                replay.holders.get(&(read.revision, read.clock_ms)).into_iter().flatten();
+            let shown = (state.owner.clone(), state.token.0);
+            if known.any(|holders| holders.get(name).cloned().unwrap_or_default() == shown) {
+                return Ok(());
+            }
+            return Err(Finding::Violation(format!("the log gives another holder than {read:?}")));
+        }
     };
     same(format_args!("the result of {read:?}"), &shown.as_ref(), &expected)
 }

@@ -157,6 +157,13 @@ fn range_time_must_not_run_faster_than_a_clock() {
 }
 
 #[test]
+fn range_time_must_start_at_the_wall_time_of_some_node() {
+    let with_wall = |wall_ms| Clocks { first_wall: ms(wall_ms), ..Clocks::default() };
+    assert_eq!(finding(&with_wall(11_000), |_| ()), "");
+    assert!(finding(&with_wall(11_001), |_| ()).contains("range time starts at 10s"));
+}
+
+#[test]
 fn lease_must_live_as_long_as_a_renewal_promised() {
     let renewed_at = |call_ms| {
         move |ledger: &mut Ledger| {
@@ -180,6 +187,33 @@ fn expired_key_may_be_shown_only_as_late_as_promised() {
     assert_eq!(finding(&restarted, read_at(2_700, 2)), "");
     assert!(finding(&restarted, read_at(2_720, 2)).contains("after its expiry"));
     assert_eq!(finding(&Clocks { may_disagree: true, ..restarted }, read_at(9_000, 2)), "");
+}
+
+#[test]
+fn lock_is_judged_by_its_holder_and_its_expiry_in_the_log() {
+    let shown_at = |call_ms, owner: &'static str| {
+        move |ledger: &mut Ledger| {
+            let acquire = LockAcquire { name: KEY, ttl_ms: 3_000, ..LockAcquire::default() };
+            let acquire = LockAcquire { owner: "x".into(), ..acquire };
+            append(ledger, 120, 10_000, Command::single(acquire));
+            let held =
+                LockState { owner: owner.into(), token: Revision(3), ..LockState::default() };
+            let read = &mut ledger.reads[0];
+            (read.call, read.back, read.revision) = (ms(call_ms), ms(call_ms), 3);
+            // The clock of the response plus the remaining time.
+            read.shown = Shown::Lock(KEY, LockState { expires_at_ms: 11_100, ..held });
+        }
+    };
+    accepts(shown_at(2_000, "x"));
+    rejects("after its expiry", shown_at(3_300, "x"));
+    rejects("another holder", shown_at(2_000, "y"));
+}
+
+#[test]
+fn read_must_not_hide_a_key_by_a_clock_of_its_own() {
+    rejects("no entry has the range time", |ledger| {
+        (ledger.reads[0].clock_ms, ledger.reads[0].shown) = (3_610_000, Shown::Key(KEY, None));
+    });
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //!
 //! The model expires everything by range time, so what remains is range time itself.
 //!
+//! * **Near wall time.** Range time starts at the wall time of some node.
 //! * **Never early.** From any write on, range time runs no faster than the fastest clock. Any
 //!   write could have had a TTL, so this covers TTLs of every length.
 //! * **Not late.** A linearizable or lease read that begins more than 100 ms and one commit after
@@ -45,6 +46,8 @@ pub struct Clocks {
     pub precision: Duration,
     /// The longest time of a commit without faults.
     pub commit: Duration,
+    /// The earliest time that any wall clock showed while the ranges were created.
+    pub first_wall: Duration,
     /// The times at which a node started.
     pub starts: Vec<Duration>,
     /// Whether a majority of a range may lack an agreed wall time, or range time may be ahead of
@@ -128,6 +131,11 @@ fn writes_are_not_early(ledger: &Ledger, replay: &Replay, clocks: &Clocks) -> Ve
             *latest = call.max(*latest);
         }
     }
+    let first = writes.keys().next().map(|clock_ms| Duration::from_millis(*clock_ms));
+    if let Some(first) = first.filter(|first| *first + RESTART_LOSS_MAX < clocks.first_wall) {
+        let wall = clocks.first_wall;
+        return Err(Finding::Violation(format!("range time starts at {first:?}, not {wall:?}")));
+    }
     for (&clock_ms, &call) in &writes {
         let later = replay.ticks.iter().filter(|tick| tick.clock_ms >= clock_ms + TTL_MIN_MS);
         for tick in later {
@@ -150,7 +158,10 @@ fn expiry_ms(read: &Read, replay: &Replay) -> Option<u64> {
             let of_lease = replay.model.expired_leases.get(&entry.lease.0).map(|(at_ms, _)| *at_ms);
             of_lease.into_iter().chain(Some(entry.expires_at_ms).filter(|at_ms| *at_ms != 0)).min()
         }
-        Shown::Lock(state) if state.is_held() => Some(state.expires_at_ms),
+        // The response tells the remaining time, not the range time of the expiry.
+        Shown::Lock(_, state) if state.is_held() => {
+            replay.model.lock_expiries.get(&state.token.0).copied()
+        }
         _ => None,
     }
 }

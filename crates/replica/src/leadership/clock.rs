@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_env::defect;
-use holdfast_model::Term;
+use holdfast_model::{ReplicaId, Term};
 
 use super::Leadership;
 use crate::range_time::{LeaderTime, Origin, RangeTime};
@@ -34,6 +34,10 @@ pub(super) struct Times {
     received: Option<LeaderTime>,
     /// Range time that the voters knew when this replica last asked for their votes.
     reported: Option<LeaderTime>,
+    /// The newest leader that is known. A term may have several, of which the highest id wins.
+    newest: (Term, ReplicaId),
+    /// Whether another leader of the same term has replaced this leadership.
+    is_replaced: bool,
 }
 
 /// Range time as the newest entries of a replica's log show it.
@@ -118,6 +122,17 @@ impl Leadership {
         self.times.lock().running.as_ref().map_or(0, |time| time.at_ms(now).max(applied))
     }
 
+    /// Notes that `leader` has sent a message in `term`; returns whether it is the newest one known.
+    /// The time of an earlier leader of the same term is forgotten: this one may be behind it.
+    pub(crate) fn note_leader(&self, term: Term, leader: ReplicaId) -> bool {
+        let mut times = self.times.lock();
+        if term == times.newest.0 && leader > times.newest.1 {
+            (times.received, times.is_replaced) = (None, true);
+        }
+        times.newest = times.newest.max((term, leader));
+        times.newest == (term, leader)
+    }
+
     /// Notes that the leader of `term` sent `clock_ms` as its range time; 0 if the
     /// message carried none.
     pub(crate) fn note_leader_time(&self, term: Term, clock_ms: u64) {
@@ -194,17 +209,19 @@ impl Leadership {
     }
 
     /// Ends the clock of a leadership in term `before`, if there was one, and begins that of `led`.
-    pub(super) fn change_clock(&self, before: Term, led: Option<Term>) {
+    pub(super) fn change_clock(&self, before: Term, led: Option<(Term, ReplicaId)>) {
         let now = self.clock.monotonic();
         let clock_ms = self.applied_clock_ms.load(Ordering::Acquire);
         let mut times = self.times.lock();
         times.starting = None;
-        if let Some(ended) = times.running.take() {
+        let is_replaced = std::mem::take(&mut times.is_replaced);
+        if let Some(ended) = times.running.take().filter(|_| !is_replaced) {
             // The next leader may have sent its time already, which takes precedence.
             let known = LeaderTime::new(before, ended.at_ms(now).max(clock_ms), now);
             times.received.get_or_insert(known);
         }
-        if let Some(led) = led {
+        if let Some((led, own)) = led {
+            times.newest = times.newest.max((led, own));
             let reported = times.reported.take();
             let received = times.received.take();
             let known = received.map(|received| received.or_newer(reported)).or(reported);
@@ -273,7 +290,7 @@ mod tests {
 
     use holdfast_env::Clock;
     use holdfast_env::sim::{SimClock, SimTime};
-    use holdfast_model::{NodeId, ReplicaId};
+    use holdfast_model::NodeId;
 
     use super::*;
     use crate::leadership::{LeaderInfo, Role};
@@ -325,6 +342,37 @@ mod tests {
         fn stamp_ms(&self) -> u64 {
             self.leadership.stamp_ms().expect("this replica leads")
         }
+    }
+
+    #[test]
+    fn of_two_leaders_of_one_term_only_the_time_of_the_later_one_counts() {
+        let hear = |rig: &Rig, leader, seconds| {
+            if rig.leadership.note_leader(Term(3), ReplicaId(leader)) {
+                rig.leadership.note_leader_time(Term(3), seconds * SECOND_MS);
+            }
+        };
+        let lead = |rig: &Rig| {
+            rig.leadership.note_leader_time(Term(2), 20 * SECOND_MS);
+            let leader = Some((ReplicaId(2), NodeId(2)));
+            let info = LeaderInfo { role: Role::Leader, leader, term: Term(3) };
+            rig.leadership.update(info, &rig.membership);
+        };
+        let follower = Rig::new();
+        for (leader, seconds) in [(1, 30), (3, 10), (1, 30)] {
+            hear(&follower, leader, seconds);
+        }
+        assert_eq!(follower.leadership.now_ms(), 10 * SECOND_MS);
+        let winner = Rig::new();
+        lead(&winner);
+        hear(&winner, 1, 30);
+        winner.is(Role::Follower, 4);
+        assert_eq!(winner.leadership.now_ms(), 20 * SECOND_MS);
+        let loser = Rig::new();
+        lead(&loser);
+        hear(&loser, 3, 0);
+        loser.is(Role::Follower, 3);
+        hear(&loser, 3, 10);
+        assert_eq!(loser.leadership.now_ms(), 10 * SECOND_MS);
     }
 
     #[test]

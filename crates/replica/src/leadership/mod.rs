@@ -194,7 +194,8 @@ impl Leadership {
         let before = self.info();
         let leads = info.role == Role::Leader;
         if !(leads && before.role == Role::Leader && before.term == info.term) {
-            self.change_clock(before.term, leads.then_some(info.term));
+            let own = info.leader.map(|(replica, _)| replica).unwrap_or_default();
+            self.change_clock(before.term, leads.then_some((info.term, own)));
         }
         self.is_leader.store(leads, Ordering::Release);
         if before != info {

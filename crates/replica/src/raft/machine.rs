@@ -184,7 +184,7 @@ impl Progress {
         if self.due_ms() == u64::MAX {
             return;
         }
-        let upto_ms = self.leadership.leader_time_ms().saturating_sub(SHOWN_LATE_MAX_MS);
+        let upto_ms = self.shown_upto_ms();
         if !self.shows_ended_before(upto_ms) {
             return;
         }
@@ -201,9 +201,9 @@ impl Progress {
         }
     }
 
-    /// Whether data that expired at range time `clock_ms` must no longer be shown by this leader.
-    pub(crate) fn is_long_past(&self, clock_ms: u64) -> bool {
-        clock_ms < self.leadership.leader_time_ms().saturating_sub(SHOWN_LATE_MAX_MS)
+    /// Returns the range time before which data must have expired for this leader not to show it.
+    pub(crate) fn shown_upto_ms(&self) -> u64 {
+        self.leadership.leader_time_ms().saturating_sub(SHOWN_LATE_MAX_MS)
     }
 
     /// Whether data that expired before `upto_ms` is shown. Data with an expiry time of its

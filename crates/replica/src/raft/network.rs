@@ -347,7 +347,8 @@ impl Network {
     ) -> Result<VoteResponse, RpcError> {
         let ttl = option.hard_ttl();
         if !pre_vote {
-            promises::report(self.shared.group(), Promise::vote(&request.vote));
+            let promise = Promise::vote(&request.vote, request.leadership_transfer);
+            promises::report(self.shared.group(), promise);
         }
         let request = convert::vote_request_to_wire(&request, pre_vote);
         let answer = self.shared.peers.vote(&self.address, request, ttl).await;

@@ -1,15 +1,16 @@
 //! Range time and staleness bounds under wall clocks that are wrong, or that step.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::Clock;
-use holdfast_kv::command::Put;
+use holdfast_kv::command::{DeleteRange, Put, Txn, TxnOperation};
 use holdfast_kv::{At, Command};
 use holdfast_model::NodeId;
 use holdfast_replica::{ReadError, ReadLevel, ReadRequest};
-use holdfast_runtime::{Deadline, sleep, spawn};
+use holdfast_runtime::{Deadline, Workers, sleep, spawn};
 
-use crate::cluster::{Cluster, deadline, read};
+use crate::cluster::{Cluster, deadline, put_operation, read};
 use crate::net::Walls;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -147,6 +148,59 @@ async fn a_key_that_expired_before_it_was_committed_is_not_shown() {
         read(leader, "k", ReadLevel::Linearizable).await
     };
     assert_eq!(tokio::join!(put_for(&cluster, "k", SECOND), paused).1, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_does_not_show_a_key_that_expired_before_it_was_committed() {
+    for late_ms in (0..500).step_by(20) {
+        let cluster = Cluster::start_on_clocks([100; 3]).await;
+        cluster.settle().await;
+        let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+        // Heartbeats overtake the entry, so the round ends before the commit.
+        let slow = cluster.nodes.keys().map(|id| (*id, Duration::from_millis(100)));
+        cluster.net.slow_entries.lock().extend(slow);
+        let paused = async {
+            sleep(Duration::from_millis(10)).await;
+            cluster.clocks[&leader.id()].skip(60 * SECOND);
+            *cluster.net.slow_read_index.lock() = Some(Duration::from_millis(late_ms));
+            read(follower, "k", ReadLevel::Linearizable).await
+        };
+        assert_eq!(
+            tokio::join!(put_for(&cluster, "k", SECOND), paused).1,
+            Ok(None),
+            "{late_ms} ms"
+        );
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_on_a_follower_does_not_wait_for_the_leader_to_apply_what_has_not_expired() {
+    let mut cluster = Cluster::start(3).await;
+    let keys = (0..2_000).map(|i| put_operation(&format!("k{i}"), "v"));
+    cluster.propose(&Command::batch(keys)).await;
+    let id = cluster.follower().await.id();
+    let (replica, disk) = cluster.crash(id, 100).await;
+    cluster.apply_pools.long = Workers::Tasks(Arc::new(|| 10 * SECOND)).pool("long", 1, 4).unwrap();
+    cluster.boot(id, replica, disk).await.unwrap();
+    sleep(30 * SECOND).await;
+    cluster.leader().await.replica.transfer_leader(Some(id)).await.unwrap();
+    cluster.put("settled", "v").await;
+    assert!(cluster.nodes[&id].is_leader());
+    let follower = cluster.follower().await;
+    let reading = async {
+        sleep(2 * SECOND).await;
+        let request = ReadRequest::new(ReadLevel::Linearizable, Deadline::after(SECOND));
+        assert_eq!(cluster.nodes[&id].peek("k0"), Some("v".into()), "the leader is still busy");
+        follower.replica.read(&request).await.map(|_| follower.peek("k0"))
+    };
+    let put = TxnOperation::Put(Put { key: "a".into(), ttl_ms: 3_600_000, ..Put::default() });
+    let delete = TxnOperation::DeleteRange(DeleteRange { start: "k".into(), ..<_>::default() });
+    let delete =
+        Command::single(Txn { success: vec![put.into(), delete.into()], ..<_>::default() });
+    let deleting = cluster.nodes[&id].replica.propose(&delete, Deadline::after(HOUR));
+    let (deleted, found) = tokio::join!(deleting, reading);
+    assert_eq!(found, Ok(None), "{deleted:?}");
 }
 
 #[tokio::test(start_paused = true)]

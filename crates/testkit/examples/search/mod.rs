@@ -4,7 +4,8 @@
 //! that includes this module must call [`trial`] for the arguments `trial SEED`.
 //!
 //! Invariants:
-//! * A seed finds a defect only if it fails with the defect and passes without it.
+//! * A seed finds a defect only if it fails with the defect and passes without it. A run that
+//!   hangs, is killed or lacks evidence shows nothing.
 //! * Every seed that was tried counts against the budget, including the one that finds the defect.
 //!   A seed that never reaches the defect's code is charged without being run again, because runs
 //!   repeat exactly.
@@ -15,14 +16,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use holdfast_env::defects::{self, Defect, VARIABLE};
-use holdfast_testkit::sim::{Options, run_with};
+use holdfast_testkit::sim::{Options, Report, run_with};
 
-/// The first seed.
-const FIRST: u64 = 1_000;
 /// Longest real time of a run in seconds; one that takes longer hangs, and shows nothing.
 const RUN_SECONDS_MAX: u64 = 600;
-/// The exit code of `timeout` for such a run.
-const TIMED_OUT: i32 = 124;
 /// The unit of CPU time in `/proc`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// Maximum length of a displayed violation, in characters.
@@ -31,8 +28,10 @@ const MESSAGE_CHARS_MAX: usize = 160;
 const MARK: &str = "trial:";
 
 /// Runs one seed in this process; prints its CPU time, the defects it reached, and its violation.
+/// The trace goes to standard error.
 pub fn trial(seed: u64) -> ExitCode {
-    let violation = run_with(seed, Options::swarm(seed)).violation;
+    let Report { violation, trace, .. } = run_with(seed, Options::swarm(seed));
+    trace.lines().iter().for_each(|line| eprintln!("{line}"));
     let reached: Vec<_> = defects::reached().map(|defect| defect.name).collect();
     let text = violation.as_ref().map(|violation| violation.0.replace('\n', " "));
     println!("{MARK}{}\t{}\t{}", cpu_ticks(), reached.join(" "), text.unwrap_or_default());
@@ -53,7 +52,8 @@ struct Trial {
     cpu: Duration,
     reached: Vec<String>,
     violation: Option<String>,
-    hangs: bool,
+    /// Whether it has ended with a verdict.
+    is_conclusive: bool,
 }
 
 impl Trial {
@@ -72,18 +72,22 @@ impl Trial {
         let ticks = fields.next().and_then(|ticks| ticks.parse::<u32>().ok());
         let reached = fields.next().unwrap_or_default().split(' ').map(str::to_owned).collect();
         let why = fields.next().map_or_else(|| output.status.to_string(), str::to_owned);
+        // Of a list of verdicts, the first violation.
+        let wrong = why.split(';').find(|verdict| verdict.contains("violation: "));
+        let is_undecided = ["undecided: ", "no evidence: "].iter().any(|text| why.contains(text));
         Self {
             cpu: ticks.map_or_else(|| began.elapsed(), |ticks| CLOCK_TICK * ticks),
             reached,
             violation: (!output.status.success())
-                .then(|| why.chars().take(MESSAGE_CHARS_MAX).collect()),
-            hangs: output.status.code() == Some(TIMED_OUT),
+                .then(|| wrong.unwrap_or(&why).trim().chars().take(MESSAGE_CHARS_MAX).collect()),
+            is_conclusive: line.is_some() && (wrong.is_some() || !is_undecided),
         }
     }
 }
 
 /// The limits of the search for each defect, and the runs without a defect that all share.
 struct Search {
+    first: u64,
     seeds: u64,
     budget: Duration,
     // A lock, because the searches run on several threads.
@@ -110,7 +114,7 @@ impl Search {
         let mut tried = 0;
         let mut reaching = 0;
         while tried < self.seeds && spent < self.budget {
-            let seed = FIRST + tried;
+            let seed = self.first.saturating_add(tried);
             tried += 1;
             let clean = self.without_defect(seed);
             if clean.violation.is_some() || !clean.reached.iter().any(|reached| reached == name) {
@@ -120,7 +124,9 @@ impl Search {
             reaching += 1;
             let trial = Trial::run(seed, Some(defect));
             spent += trial.cpu;
-            if let Some(why) = trial.violation.filter(|_| spent <= self.budget && !trial.hangs) {
+            if let Some(why) =
+                trial.violation.filter(|_| spent <= self.budget && trial.is_conclusive)
+            {
                 println!("found    {name:<36} seed {seed}, {:.1} s: {why}", spent.as_secs_f64());
                 return true;
             }
@@ -131,12 +137,17 @@ impl Search {
     }
 }
 
-/// Searches for the defects called `names`, or for all, each with at most `seeds` seeds and
-/// `seconds` of CPU time. Fails only if a seed fails without a defect: the count is the result.
-pub fn search(seeds: &str, seconds: &str, names: &[&str]) -> ExitCode {
+/// Searches for the defects called `names`, or for all, each with at most `seeds` seeds from
+/// `first` on, and `seconds` of CPU time. Fails only if a seed fails without a defect: the count is
+/// the result.
+pub fn search(first: &str, seeds: &str, seconds: &str, names: &[&str]) -> ExitCode {
     let (Ok(seeds @ 1..), Ok(seconds @ 1..)) = (seeds.parse::<u64>(), seconds.parse::<u64>())
     else {
         eprintln!("seeds and seconds must be numbers above 0, given {seeds:?} and {seconds:?}");
+        return ExitCode::from(2);
+    };
+    let Ok(first) = first.parse() else {
+        eprintln!("the first seed must be a number, given {first:?}");
         return ExitCode::from(2);
     };
     let all: Vec<&str> = defects::ALL.iter().map(|defect| defect.name).collect();
@@ -145,7 +156,8 @@ pub fn search(seeds: &str, seconds: &str, names: &[&str]) -> ExitCode {
     let Ok(wanted) = wanted.inspect_err(|unknown| eprintln!("{unknown}")) else {
         return ExitCode::from(2);
     };
-    let search = Search { seeds, budget: Duration::from_secs(seconds), clean: Mutex::default() };
+    let search =
+        Search { first, seeds, budget: Duration::from_secs(seconds), clean: Mutex::default() };
     let left = Mutex::new(wanted.iter());
     let next = || left.lock().expect("nothing panics here").next().copied();
     let work = || std::iter::from_fn(next).filter(|defect| search.finds(*defect)).count();

@@ -3,6 +3,7 @@
 //! * When a replica sends a vote or acknowledges entries, a power cut must leave them on its disk.
 //! * A power cut at any disk operation must leave an [image](super::image) that recovers without
 //!   damage, and keeps the promises made until then.
+//! * A restarted replica does not vote while a lease that it may have granted can still be valid.
 //! * No replica is retired unless a fault has damaged its disk.
 //!
 //! An image costs as much CPU time as dozens of requests, so images are sampled: the more
@@ -14,10 +15,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_env::marks;
 use holdfast_env::sim::{Call, Operation, Random, SimDisk};
 use holdfast_journal::{GroupId, JournalOptions};
+use holdfast_replica::Timings;
 use holdfast_replica::promises::{self, Observing, Promise};
 use parking_lot::Mutex;
 
@@ -65,6 +68,8 @@ struct State {
     was_installation: bool,
     /// The last promise of each replica, by whether it is a vote.
     promises: BTreeMap<(GroupId, bool), Promise>,
+    /// The start of the process, and the replicas that had acknowledged a leader before it.
+    start: (Duration, BTreeSet<GroupId>),
     /// Directories of replicas whose destruction has begun, which releases them from everything.
     removed: BTreeSet<PathBuf>,
     /// Directories of replicas that have received parts of a snapshot.
@@ -84,7 +89,7 @@ pub(super) fn observe(machines: &[Arc<Machine>], trace: &Trace) -> Observing {
     let trace = trace.clone();
     promises::observe(move |group, promise| {
         if let Some(machine) = trace.running_machine().and_then(|index| machines.get(index)) {
-            machine.audit.promised(&machine.disk(), group, promise);
+            machine.audit.promised(&machine.disk(), machine.now(), group, promise);
         }
     })
 }
@@ -110,6 +115,7 @@ impl Audit {
             last_operation: None,
             was_installation: false,
             promises: BTreeMap::new(),
+            start: Default::default(),
             removed: BTreeSet::new(),
             with_snapshot: BTreeSet::new(),
             is_damaged: false,
@@ -132,12 +138,28 @@ impl Audit {
         self.state.lock().promises.clear();
     }
 
-    /// Checks a promise against the disk without its unsynced data.
-    fn promised(&self, disk: &SimDisk, group: GroupId, promise: Promise) {
+    /// Notes that a process starts, which does not know for how long the last one has been gone.
+    pub(super) fn note_start(&self, now: Duration) {
+        let mut state = self.state.lock();
+        let followers = state.promises.keys().filter(|(_, is_vote)| !is_vote);
+        state.start = (now, followers.map(|(group, _)| *group).collect());
+    }
+
+    /// Checks a promise against earlier leases, and against the disk without its unsynced data.
+    fn promised(&self, disk: &SimDisk, now: Duration, group: GroupId, promise: Promise) {
         let mut state = self.state.lock();
         let is_vote = matches!(promise, Promise::Vote { .. });
         let is_known = state.promises.insert((group, is_vote), promise) == Some(promise);
         if is_known || !state.is_auditable() {
+            return;
+        }
+        let uptime = now - state.start.0;
+        if matches!(promise, Promise::Vote { is_transfer: false, .. })
+            && uptime < Timings::default().election_max
+            && state.start.1.contains(&group)
+        {
+            state.violation =
+                Some(format!("{group} votes {uptime:?} after a restart: {promise:?}"));
             return;
         }
         let event = if is_vote { Event::Vote } else { Event::Acknowledgement };
@@ -271,9 +293,9 @@ impl State {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use holdfast_env::sim::{Effect, Fault};
+    use holdfast_journal::LogPosition;
+    use holdfast_model::{RangeId, ReplicaId};
 
     use super::*;
     use crate::sim::cluster::Cluster;
@@ -338,6 +360,25 @@ mod tests {
             assert!(why.contains("has lost what it promised: Vote"), "{why}");
         });
         assert!(why.is_err());
+    }
+
+    #[test]
+    fn vote_within_a_lease_after_a_restart_is_noticed() {
+        let group = GroupId { range: RangeId(1), replica: ReplicaId(1) };
+        let violation = |ms, is_transfer| {
+            let audit = Audit::new(1, &Options::calm(1));
+            let mut state = audit.state.lock();
+            state.promises.insert((group, false), Promise::Entry(LogPosition::default()));
+            // No image is taken.
+            state.counts.insert(Event::Vote, PERIOD_MAX);
+            drop(state);
+            audit.note_start(Duration::from_secs(1));
+            let vote = Promise::Vote { term: 2, candidate: 2, is_transfer };
+            audit.promised(&SimDisk::new(), Duration::from_millis(ms), group, vote);
+            audit.state.lock().violation.clone()
+        };
+        assert!(violation(1_699, false).unwrap().contains("after a restart"));
+        assert_eq!((violation(1_700, false), violation(1_001, true)), (None, None));
     }
 
     #[test]

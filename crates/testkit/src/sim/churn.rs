@@ -13,7 +13,9 @@ use holdfast_checkers::names::{NameHistory, Served};
 use holdfast_client::{Client, Error, KeyspaceOptions};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::{Call, Get, Lock, LockAcquire, LockName, Write};
+use holdfast_gateway::api::{
+    Call, Get, Lock, LockAcquire, LockName, ReadLevel, ReadOptions, Write,
+};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::Put;
 use holdfast_runtime::{Deadline, sleep};
@@ -108,20 +110,24 @@ impl Churn {
     }
 }
 
-/// Keeps reading, writing and locking in the keyspace of the reused name, through one node.
-pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names) {
+/// Keeps reading at `level`, writing and locking in the keyspace of the reused name, through one
+/// node.
+pub(super) async fn visit(process: &Process, clock: &dyn Clock, names: &Names, level: ReadLevel) {
     let gateway = process.node.gateway();
     for (number, what) in (0u64..).zip(["get", "put", "lock"].into_iter().cycle()) {
         sleep(VISIT.0).await;
         process.brakes.pass().await;
         let call = clock.wall();
         let deadline = Deadline::after(VISIT.1);
-        let context = Call { identity: Identity::system(), deadline, direct: false };
+        // A request that is forwarded to an unreachable node takes until its deadline.
+        let direct = number % 5 != 0;
+        let context = Call { identity: Identity::system(), deadline, direct };
         let keyspace = REUSED.to_owned();
-        let key = format!("visit/{}", number % 4).into();
+        let key = format!("visit/{}", number % 8).into();
         let header = match what {
             "get" => {
-                let get = Get { keyspace, key, ..Get::default() };
+                let read = ReadOptions { level, ..ReadOptions::default() };
+                let get = Get { keyspace, key, read, ..Get::default() };
                 gateway.get(&context, get).await.map(|answer| answer.header)
             }
             "put" => {
@@ -164,9 +170,10 @@ async fn come_and_go(
     while !is_over.load(Ordering::Relaxed) && count < KEYSPACES_MAX {
         let name = reuse.map_or_else(|| format!("guest-{count}"), |_| REUSED.to_owned());
         count += 1;
-        let is_single = reuse.is_some_and(|reuse| reuse.may_be_single && random.chance(50));
+        let is_single = reuse.is_some_and(|reuse| reuse.may_be_single && random.chance(70));
         let options = KeyspaceOptions {
-            ranges: 1 << random.below(2),
+            // Single replicas are spread over the nodes, so that any minority has some.
+            ranges: if is_single { 4 } else { 1 << random.below(2) },
             replication_factor: is_single.into(),
             ..KeyspaceOptions::default()
         };

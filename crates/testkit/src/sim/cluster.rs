@@ -411,6 +411,7 @@ impl Cluster {
     pub(super) fn faults(&self) -> Faults {
         let is_faulty = |machine: &usize| {
             !matches!(self.state(*machine), MachineState::Up | MachineState::Absent)
+                || self.machines[*machine].is_stopping() && self.state(*machine) == MachineState::Up
                 || self.is_excused(*machine)
                 || self.brakes(*machine).is_paused()
                 || self.brakes(*machine).is_disk_slow()
@@ -425,6 +426,12 @@ impl Cluster {
         });
         let has_slow_disk = self.machines.iter().any(|machine| machine.brakes.is_disk_slow());
         Faults { nodes, links: links.copied().chain(blocked).collect(), has_slow_disk }
+    }
+
+    /// Whether the links of a machine to all others lose every segment.
+    pub(super) fn is_cut_off(&self, machine: usize) -> bool {
+        let state = |other: usize| self.links.get(&(machine.min(other), machine.max(other)));
+        (0..self.nodes()).all(|other| other == machine || state(other) == Some(&LinkState::Cut))
     }
 
     /// Returns a clock that shows true time.

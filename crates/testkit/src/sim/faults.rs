@@ -100,6 +100,9 @@ kinds! {
     /// Connections hang in one direction: those to a machine, those from it, or those from one
     /// machine to another.
     Firewall,
+    /// The machine that leads most ranges is cut off for an election. If clock rates are extreme,
+    /// its clock is the only slow one, so that its leases last longest.
+    IsolateLeader,
 }
 
 impl FaultKind {
@@ -111,10 +114,8 @@ impl FaultKind {
 
     /// Whether only runs of the [swarm](super::Options::swarm) have this fault.
     pub fn is_of_swarm(self) -> bool {
-        matches!(
-            self,
-            Self::KillQuorum | Self::RestartAll | Self::Minority | Self::OneWayAll | Self::WallSkew
-        )
+        use FaultKind::{IsolateLeader, KillQuorum, Minority, OneWayAll, RestartAll, WallSkew};
+        matches!(self, KillQuorum | RestartAll | Minority | OneWayAll | WallSkew | IsolateLeader)
     }
 
     /// Whether the fault destroys data. All such faults of a run strike the same machine, so that a

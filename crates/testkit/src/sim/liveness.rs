@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_checkers::liveness::{ESTABLISHED, Faults, Progress, STALL_MAX, Tenure};
+use holdfast_checkers::liveness::{Faults, Progress, RecentFaults, STALL_MAX, Tenure};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
 use holdfast_gateway::api::{ApiError, Call, Get, Write};
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use super::cluster::{Cluster, LinkState, Violation};
 use super::faults::FaultKind;
 use super::load::KEYSPACE;
-use super::machine::Process;
+use super::machine::{MachineState, Process};
 use super::options::Options;
 use crate::check::Finding;
 
@@ -41,6 +41,9 @@ const SINGLE_FAULT_PERCENT: u8 = 50;
 const SINGLE_FAULT: Duration = STALL_MAX.saturating_add(Duration::from_millis(1_500));
 /// Errors of that node's wall clock in seconds: a second, an hour and a year.
 const SKEWS_SECONDS: [u64; 3] = [1, 3_600, 365 * 86_400];
+/// Shortest and longest outage in which a backoff without a limit grows beyond [`STALL_MAX`], in
+/// seconds.
+const LONG_OUTAGE_SECONDS: (u64, u64) = (20, 60);
 
 /// The probes of all nodes; none if the run promises no progress.
 #[derive(Clone)]
@@ -54,10 +57,7 @@ pub(super) struct Liveness {
     /// Whether all wall clocks are right before the storm.
     has_right_walls: bool,
     next_look: Duration,
-    /// All faults since the last look at the terms.
-    faults: Faults,
-    /// The last time at which each machine was faulty.
-    faulty_at: BTreeMap<usize, Duration>,
+    recent: RecentFaults,
     /// Each range with its last leader and the machines of that leader's voters.
     ranges: BTreeMap<RangeId, (Tenure, Option<Led>)>,
 }
@@ -80,8 +80,7 @@ impl Liveness {
             may_fail_one: has_majority && options.is_brief && !options.is_patient,
             has_right_walls: !options.faults.contains(&FaultKind::WallSkew),
             next_look: Duration::ZERO,
-            faults: Faults::default(),
-            faulty_at: BTreeMap::new(),
+            recent: RecentFaults::default(),
             ranges: BTreeMap::new(),
         }
     }
@@ -90,12 +89,13 @@ impl Liveness {
         self.probes.clone()
     }
 
-    /// In some runs, makes the leader of a probed range unreachable in one direction or both.
-    /// Its wall clock is wrong meanwhile, unless another one is.
+    /// In some runs, kills the leader of a probed range, or makes it unreachable in one direction
+    /// or both. Its wall clock is wrong meanwhile, unless another one is.
     pub(super) fn fail_one_node(
         &mut self,
         cluster: &mut Cluster,
         seed: u64,
+        look: impl Fn(&Cluster),
     ) -> Result<(), Violation> {
         let mut random = Random::new(seed ^ 0x01e_fa11);
         let leader = (0..cluster.nodes()).find(|machine| leads_probed_range(cluster, *machine));
@@ -103,9 +103,10 @@ impl Liveness {
         let Some(victim) = leader.filter(|_| is_due) else { return Ok(()) };
         let others: Vec<usize> = (0..cluster.nodes()).filter(|other| *other != victim).collect();
         let mut blocked = Vec::new();
-        match random.below(4) {
+        match random.below(6) {
             0..2 => blocked.extend(others.iter().map(|other| (*other, victim))),
             2 => blocked.extend(others.iter().map(|other| (victim, *other))),
+            3 => cluster.kill(victim),
             _ => cluster.set_links(&[victim], &others, LinkState::Cut),
         }
         blocked.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
@@ -120,12 +121,16 @@ impl Liveness {
         let end = cluster.elapsed() + SINGLE_FAULT;
         while cluster.elapsed() < end {
             cluster.step()?;
+            look(cluster);
             self.look(cluster)?;
         }
         clock.jump_wall_back(ahead);
         clock.jump_wall_ahead(back);
         blocked.iter().for_each(|(from, to)| cluster.unblock_dialing(*from, *to));
         cluster.repair_links();
+        if cluster.state(victim) == MachineState::Down {
+            cluster.start(victim);
+        }
         Ok(())
     }
 
@@ -140,14 +145,12 @@ impl Liveness {
         if let Some(progress) = &self.probes.0 {
             progress.lock().note(now, &faults)?;
         }
-        self.faulty_at.extend(faults.nodes.iter().map(|machine| (*machine, now)));
-        self.faults.nodes.extend(faults.nodes);
-        self.faults.links.extend(faults.links);
+        self.recent.note(now, &faults);
         if now < self.next_look || !self.checks_terms {
             return Ok(());
         }
         self.next_look = now + LOOK;
-        let faults = std::mem::take(&mut self.faults);
+        let faults = self.recent.at(now);
         let mut machines = BTreeMap::new();
         let mut ranges: BTreeMap<RangeId, Vec<(usize, Replica)>> = BTreeMap::new();
         for (machine, node) in (0..cluster.nodes()).filter_map(|m| Some((m, cluster.node(m)?))) {
@@ -174,8 +177,7 @@ impl Liveness {
         let term = replicas.iter().map(|(_, replica)| term_of(replica)).max().unwrap_or(0);
         // A node may complete, after a pause or a restart, an election that it began before.
         let is_resumed = |(machine, replica): &(usize, Replica)| {
-            let was_faulty = self.faulty_at.get(machine).is_some_and(|at| now - *at < ESTABLISHED);
-            was_faulty && term_of(replica) == term
+            faults.nodes.contains(machine) && term_of(replica) == term
         };
         let kept = led.take().filter(|led| {
             let own = replicas.iter().find(|(machine, _)| *machine == led.machine);
@@ -200,6 +202,23 @@ impl Liveness {
             });
         Ok(())
     }
+}
+
+/// Cuts a node of a healthy cluster off for long; it must reconnect as fast as after a short time.
+pub(super) fn return_after_long_outage(cluster: &mut Cluster, seed: u64) -> Result<(), Violation> {
+    let all: Vec<usize> = (0..cluster.nodes()).collect();
+    let mut random = Random::new(seed ^ 0x10_07a6);
+    let victim = random.below(all.len() as u64) as usize;
+    let (min, max) = LONG_OUTAGE_SECONDS;
+    let outage = Duration::from_secs(min + random.below(max - min));
+    cluster.say(format_args!("n{} is cut off for {outage:?}", victim + 1));
+    cluster.set_links(&[victim], &all, LinkState::Cut);
+    cluster.run_for(outage)?;
+    cluster.repair_links();
+    cluster.run_until("all nodes are connected again", STALL_MAX, |cluster| {
+        let peers = |machine| Some(cluster.node(machine)?.status().connected_node_ids.len());
+        all.iter().all(|machine| peers(*machine) == Some(all.len() - 1))
+    })
 }
 
 fn leads_probed_range(cluster: &Cluster, machine: usize) -> bool {
@@ -228,8 +247,10 @@ impl Probes {
         let probes = keys.iter().map(|(range, key)| async move {
             loop {
                 let began = clock.monotonic();
+                let note = |text| progress.lock().pending.insert((machine, *range), (began, text));
+                note("no response".to_owned());
                 while let Err(error) = probe(process, key).await {
-                    progress.lock().pending.insert((machine, *range), (began, error.to_string()));
+                    note(error.to_string());
                     sleep(ATTEMPT.1).await;
                 }
                 progress.lock().pending.remove(&(machine, *range));

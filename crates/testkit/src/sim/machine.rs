@@ -87,6 +87,7 @@ struct State {
     newest_version: u32,
     /// The state that others see.
     current: MachineState,
+    is_stopping: bool,
     /// The peer addresses that an empty node asks for a cluster.
     seeds: Vec<String>,
     /// The failure zone.
@@ -135,6 +136,7 @@ impl Machine {
             wipes: 0,
             newest_version: NEWEST,
             current: MachineState::Starting,
+            is_stopping: false,
             seeds: Vec::new(),
             zone: "",
             node: Weak::new(),
@@ -170,6 +172,11 @@ impl Machine {
         self.state.lock().current.clone()
     }
 
+    /// Whether the node has begun to shut down since its last start.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.state.lock().is_stopping
+    }
+
     /// Returns how many times the machine was started.
     pub(super) fn boots(&self) -> u64 {
         self.state.lock().boots
@@ -178,6 +185,11 @@ impl Machine {
     /// Returns how many times the disk was replaced.
     pub(super) fn wipes(&self) -> u64 {
         self.state.lock().wipes
+    }
+
+    /// Returns the true time since the start of the run.
+    pub(super) fn now(&self) -> Duration {
+        self.time.elapsed()
     }
 
     pub(super) fn clock(&self) -> Arc<SimClock> {
@@ -293,12 +305,14 @@ impl Machine {
                 return Ok(());
             }
             state.boots += 1;
+            state.is_stopping = false;
             state.current = MachineState::Starting;
             state.runtime = Some(Handle::current());
             (state.boots, state.newest_version, state.disk.clone(), state.clock.clone())
         };
         if self.options.audits_disks {
             let audit = self.audit.clone();
+            audit.note_start(self.now());
             disk.audit(move |disk, call| audit.before(disk, call));
         }
         let entropy =
@@ -343,6 +357,7 @@ impl Machine {
             biased;
             reason = node.refused() => self.end(&format!("refused: {reason}")),
             () = self.stop.notified() => {
+                self.state.lock().is_stopping = true;
                 node.shutdown(STOP_PATIENCE).await;
                 self.trace.say(&self.name, "has stopped in order");
                 self.state.lock().current = MachineState::Down;

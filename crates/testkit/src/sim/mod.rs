@@ -30,6 +30,7 @@ mod idle;
 mod image;
 mod invariants;
 mod joint;
+mod laggards;
 mod leases;
 mod ledgers;
 mod liveness;

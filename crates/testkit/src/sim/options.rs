@@ -143,6 +143,8 @@ pub struct Options {
     pub has_bootstrap_faults: bool,
     /// Whether a founder loses its disk at the end of the run, and is told to bootstrap again.
     pub repeats_bootstrap: bool,
+    /// Whether a node is cut off for up to a minute after the clients have gone.
+    pub has_long_outage: bool,
     /// Whether [`FaultKind::ClockRate`] sets all clocks to the lowest or the highest rate.
     pub has_extreme_clocks: bool,
     /// Whether the run is one of many short ones: it need not meet any of its faults, has few idle
@@ -379,6 +381,7 @@ impl Options {
             has_tiny_watch_buffers: false,
             has_bootstrap_faults: false,
             repeats_bootstrap: false,
+            has_long_outage: false,
             has_extreme_clocks: false,
             is_brief: false,
             tick: if seed < COARSE_FROM { FINE_TICK } else { COARSE_TICK },

@@ -228,6 +228,7 @@ impl Storm {
                 })
             })?;
         }
+        self.ledgers.iter().for_each(Ledgers::look_away);
         self.heal(cluster)?;
         cluster.run_for(self.options.calm_margin())?;
         if let Some(turnover) = &mut turnover {
@@ -246,6 +247,9 @@ impl Storm {
         // A damaged replica on a node that answers keeps its range awake.
         if self.options.must_rest && !out.contains(&true) {
             super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
+        }
+        if self.options.has_long_outage && !out.contains(&true) {
+            super::liveness::return_after_long_outage(cluster, self.seed)?;
         }
         if self.options.repeats_bootstrap && !out.contains(&true) {
             super::bootstrap::repeat_on_wiped_founder(cluster, self.seed)?;

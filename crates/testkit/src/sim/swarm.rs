@@ -14,7 +14,8 @@ use super::options::{CHECK_INTERVAL, COARSE_TICK, Options};
 
 /// The kinds of faults that any run may draw, with their weights.
 const WEIGHTS: &[(FaultKind, u64)] = &[
-    (Isolate, 6),
+    (Isolate, 4),
+    (IsolateLeader, 4),
     (Halves, 2),
     (Minority, 6),
     (MajorityRing, 2),
@@ -87,6 +88,11 @@ impl Options {
             options.has_bootstrap_faults = false;
         } else {
             options.repeats_bootstrap = random.chance(20);
+            options.has_long_outage = random.chance(20);
+            // A name can be reused too early only while its keyspace is out of reach.
+            if options.has_churn && random.chance(70) {
+                options.faults.extend([Minority, Minority]);
+            }
         }
         if options
             .faults
@@ -175,6 +181,7 @@ impl Options {
                 self.faults.retain(|kind| *kind != ClockJump);
                 self.faults.extend([WallSkew, pick(random, &OUTAGES), pick(random, &OUTAGES)]);
             }
+            30..50 => self.faults.extend([ClockRate, IsolateLeader, IsolateLeader]),
             _ => {}
         }
         Self { has_extreme_clocks: random.chance(70), ..self }
@@ -224,7 +231,7 @@ mod tests {
 
     #[test]
     fn most_seeds_are_narrow_and_few_weaken_the_checks() {
-        assert!(percent(|o| BTreeSet::from_iter(&o.faults).len() <= 4) > 50);
+        assert!(percent(|o| BTreeSet::from_iter(&o.faults).len() <= 5) > 50);
         assert!((7..13).contains(&percent(|o| !o.trusts_clocks())));
         assert!((7..13).contains(&percent(|o| o.faults.iter().any(|k| k.is_destructive()))));
         assert!((20..30).contains(&percent(|o| o.is_buggified)));

@@ -3,8 +3,9 @@
 //! * `defects PROGRAMS [NAME...]` runs all defects, or those named. PROGRAMS is a file with the
 //!   output of `cargo test --no-run --message-format=json`, which names the programs of the
 //!   scenarios.
-//! * `defects --random SEEDS SECONDS [NAME...]` instead tries each defect with undirected seeds of
-//!   the simulation, at most SEEDS and for SECONDS of CPU time, and reports which they find.
+//! * `defects --random FIRST SEEDS SECONDS [NAME...]` instead tries each defect with undirected
+//!   seeds of the simulation, at most SEEDS and for SECONDS of CPU time, and reports which they
+//!   find.
 //! * `defects storage CAMPAIGN SEED` and `defects simulation SEED` run one scenario in the current
 //!   process.
 //!
@@ -38,7 +39,8 @@ use table::{CAUGHT_BY, Scenario};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "defects PROGRAMS [NAME...] | defects --random SEEDS SECONDS [NAME...] | \
+const USAGE: &str = "defects PROGRAMS [NAME...] | \
+                     defects --random FIRST SEEDS SECONDS [NAME...] | \
                      defects storage CAMPAIGN SEED | defects simulation SEED";
 /// Exit code of a process that has shown nothing.
 const NOTHING: u8 = 2;
@@ -53,7 +55,9 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["storage", name, seed] => storage(name, seed),
         ["simulation", seed] => simulation(seed),
-        ["--random", seeds, seconds, names @ ..] => search::search(seeds, seconds, names),
+        ["--random", first, seeds, seconds, names @ ..] => {
+            search::search(first, seeds, seconds, names)
+        }
         ["trial", seed] => seed.parse().map_or(ExitCode::from(NOTHING), search::trial),
         [programs, names @ ..] => {
             let programs = Programs::read(programs).expect("the list of programs is readable");

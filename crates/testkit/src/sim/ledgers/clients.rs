@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join3;
+use futures_util::future::join4;
+use holdfast_checkers::replay::mix::{self, LOCKS, Write, key, pick, recent};
 use holdfast_checkers::replay::{
     Fate, Freshness, Logged, Proposal, Read, Renewal, Sample, Shown, Watch,
 };
@@ -16,7 +17,7 @@ use holdfast_env::Clock;
 use holdfast_env::sim::Random;
 use holdfast_gateway::api::{Call, Get, Lock, Point, ReadLevel, ReadOptions};
 use holdfast_gateway::auth::Identity;
-use holdfast_kv::{At, Envelope, EventKind};
+use holdfast_kv::{At, Envelope, EventKind, RevisionEvents};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_node::Node;
 use holdfast_replica::{Hosted, ProposeError, Replica, WatchError, WatchFilter, WatchItem};
@@ -25,15 +26,18 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::super::machine::Process;
-use super::mix::{self, LOCKS, Write, key, pick, recent};
 use super::{Range, Shared};
 
 /// Deadline of a request.
 const REQUEST_MAX: Duration = Duration::from_millis(1_500);
 /// Interval at which committed entries are recorded.
 const RECORD_EVERY: Duration = Duration::from_millis(20);
-/// Percentage of these times at which a replica's state is sampled, and the keys of a sample.
+/// Interval between two looks whether a term has begun: less than its first commit takes.
+const LEADER_LOOK: Duration = Duration::from_millis(8);
+/// Percentage of the recordings at which a replica's state is sampled, and the keys of a sample.
 const SAMPLE: (u8, usize) = (5, 16);
+/// Size of the page of history that is part of a sample.
+const PAGE_BYTES: usize = 4 << 10;
 /// Percentage of the readers with staleness bounds that begin only once their replica has lost its
 /// leader, like a client that falls back on follower reads.
 const FALLBACK_PERCENT: u8 = 50;
@@ -69,6 +73,12 @@ impl Range {
         }
     }
 
+    /// Whether all entries that the replica on `node` has applied are recorded.
+    pub(super) fn has_log_of(&self, node: &Node) -> bool {
+        let applied = self.hosted(node).map(|hosted| hosted.replica.reader().point().index.0);
+        applied.is_some_and(|index| self.ledger.log.contains_key(&index))
+    }
+
     /// Records some keys and all locks as the replica on `node` has them, unless it is damaged.
     pub(super) fn sample(&mut self, node: &Node, keys: impl Iterator<Item = u64>) -> Option<()> {
         let hosted = self.hosted(node)?;
@@ -84,6 +94,28 @@ impl Range {
             locks: LOCKS.into_iter().map(Bytes::from).map(lock).collect::<Option<_>>()?,
         });
         Some(())
+    }
+
+    /// Records the changes from revision `from` on, if the replica on `node` claims to have them.
+    /// Returns a violation if it has reported their compaction before.
+    fn sample_history(&mut self, node: &Node, from: u64) -> Option<String> {
+        let reader = self.hosted(node)?.replica.reader().clone();
+        let oldest = reader.compacted().0;
+        let page =
+            reader.changes(Revision(from - 1), Revision(u64::MAX), PAGE_BYTES, false).ok()?;
+        let mut watch = Watch { from, upto: page.complete_to.0, ..Watch::default() };
+        page.revisions.into_iter().for_each(|changes| note_changes(&mut watch, changes));
+        self.ledger.watches.push(watch);
+        (from < oldest).then(|| format!("history from {from} is served, but begins at {oldest}"))
+    }
+
+    /// Whether the replica on `node` knows for certain that it does not vote.
+    fn is_outside(&self, node: &Node) -> bool {
+        self.hosted(node).is_some_and(|hosted| {
+            let membership = hosted.replica.membership();
+            let votes = membership.voters.iter().any(|set| set.contains(&hosted.group.replica));
+            membership.committed && !votes
+        })
     }
 }
 
@@ -101,12 +133,14 @@ impl Clients {
         let node = &self.process.node;
         while !self.shared.lock().is_over {
             sleep(RECORD_EVERY).await;
-            let Shared { ranges, random, .. } = &mut *self.shared.lock();
+            let Shared { ranges, random, violation, .. } = &mut *self.shared.lock();
             for range in ranges {
                 range.record_log(node, self.clock.monotonic());
                 if random.chance(SAMPLE.0) {
                     let keys = range.mix.keys;
                     range.sample(node, (0..keys).take(SAMPLE.1).map(|_| random.below(keys)));
+                    let from = 1 + random.below(range.mix.revision + 1);
+                    *violation = violation.take().or(range.sample_history(node, from));
                 }
             }
         }
@@ -114,7 +148,20 @@ impl Clients {
 
     /// Runs the clients of a range forever.
     pub(super) async fn run(&self, range: usize) {
-        join3(self.write(range), self.read(range), self.watch(range)).await;
+        join4(self.write(range), self.read(range), self.watch(range), self.open_terms(range)).await;
+    }
+
+    /// Reads at the very start of each term that this node leads, if keys expire in the range.
+    async fn open_terms(&self, range: usize) {
+        let mut read_in = None;
+        while self.with(range, |range, _| range.mix.writes.contains(&Write::Replace)) {
+            sleep(LEADER_LOOK).await;
+            let hosted = self.with(range, |range, _| range.hosted(&self.process.node));
+            let led = hosted.filter(|hosted| hosted.leads()).map(|h| h.replica.leader().term);
+            if led.is_some() && led != std::mem::replace(&mut read_in, led) {
+                self.read_once(range, mix::Read::Lease).await;
+            }
+        }
     }
 
     fn with<T>(&self, range: usize, act: impl FnOnce(&mut Range, &mut Random) -> T) -> T {
@@ -227,12 +274,15 @@ impl Clients {
         let get = self.with(range, |range, random| request(range, kind, random));
         let Get { keyspace, key, read: options, revision } = get.clone();
         let gateway = self.process.node.gateway();
+        let is_outside = || self.with(range, |range, _| range.is_outside(&self.process.node));
+        let was_outside = is_outside();
         let deadline = Deadline::after(REQUEST_MAX);
         let context = Call { identity: Identity::system(), deadline, direct: true };
         let (header, shown, now_ms, staleness) = if kind == mix::Read::Lock {
             let name = self.with(range, |_, random| Bytes::from(pick(random, &LOCKS)));
-            let lock = gateway.inspect(&context, &keyspace, name, options.clone()).await.ok()?;
-            (lock.header, Shown::Lock(lock.value), None, None)
+            let lock =
+                gateway.inspect(&context, &keyspace, name.clone(), options.clone()).await.ok()?;
+            (lock.header, Shown::Lock(name, lock.value), None, None)
         } else {
             let answer = gateway.get(&context, get).await.ok()?;
             let shown = match revision.0 {
@@ -262,6 +312,10 @@ impl Clients {
             leader_now_ms: now_ms.filter(|_| header.leader == Some(header.node)),
             shown,
         };
+        if was_outside && is_outside() {
+            let text = format!("a replica that does not vote has responded: {read:?}");
+            self.shared.lock().violation.get_or_insert(text);
+        }
         self.with(range, |range, _| range.ledger.reads.push(read));
         Some(())
     }
@@ -329,15 +383,17 @@ fn request(range: &Range, kind: mix::Read, random: &mut Random) -> Get {
 
 fn note(watch: &mut Watch, item: WatchItem) {
     match item {
-        WatchItem::Events(changes) => {
-            let revision = changes.revision.0;
-            watch.upto = watch.upto.max(revision);
-            watch.changes.extend(changes.events.into_iter().map(|event| {
-                let key = event.entry.key.clone();
-                (revision, key, Some(event.entry).filter(|_| event.kind == EventKind::Put))
-            }));
-        }
+        WatchItem::Events(changes) => note_changes(watch, changes),
         WatchItem::Progress(point) => watch.upto = watch.upto.max(point.revision.0),
         WatchItem::Canceled { .. } => {}
     }
+}
+
+fn note_changes(watch: &mut Watch, changes: RevisionEvents) {
+    let revision = changes.revision.0;
+    watch.upto = watch.upto.max(revision);
+    watch.changes.extend(changes.events.into_iter().map(|event| {
+        let key = event.entry.key.clone();
+        (revision, key, Some(event.entry).filter(|_| event.kind == EventKind::Put))
+    }));
 }

@@ -1,36 +1,37 @@
 //! Ranges whose committed logs are recorded and [replayed](holdfast_checkers::replay).
 //!
-//! Each has a keyspace of its own and a random [mix](mix::Mix) of requests: the first one a broad
+//! Each has a keyspace of its own and a random [mix](Mix) of requests: the first one a broad
 //! mix, the others narrow ones, since some bugs show only if nothing else happens in the range.
 //! Their clients run [inside every node](clients), so a node is asked even while it is cut off, or
 //! does not know yet that it was deposed.
 
 mod clients;
-mod mix;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use holdfast_checkers::names::NameHistory;
+use holdfast_checkers::replay::mix::Mix;
 use holdfast_checkers::replay::{Clocks, Fate, Ledger};
 use holdfast_client::{Client, Error, History, KeyspaceOptions};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
+use holdfast_gateway::api::ReadLevel;
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, Violation};
 use super::faults::FaultKind;
+use super::laggards::Laggards;
 use super::liveness::Liveness;
 use super::machine::{Companion, Process};
 use super::options::Options;
 use super::run::HEALING_MAX;
 use crate::check::Verdict;
 use clients::Clients;
-use mix::Mix;
 
 /// Number of recorded ranges.
 const RANGES: usize = 4;
@@ -70,6 +71,7 @@ pub(super) struct Ledgers {
     /// The history of the keyspace name that [`churn`](super::churn) uses.
     pub(super) names: Arc<Mutex<NameHistory>>,
     liveness: Liveness,
+    laggards: Laggards,
     /// The machines whose wall clock has been wrong.
     wrong_walls: BTreeSet<usize>,
 }
@@ -101,6 +103,7 @@ impl Ledgers {
             shared: Arc::new(Mutex::new(shared)),
             names: Arc::default(),
             liveness: Liveness::new(options),
+            laggards: Laggards::new(options),
             wrong_walls: BTreeSet::new(),
         };
         cluster.add_companion(&ledgers.companion(cluster, options.has_churn));
@@ -112,19 +115,27 @@ impl Ledgers {
         let shared = self.shared.clone();
         let names = self.names.clone();
         let probes = self.liveness.probes();
+        let laggards = self.laggards.clone();
         Arc::new(move |process: Process| {
             let clients = Clients { process, clock: clock.clone(), shared: shared.clone() };
             let names = names.clone();
             let probes = probes.clone();
+            let laggards = laggards.clone();
             async move {
                 let Clients { process, clock, shared } = &clients;
                 shared.lock().clocks.starts.push(clock.monotonic());
                 let ranges = join_all((0..RANGES).map(|range| clients.run(range)));
-                let others = join(probes.run(process, &**clock), async {
+                let visits = async {
                     if has_churn {
-                        super::churn::visit(process, &**clock, &names).await;
+                        // A lease is what lets a leader serve longest without a quorum.
+                        let may_stop = shared.lock().clocks.may_stop;
+                        let level =
+                            if may_stop { ReadLevel::Linearizable } else { ReadLevel::Lease };
+                        super::churn::visit(process, &**clock, &names, level).await;
                     }
-                });
+                };
+                let others =
+                    join3(probes.run(process, &**clock), laggards.run(process, &**clock), visits);
                 tokio::select! {
                     biased;
                     () = clients.record_logs() => {}
@@ -138,6 +149,8 @@ impl Ledgers {
     /// Creates the keyspaces, in a cluster that is bootstrapped.
     pub(super) fn begin(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         self.look_at_walls(cluster);
+        let walls = (0..cluster.nodes()).map(|machine| cluster.clock(machine).wall());
+        self.shared.lock().clocks.first_wall = walls.min().unwrap_or_default();
         let keyspace = |range: &Range| (range.keyspace.clone(), range.mix.history);
         let keyspaces: Vec<_> = self.shared.lock().ranges.iter().map(keyspace).collect();
         let created = Arc::new(Mutex::new(false));
@@ -155,13 +168,21 @@ impl Ledgers {
         cluster: &mut Cluster,
         seed: u64,
     ) -> Result<(), Violation> {
-        self.liveness.fail_one_node(cluster, seed)
+        self.liveness.fail_one_node(cluster, seed, |cluster| self.laggards.look(cluster))?;
+        self.laggards.look(cluster);
+        Ok(())
     }
 
     /// Checks what can be checked while faults are injected; must be called at every step.
     pub(super) fn look(&mut self, cluster: &Cluster) -> Result<(), Violation> {
         self.look_at_walls(cluster);
+        self.laggards.look(cluster);
         self.liveness.look(cluster)
+    }
+
+    /// Must be called when the last [look](Self::look) was taken.
+    pub(super) fn look_away(&self) {
+        self.laggards.look_away();
     }
 
     fn look_at_walls(&mut self, cluster: &Cluster) {
@@ -204,10 +225,14 @@ impl Ledgers {
             cluster.say(format_args!("{}: {}", range.keyspace, range.mix));
             for node in (0..cluster.nodes()).filter_map(|machine| cluster.node(machine)) {
                 range.record_log(&node, cluster.elapsed());
-                range.sample(&node, 0..range.mix.keys);
+                // Entries that came after the clients have stopped may be purged already.
+                if range.has_log_of(&node) {
+                    range.sample(&node, 0..range.mix.keys);
+                }
             }
             say(&range.keyspace, range.ledger.judge(clocks))?;
         }
+        say("laggards", self.laggards.judge())?;
         say("names", self.names.lock().judge())?;
         noticed.take().map_or(Ok(()), |text| Err(Violation(text)))
     }

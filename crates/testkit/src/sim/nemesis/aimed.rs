@@ -91,7 +91,7 @@ impl Nemesis {
         false
     }
 
-    fn cut_off(&mut self, cluster: &mut Cluster, fault: u64, machine: usize) {
+    pub(super) fn cut_off(&mut self, cluster: &mut Cluster, fault: u64, machine: usize) {
         cluster.say(format_args!("n{} hears no other node", machine + 1));
         let others: Vec<usize> = (0..cluster.nodes()).filter(|other| *other != machine).collect();
         self.links.insert(fault, all(&[machine], &others, LinkState::Cut));

@@ -64,7 +64,7 @@ impl Nemesis {
         }
         let by = Duration::from_secs(SKEWS_SECONDS[self.random.below(3) as usize]);
         let mut machines = self.shuffled(cluster);
-        let is_single = self.random.chance(50);
+        let is_single = self.random.chance(70);
         if is_single {
             machines.truncate(1);
         }
@@ -87,10 +87,22 @@ impl Nemesis {
     /// Makes every clock run at the lowest or the highest rate.
     pub(super) fn set_extreme_rates(&mut self, cluster: &Cluster) -> bool {
         for machine in 0..cluster.nodes() {
-            let rate = RATES_PERMILLE[self.random.below(2) as usize];
-            cluster.say(format_args!("clock of n{} at {rate} per mille", machine + 1));
-            cluster.clock(machine).set_rate(rate);
+            set_rate(cluster, machine, RATES_PERMILLE[self.random.below(2) as usize]);
         }
         true
     }
+
+    /// Makes the clock of `slow` the only slow one, if the run has extreme rates.
+    pub(super) fn slow_down_only(&self, cluster: &Cluster, slow: usize) {
+        if self.has_extreme_clocks && self.kinds.contains(&FaultKind::ClockRate) {
+            for machine in 0..cluster.nodes() {
+                set_rate(cluster, machine, RATES_PERMILLE[usize::from(machine != slow)]);
+            }
+        }
+    }
+}
+
+fn set_rate(cluster: &Cluster, machine: usize, permille: u32) {
+    cluster.say(format_args!("clock of n{} at {permille} per mille", machine + 1));
+    cluster.clock(machine).set_rate(permille);
 }

@@ -41,6 +41,18 @@ impl Nemesis {
         is_installed
     }
 
+    /// Cuts off the machine that leads most ranges, until the others have elected new leaders.
+    pub(super) fn isolate_leader(&mut self, cluster: &mut Cluster, fault: u64) -> bool {
+        let order = self.shuffled(cluster).into_iter();
+        let Some(leader) = order.max_by_key(|machine| cluster.led_by(*machine)) else {
+            return false;
+        };
+        self.slow_down_only(cluster, leader);
+        self.cut_off(cluster, fault, leader);
+        self.plan(cluster, fault, OUTAGE_MIN, Action::EndLinks);
+        cluster.nodes() > 1
+    }
+
     /// Takes down a majority or more of the `free` machines, among them the one that leads most.
     pub(super) fn kill_quorum(
         &mut self,

@@ -48,6 +48,7 @@ impl Nemesis {
             | FaultKind::Hold
             | FaultKind::ClientCut => self.part(cluster, fault, kind),
             FaultKind::Minority | FaultKind::OneWayAll => self.part_for_long(cluster, fault, kind),
+            FaultKind::IsolateLeader => self.isolate_leader(cluster, fault),
             FaultKind::KillQuorum => self.kill_quorum(cluster, fault, free),
             FaultKind::RestartAll => self.restart_all(cluster, fault, &free),
             FaultKind::WallSkew => self.correct_skew(cluster),

@@ -16,7 +16,7 @@ use holdfast_kv::{Command, LockStanding, Operation, Outcome};
 use holdfast_model::ClientId;
 
 /// The names of the locks.
-pub(super) const LOCKS: [&str; 2] = ["a", "b"];
+pub const LOCKS: [&str; 2] = ["a", "b"];
 /// Their owners.
 const OWNERS: [&str; 3] = ["x", "y", "z"];
 /// TTLs in milliseconds, from the shortest one to 30 days.
@@ -30,29 +30,45 @@ const QUIET_MS: (u64, u64) = (3_000, 10_000);
 
 /// A kind of write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Write {
+pub enum Write {
+    /// A put without a TTL.
     Put,
+    /// A delete.
     Delete,
+    /// An increment.
     Increment,
+    /// A put with a TTL.
     Ttl,
     /// A delete, followed at once by a put with a TTL.
     Replace,
+    /// A grant or revocation of a lease, or a put under one.
     Lease,
+    /// A renewal of a lease.
     Renew,
+    /// An operation on a lock.
     Lock,
+    /// An operation on a session, or in one.
     Session,
+    /// A compaction of history, or more often a put.
     Compact,
 }
 
 /// A kind of read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Read {
+pub enum Read {
+    /// A linearizable read.
     Linearizable,
+    /// A lease read.
     Lease,
+    /// A follower read of any staleness.
     Follower,
+    /// A follower read with a maximum staleness.
     Bounded,
+    /// A follower read with a minimum revision.
     AtLeast,
+    /// A read of an earlier revision.
     Past,
+    /// A read of a lock.
     Lock,
 }
 
@@ -83,22 +99,27 @@ const READS: [&[Read]; 6] = {
 };
 
 /// The settings of a range's clients, and what later requests may refer to.
-#[derive(Default)]
-pub(super) struct Mix {
-    pub(super) writes: Vec<Write>,
-    pub(super) reads: &'static [Read],
-    pub(super) keys: u64,
+#[derive(Debug, Default)]
+pub struct Mix {
+    /// The kinds of writes; one that occurs twice is twice as likely.
+    pub writes: Vec<Write>,
+    /// The kinds of reads.
+    pub reads: &'static [Read],
+    /// The number of keys.
+    pub keys: u64,
     /// Longest pause between two requests of a client, in milliseconds.
-    pub(super) pause_max_ms: u64,
-    pub(super) history: Duration,
-    pub(super) has_watches: bool,
+    pub pause_max_ms: u64,
+    /// The retention of old versions.
+    pub history: Duration,
+    /// Whether clients watch the keys.
+    pub has_watches: bool,
     /// Maximum number of items in a command.
     items_max: u64,
     value_bytes: usize,
     /// The lengths of the busy and the quiet phases in milliseconds, if there are any.
     phases_ms: Option<(u64, u64)>,
     /// The newest revision that was acknowledged.
-    pub(super) revision: u64,
+    pub revision: u64,
     /// The number of values, leases and sessions so far.
     values: u64,
     leases: u64,
@@ -117,22 +138,24 @@ impl fmt::Display for Mix {
     }
 }
 
-pub(super) fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
+/// Returns a random element of `all`.
+pub fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
     all[random.below(all.len() as u64) as usize]
 }
 
-pub(super) fn key(number: u64) -> Bytes {
+/// Returns the key with this number.
+pub fn key(number: u64) -> Bytes {
     format!("k{number}").into()
 }
 
 /// Returns one of the last `span` numbers up to `newest`, but not 0.
-pub(super) fn recent(random: &mut Random, newest: u64, span: u64) -> u64 {
+pub fn recent(random: &mut Random, newest: u64, span: u64) -> u64 {
     newest.saturating_sub(random.below(span)).max(1)
 }
 
 impl Mix {
     /// Draws a broad or a narrow mix; a slow one if the run is long.
-    pub(super) fn draw(random: &mut Random, is_broad: bool, is_long: bool) -> Self {
+    pub fn draw(random: &mut Random, is_broad: bool, is_long: bool) -> Self {
         let mixes = if is_broad { 2 + random.below(8) } else { 1 };
         let keys = if is_broad { pick(random, &[4, 100, 1_000]) } else { pick(random, &[1, 1, 3]) };
         let quiet_ms = QUIET_MS.0 + random.below(QUIET_MS.1 - QUIET_MS.0);
@@ -152,7 +175,7 @@ impl Mix {
     }
 
     /// Returns the mix of a range that holds one expiring key, which is replaced and read often.
-    pub(super) fn expiring(random: &mut Random, is_long: bool) -> Self {
+    pub fn expiring(random: &mut Random, is_long: bool) -> Self {
         let narrow = Self::draw(random, false, is_long);
         Self {
             writes: vec![Write::Replace],
@@ -166,18 +189,18 @@ impl Mix {
     }
 
     /// Whether `now` is outside the quiet phases.
-    pub(super) fn is_busy(&self, now: Duration) -> bool {
+    pub fn is_busy(&self, now: Duration) -> bool {
         let now_ms = now.as_millis() as u64;
         self.phases_ms.is_none_or(|(busy_ms, quiet_ms)| now_ms % (busy_ms + quiet_ms) < busy_ms)
     }
 
     /// Returns the id of a recent lease.
-    pub(super) fn lease(&self, random: &mut Random) -> u64 {
+    pub fn lease(&self, random: &mut Random) -> u64 {
         recent(random, self.leases, RECENT)
     }
 
     /// Returns the next command of a kind.
-    pub(super) fn command(&mut self, kind: Write, random: &mut Random) -> Command {
+    pub fn command(&mut self, kind: Write, random: &mut Random) -> Command {
         match kind {
             Write::Lease | Write::Renew => Command::single(self.about_lease(random)),
             Write::Lock => Command::single(self.about_lock(random)),
@@ -193,7 +216,7 @@ impl Mix {
     }
 
     /// Notes the response to a command.
-    pub(super) fn note(&mut self, command: &Command, outcomes: &[Outcome], revision: u64) {
+    pub fn note(&mut self, command: &Command, outcomes: &[Outcome], revision: u64) {
         self.revision = self.revision.max(revision);
         self.has_session |= matches!(outcomes, [Outcome::Session { .. }]);
         if let [Outcome::Lock(lock)] = outcomes

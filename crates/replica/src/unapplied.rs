@@ -1,0 +1,94 @@
+//! The entries under way that start a TTL, a lease or a lock.
+//!
+//! A lifetime counts from the stamp of its entry. If the leader is paused before the commit, the
+//! data may have expired by the time it is applied, and a read must not see it before the `Expire`
+//! that follows. The state cannot tell, so a read waits for such entries first.
+
+use std::sync::Arc;
+
+use holdfast_kv::command::{Txn, TxnOperation, TxnStep};
+use holdfast_kv::{Command, Operation};
+use holdfast_model::limits::TTL_MIN;
+use tokio::sync::watch;
+
+/// Returns the shortest lifetime that a command may start, in milliseconds, if there is one.
+/// A renewal does not count: the state already has an earlier expiry of what it renews.
+pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
+    let of_operation = |operation: &Operation| match operation {
+        Operation::Put(put) => ttl(put.ttl_ms),
+        Operation::Increment(increment) => ttl(increment.ttl_ms),
+        Operation::Txn(txn) => of_transaction(txn),
+        Operation::LeaseGrant(grant) => Some(grant.ttl_ms),
+        // These may hand a lock to a waiter, whose TTL they do not name.
+        Operation::LeaseRevoke(_)
+        | Operation::LockAcquire(_)
+        | Operation::LockRelease(_)
+        | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
+        Operation::Delete(_)
+        | Operation::DeleteRange(_)
+        | Operation::Renew(_)
+        | Operation::LockKeepAlive(_)
+        | Operation::SessionOpen(_)
+        | Operation::SessionKeepAlive(_)
+        | Operation::SessionClose(_)
+        | Operation::Compact(_)
+        | Operation::Configure(_)
+        | Operation::Etcd(_)
+        | Operation::EtcdAuth(_)
+        | Operation::EtcdAlarm(_)
+        | Operation::Noop(()) => None,
+    };
+    command.items.iter().filter_map(|item| item.operation.as_ref()).filter_map(of_operation).min()
+}
+
+fn ttl(ttl_ms: u64) -> Option<u64> {
+    (ttl_ms != 0).then_some(ttl_ms)
+}
+
+fn of_transaction(txn: &Txn) -> Option<u64> {
+    let of_step = |step: &TxnStep| match step.operation.as_ref()? {
+        TxnOperation::Put(put) => ttl(put.ttl_ms),
+        TxnOperation::Increment(increment) => ttl(increment.ttl_ms),
+        TxnOperation::Txn(nested) => of_transaction(nested),
+        _ => None,
+    };
+    txn.success.iter().chain(&txn.failure).filter_map(of_step).min()
+}
+
+/// For each such entry, the earliest range time at which anything of it can expire.
+#[derive(Debug, Default)]
+pub(crate) struct Unapplied(watch::Sender<Vec<u64>>);
+
+/// Keeps an entry in [`Unapplied`] until it is dropped.
+pub(crate) struct Pending {
+    all: Arc<Unapplied>,
+    end_ms: u64,
+}
+
+impl Unapplied {
+    /// Notes an entry of which nothing expires before range time `end_ms`.
+    pub(crate) fn add(self: &Arc<Self>, end_ms: u64) -> Pending {
+        self.0.send_modify(|ends| ends.push(end_ms));
+        Pending { all: self.clone(), end_ms }
+    }
+
+    /// Waits until no entry is under way whose data may have expired before `upto_ms()`.
+    pub(crate) async fn none_ended_before(&self, upto_ms: impl FnOnce() -> u64) {
+        if self.0.borrow().is_empty() {
+            return;
+        }
+        let upto_ms = upto_ms();
+        // The sender lives as long as `self`.
+        let _ = self.0.subscribe().wait_for(|ends| ends.iter().all(|end| *end >= upto_ms)).await;
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.all.0.send_modify(|ends| {
+            if let Some(at) = ends.iter().position(|end| *end == self.end_ms) {
+                ends.swap_remove(at);
+            }
+        });
+    }
+}
