@@ -122,7 +122,7 @@ impl Leadership {
         self.times.lock().running.as_ref().map_or(0, |time| time.at_ms(now).max(applied))
     }
 
-    /// Notes that `leader` has sent a message in `term`; returns whether it is the newest one known.
+    /// Notes that `leader` has sent a message in `term`; returns whether no newer one is known.
     /// The time of an earlier leader of the same term is forgotten: this one may be behind it.
     pub(crate) fn note_leader(&self, term: Term, leader: ReplicaId) -> bool {
         let mut times = self.times.lock();
