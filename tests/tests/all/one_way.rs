@@ -54,6 +54,7 @@ async fn use_sdk(client: &Client) -> Result<()> {
 }
 
 /// Uses all APIs at once through the nodes `others`, and prints when each has served every range.
+#[allow(clippy::print_stdout)] // A measurement, which no test may assert.
 async fn use_all(cluster: &Cluster, client: &Client, others: &[usize]) -> Result<()> {
     let began = Instant::now();
     let served = |api: &'static str, result: Result<()>| {
