@@ -62,6 +62,12 @@ pub(super) fn is_led(records: &Records, planned: &v1::Range) -> bool {
     published.is_some_and(|range| range.leader_node_id != 0)
 }
 
+/// Whether a planned range has no leader although it is written. A replica that is created before
+/// its record would outlive a drop of the keyspace, which removes replicas by their records.
+fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
+    records.ranges.contains_key(&RangeId(planned.id)) && !is_led(records, planned)
+}
+
 /// Returns a planned range whose founder is the one after `given_up` others.
 fn with_next_founder(planned: &v1::Range, given_up: u32) -> v1::Range {
     let nodes = planned.replicas.iter().map(|replica| replica.node_id);
@@ -77,7 +83,7 @@ impl System {
         let Some(keyspace) = &record.keyspace else { return };
         let now = self.clock.monotonic();
         let Some(given_up) = self.unfounded.given_up(keyspace.id, now) else { return };
-        let unled = record.planned.iter().filter(|range| !is_led(records, range));
+        let unled = record.planned.iter().filter(|range| needs_founder(records, range));
         let ranges: Vec<_> = unled.map(|range| with_next_founder(range, given_up)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
         let (cluster, _) = self.files.membership().unwrap_or_default();
@@ -106,7 +112,23 @@ impl System {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_wire::system::v1::RangeRecord;
+
     use super::*;
+    use crate::layout::Versioned;
+
+    #[test]
+    fn no_replica_is_created_before_its_range_is_written() {
+        let planned = v1::Range { id: 7, leader_node_id: 1, ..<_>::default() };
+        let mut records = Records::default();
+        assert!(!needs_founder(&records, &planned));
+        for (leader_node_id, is_needed) in [(0, true), (1, false)] {
+            let range = Some(v1::Range { leader_node_id, ..planned.clone() });
+            let record = Versioned { value: RangeRecord { range }, revision: 1 };
+            records.ranges.insert(RangeId(7), record);
+            assert_eq!(needs_founder(&records, &planned), is_needed);
+        }
+    }
 
     #[test]
     fn each_replica_gets_its_turn_to_found_a_range() {
