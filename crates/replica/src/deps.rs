@@ -46,7 +46,7 @@ pub struct Deps {
     pub engine_work: Arc<dyn Fn() + Send + Sync>,
     /// Called when the disk can no longer be trusted: must end the process.
     pub fatal: FatalHook,
-    /// Called when a read has failed at a bad sector. The replica goes on until it is replaced.
+    /// Called when a read has failed at a bad sector. The replica runs until it is replaced.
     pub bad_sector: SectorHook,
 }
 

@@ -1,4 +1,4 @@
-//! The entries under way that start a TTL, a lease or a lock.
+//! The entries in flight that start a TTL, a lease or a lock.
 //!
 //! A lifetime counts from the stamp of its entry. If the leader is paused before the commit, the
 //! data may have expired by the time it is applied, and a read must not see it before the `Expire`
@@ -72,7 +72,7 @@ impl Unapplied {
         Pending { all: self.clone(), end_ms }
     }
 
-    /// Waits until no entry is under way whose data may have expired before `upto_ms()`.
+    /// Waits until no entry is in flight whose data may have expired before `upto_ms()`.
     pub(crate) async fn none_ended_before(&self, upto_ms: impl FnOnce() -> u64) {
         if self.0.borrow().is_empty() {
             return;

@@ -67,7 +67,7 @@ impl Scrub {
         match outcome {
             Ok(step) if !step.is_round_done => {}
             Err(error) if error.is_fatal() => self.log_unreadable(state, &error),
-            // The replica goes on until it is replaced, so its other files are still read.
+            // The replica runs until it is replaced, so its other files are still read.
             Err(error) if error.is_bad_sector() => return state.at.zip(Some(error)),
             // The engine is done, damaged or destroyed, or cannot be read for now.
             outcome => {

@@ -1,7 +1,7 @@
 //! Remembers the replicas that have a bad sector, so that the cluster replaces them.
 //!
 //! Invariant: a bad sector never retires a replica. A node cannot know whether the other voters are
-//! able to go on without it, so the replica votes until a change of membership removes it.
+//! able to continue without it, so the replica votes until a change of membership removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads from replicas at the moment when their range has gone on without them.
+//! Reads from replicas at the moment when their range has continued without them.
 //!
 //! A deposed leader serves wrong data for milliseconds at most, if at all, and random requests
 //! rarely meet that window. So each node asks its replicas as soon as they are behind and believe
