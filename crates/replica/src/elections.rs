@@ -13,6 +13,7 @@ use holdfast_wire::peer::v1 as peer;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
 
 use crate::error::{Error, Result};
 use crate::leadership::{LeaderInfo, Role};
@@ -97,7 +98,7 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
         inner.leadership.update(info, &membership);
         let needs_answers = inner.leadership.is_leader() && inner.leadership.has_several_voters();
         inner.network.tail.own_syncs.lead(needs_answers);
-        if metrics.changed().await.is_err() {
+        if !next_view(&mut metrics, now).await {
             break;
         }
     }
@@ -109,6 +110,22 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
     });
     let stopped = LeaderInfo { role: Role::Stopped, ..inner.leadership.info() };
     inner.leadership.update(stopped, &Default::default());
+}
+
+/// Waits until openraft's view differs from `known`; returns false if its core has stopped. The
+/// time of the last contact does not count: it changes with every message of the leader.
+async fn next_view(
+    metrics: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    mut known: RaftServerMetrics<TypeConfig>,
+) -> bool {
+    while metrics.changed().await.is_ok() {
+        let now = metrics.borrow_watched();
+        known.last_leader_contact = now.last_leader_contact;
+        if *now != known {
+            return true;
+        }
+    }
+    false
 }
 
 fn info_of(metrics: &RaftServerMetrics<TypeConfig>) -> LeaderInfo {
@@ -133,7 +150,7 @@ pub(crate) async fn begin_campaigning(inner: Arc<Inner>) {
     if !inner.is_only_voter() && inner.may_have_granted_lease {
         sleep(inner.options.timings.boot_delay()).await;
     }
-    inner.raft.runtime_config().elect(true);
+    inner.sleep.timers.end_boot_delay();
     inner.boot_delay_over.store(true, std::sync::atomic::Ordering::Release);
     if inner.is_only_voter() && !inner.leadership.is_leader() {
         // No other voter can refuse; waiting for a timeout would only delay the start.
@@ -233,6 +250,7 @@ async fn hand_over(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
     let late = |_| Error::Timeout("no other voter has caught up and answers");
     let chosen = timeout(TRANSFER_MAX, choose(inner, to)).await.map_err(late)??;
     inner.sleep.leave();
+    let _hold = inner.sleep.timers.hold_for_transfer();
     let taken = timeout(TRANSFER_MAX, ask(inner, to, chosen)).await;
     let next = taken.unwrap_or(Err(Error::Unconfirmed(NOT_TAKEN)))?;
     holdfast_env::sometimes!(LEADERSHIP_TRANSFERRED);

@@ -14,6 +14,7 @@ use holdfast_model::{RangeId, ReplicaId, Term};
 use holdfast_runtime::{BoxFuture, sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
+use openraft::async_runtime::WatchReceiver;
 use tokio::sync::mpsc;
 
 use crate::admission::{Entering, room_left};
@@ -77,29 +78,25 @@ impl Replica {
         &self,
         request: peer::AppendRequest,
     ) -> BoxFuture<'_, Result<peer::AppendResponse>> {
-        Box::pin(self.handle_heartbeat_unboxed(request))
-    }
-
-    async fn handle_heartbeat_unboxed(
-        &self,
-        request: peer::AppendRequest,
-    ) -> Result<peer::AppendResponse> {
-        self.inner.check_ready()?;
-        let clock_ms = request.clock_ms;
-        let request = convert::append_from_wire(request)?;
-        self.inner.heard_from(&request.vote, clock_ms);
-        let inner = &self.inner;
-        let appended = runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
-        Ok(match appended.await {
-            Ok(response) => append_response(response),
-            Err(error) => convert::append_fatal_to_wire(error.to_string()),
+        Box::pin(async move {
+            self.inner.check_ready()?;
+            let clock_ms = request.clock_ms;
+            let request = convert::append_from_wire(request)?;
+            self.inner.heard_from(&request.vote, clock_ms);
+            let inner = &self.inner;
+            let appended =
+                runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
+            Ok(match appended.await {
+                Ok(result) => convert::append_result_to_wire(&result),
+                Err(error) => convert::append_fatal_to_wire(error.to_string()),
+            })
         })
     }
 
     /// Serves a request for a vote or pre-vote.
     ///
     /// Refused during the boot delay, because this replica has forgotten the leases it granted. A
-    /// leadership transfer is exempt, since the leader itself has given up its lease.
+    /// transfer from the leader that it follows is exempt, since that leader has given up its lease.
     ///
     /// # Errors
     /// [`Error::Malformed`]; [`Error::Stopped`] also for the refusal.
@@ -107,39 +104,39 @@ impl Replica {
         &self,
         request: peer::VoteRequest,
     ) -> BoxFuture<'_, Result<peer::VoteResponse>> {
-        Box::pin(self.handle_vote_unboxed(request))
-    }
-
-    async fn handle_vote_unboxed(&self, request: peer::VoteRequest) -> Result<peer::VoteResponse> {
-        let inner = &self.inner;
-        inner.check_ready()?;
-        if !inner.may_campaign() && !request.leadership_transfer {
-            holdfast_env::sometimes!(VOTE_REFUSED_BY_BOOT_DELAY);
-            return Err(Error::Stopped("its vote waits until old leases have run out".into()));
-        }
-        let is_kept = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
-        if is_kept && !request.leadership_transfer {
-            return Err(Error::Stopped("the leader sleeps, and is there".into()));
-        }
-        let vote = convert::vote_request_from_wire(&request)?;
-        if request.pre_vote && defect!(PRE_VOTE_STUB) {
-            let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
-            return Ok(convert::vote_response_to_wire(&granted, None));
-        }
-        let promise = Promise::vote(&vote.vote, request.leadership_transfer);
-        let context = inner.context.clone();
-        let response = match request.pre_vote {
-            true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
-            false => runtime::scope(context, inner.raft.vote(vote)).await,
-        };
-        let response = response.map_err(|e| Error::Stopped(e.to_string()))?;
-        match (response.vote_granted, request.pre_vote) {
-            (true, true) => {}
-            (true, false) => promises::report(inner.group, promise),
-            (false, true) => holdfast_env::sometimes!(PRE_VOTE_REFUSED),
-            (false, false) => holdfast_env::sometimes!(VOTE_REFUSED),
-        }
-        Ok(convert::vote_response_to_wire(&response, inner.leadership.known()))
+        Box::pin(async move {
+            let inner = &self.inner;
+            inner.check_ready()?;
+            let own = inner.raft.server_metrics().borrow_watched().vote;
+            let vote = convert::vote_request_from_wire(&request, own)?;
+            let is_transfer = vote.leadership_transfer_from == Some(own);
+            if !inner.may_campaign() && !is_transfer {
+                holdfast_env::sometimes!(VOTE_REFUSED_BY_BOOT_DELAY);
+                return Err(Error::Stopped("its vote waits until old leases have run out".into()));
+            }
+            let is_kept = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
+            if is_kept && !is_transfer {
+                return Err(Error::Stopped("the leader sleeps, and is there".into()));
+            }
+            if request.pre_vote && defect!(PRE_VOTE_STUB) {
+                let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
+                return Ok(convert::vote_response_to_wire(&granted, None));
+            }
+            let promise = Promise::vote(&vote.vote, request.leadership_transfer);
+            let context = inner.context.clone();
+            let response = match request.pre_vote {
+                true => runtime::scope(context, inner.raft.pre_vote(vote)).await,
+                false => runtime::scope(context, inner.raft.vote(vote)).await,
+            };
+            let response = response.map_err(|e| Error::Stopped(e.to_string()))?;
+            match (response.vote_granted, request.pre_vote) {
+                (true, true) => {}
+                (true, false) => promises::report(inner.group, promise),
+                (false, true) => holdfast_env::sometimes!(PRE_VOTE_REFUSED),
+                (false, false) => holdfast_env::sometimes!(VOTE_REFUSED),
+            }
+            Ok(convert::vote_response_to_wire(&response, inner.leadership.known()))
+        })
     }
 
     /// Serves the notice of a leadership transfer.
@@ -150,22 +147,17 @@ impl Replica {
         &self,
         request: peer::TransferLeader,
     ) -> BoxFuture<'_, Result<peer::TransferResponse>> {
-        Box::pin(self.handle_transfer_unboxed(request))
-    }
-
-    async fn handle_transfer_unboxed(
-        &self,
-        request: peer::TransferLeader,
-    ) -> Result<peer::TransferResponse> {
-        let inner = &self.inner;
-        inner.check_ready()?;
-        let request = convert::transfer_from_wire(&request)?;
-        let handled = inner.raft.handle_transfer_leader(request);
-        let handled = runtime::scope(inner.context.clone(), handled).await;
-        match handled.map_err(|fatal: Fatal| Error::Stopped(fatal.to_string()))? {
-            Ok(()) => Ok(peer::TransferResponse {}),
-            Err(error) => Err(Error::Stopped(error.to_string())),
-        }
+        Box::pin(async move {
+            let inner = &self.inner;
+            inner.check_ready()?;
+            let request = convert::transfer_from_wire(&request)?;
+            let handled = inner.raft.handle_transfer_leader(request);
+            let handled = runtime::scope(inner.context.clone(), handled).await;
+            match handled.map_err(|fatal: Fatal| Error::Stopped(fatal.to_string()))? {
+                Ok(()) => Ok(peer::TransferResponse {}),
+                Err(error) => Err(Error::Stopped(error.to_string())),
+            }
+        })
     }
 
     /// Serves the request of replica `from` for a read index: from a round that starts now,
@@ -175,28 +167,27 @@ impl Replica {
     /// Only members get one. A replica that was removed does not receive the log, so it would wait
     /// for the index forever.
     pub fn handle_read_index(&self, from: ReplicaId) -> BoxFuture<'_, peer::ReadIndexResponse> {
-        Box::pin(self.handle_read_index_unboxed(from))
-    }
-
-    async fn handle_read_index_unboxed(&self, from: ReplicaId) -> peer::ReadIndexResponse {
-        let inner = &self.inner;
-        let leads = inner.leadership.is_leader() && inner.health.is_good();
-        let found = match leads {
-            true if !inner.is_member(from) => Ok(Err(ReadError::NotMember)),
-            true => timeout(READ_INDEX_MAX, inner.rounds.join()).await,
-            false => Ok(Err(ReadError::NotLeader { leader: inner.leadership.leader() })),
-        };
-        let found = found.unwrap_or_else(|_| Err(ReadError::NoQuorum("round timed out".into())));
-        let clock_ms = inner.reader.point().clock_ms;
-        let leader_replica = inner.options.replica.0;
-        let (log_id, error) = match found {
-            Ok(found) => {
-                let leader = found.leader.0;
-                (Some(peer::LogId { term: found.term, leader, index: found.index }), None)
-            }
-            Err(error) => (None, Some(read_error_info(&error))),
-        };
-        peer::ReadIndexResponse { log_id, error, clock_ms, leader_replica }
+        Box::pin(async move {
+            let inner = &self.inner;
+            let leads = inner.leadership.is_leader() && inner.health.is_good();
+            let found = match leads {
+                true if !inner.is_member(from) => Ok(Err(ReadError::NotMember)),
+                true => timeout(READ_INDEX_MAX, inner.rounds.join()).await,
+                false => Ok(Err(ReadError::NotLeader { leader: inner.leadership.leader() })),
+            };
+            let found =
+                found.unwrap_or_else(|_| Err(ReadError::NoQuorum("round timed out".into())));
+            let clock_ms = inner.reader.point().clock_ms;
+            let leader_replica = inner.options.replica.0;
+            let (log_id, error) = match found {
+                Ok(found) => {
+                    let leader = found.leader.0;
+                    (Some(peer::LogId { term: found.term, leader, index: found.index }), None)
+                }
+                Err(error) => (None, Some(read_error_info(&error))),
+            };
+            peer::ReadIndexResponse { log_id, error, clock_ms, leader_replica }
+        })
     }
 
     /// Returns the parts of a snapshot that have already arrived here, so that its sender can leave
@@ -208,19 +199,14 @@ impl Replica {
         &'a self,
         header: &'a peer::SnapshotHeader,
     ) -> BoxFuture<'a, Result<peer::SnapshotOffer>> {
-        Box::pin(self.offer_snapshot_unboxed(header))
-    }
-
-    async fn offer_snapshot_unboxed(
-        &self,
-        header: &peer::SnapshotHeader,
-    ) -> Result<peer::SnapshotOffer> {
-        let incoming = self.incoming(header)?;
-        let area = self.inner.staging.clone();
-        let pool = area.pool().clone();
-        let offered = pool.run_if_room(move || area.offer(&incoming.manifest)).await;
-        let files = offered.map_err(|e| Error::Stopped(e.to_string()))??;
-        Ok(peer::SnapshotOffer { files })
+        Box::pin(async move {
+            let incoming = self.incoming(header)?;
+            let area = self.inner.staging.clone();
+            let pool = area.pool().clone();
+            let offered = pool.run_if_room(move || area.offer(&incoming.manifest)).await;
+            let files = offered.map_err(|e| Error::Stopped(e.to_string()))??;
+            Ok(peer::SnapshotOffer { files })
+        })
     }
 
     /// Begins to receive the parts of a snapshot that `offer_snapshot` did not report.
@@ -232,27 +218,22 @@ impl Replica {
         &'a self,
         header: &'a peer::SnapshotHeader,
     ) -> BoxFuture<'a, Result<SnapshotReceiver>> {
-        Box::pin(self.begin_snapshot_unboxed(header))
-    }
-
-    async fn begin_snapshot_unboxed(
-        &self,
-        header: &peer::SnapshotHeader,
-    ) -> Result<SnapshotReceiver> {
-        let inner = self.inner.clone();
-        let incoming = self.incoming(header)?;
-        let area = inner.staging.clone();
-        let number = inner.entropy.u64();
-        let manifest = incoming.manifest.clone();
-        let total_bytes = incoming.total_bytes;
-        let pool = area.pool().clone();
-        let begin = move || -> Result<_> {
-            let turn = area.begin(&manifest, total_bytes, number)?;
-            Ok((turn, area.attend(turn)))
-        };
-        let begun = pool.run(begin).await;
-        let (turn, presence) = begun.map_err(|e| Error::Stopped(e.to_string()))??;
-        Ok(SnapshotReceiver { inner, incoming, turn, _presence: presence })
+        Box::pin(async move {
+            let inner = self.inner.clone();
+            let incoming = self.incoming(header)?;
+            let area = inner.staging.clone();
+            let number = inner.entropy.u64();
+            let manifest = incoming.manifest.clone();
+            let total_bytes = incoming.total_bytes;
+            let pool = area.pool().clone();
+            let begin = move || -> Result<_> {
+                let turn = area.begin(&manifest, total_bytes, number)?;
+                Ok((turn, area.attend(turn)))
+            };
+            let begun = pool.run(begin).await;
+            let (turn, presence) = begun.map_err(|e| Error::Stopped(e.to_string()))??;
+            Ok(SnapshotReceiver { inner, incoming, turn, _presence: presence })
+        })
     }
 
     /// Checks and decodes the header of a snapshot for this replica.
@@ -299,22 +280,6 @@ fn requests_of(
     })
 }
 
-fn append_response(
-    response: openraft::raft::AppendEntriesResponse<crate::raft::types::TypeConfig>,
-) -> peer::AppendResponse {
-    use openraft::raft::AppendEntriesResponse as Response;
-    use peer::append_response::Kind;
-    let (kind, log_id, vote) = match response {
-        Response::Success => (Kind::Matched, None, None),
-        Response::PartialSuccess(matched) => {
-            (Kind::Matched, matched.as_ref().map(convert::log_id_to_wire), None)
-        }
-        Response::Conflict => (Kind::Conflict, Some(peer::LogId::default()), None),
-        Response::HigherVote(vote) => (Kind::HigherVote, None, Some(convert::vote_to_wire(&vote))),
-    };
-    peer::AppendResponse { kind: kind.into(), log_id, vote, ..Default::default() }
-}
-
 fn read_error_info(error: &ReadError) -> ErrorInfo {
     let code = match error {
         ReadError::NotLeader { .. } => ErrorCode::NotLeader,
@@ -355,26 +320,24 @@ impl SnapshotReceiver {
     /// # Errors
     /// [`Error::Malformed`] if chunks are missing, [`Error::Engine`], [`Error::Stopped`].
     pub fn finish(self) -> BoxFuture<'static, Result<peer::SnapshotResult>> {
-        Box::pin(self.finish_unboxed())
-    }
-
-    async fn finish_unboxed(self) -> Result<peer::SnapshotResult> {
-        let Self { inner, incoming, turn, _presence } = self;
-        let checked = inner.staging.finish_in_steps(turn).await;
-        let checked = checked.inspect_err(|error| inner.log_staging(error))?;
-        inner.heard();
-        if !fits_log(&inner, &incoming) {
-            return Err(Error::Malformed("snapshot contradicts what is committed here"));
-        }
-        let (staged, received_bytes) = checked.take()?;
-        let payload = snapshot::SnapshotPayload::Staged(staged);
-        let content = Snapshot { meta: incoming.meta, snapshot: payload };
-        let installing = inner.raft.install_full_snapshot(incoming.vote, content);
-        let installed = runtime::scope(inner.context.clone(), installing).await;
-        let response = installed.map_err(|fatal: Fatal| Error::Stopped(fatal.to_string()))?;
-        Ok(peer::SnapshotResult {
-            vote: Some(convert::vote_to_wire(&response.vote)),
-            received_bytes,
+        Box::pin(async move {
+            let Self { inner, incoming, turn, _presence } = self;
+            let checked = inner.staging.finish_in_steps(turn).await;
+            let checked = checked.inspect_err(|error| inner.log_staging(error))?;
+            inner.heard();
+            if !fits_log(&inner, &incoming) {
+                return Err(Error::Malformed("snapshot contradicts what is committed here"));
+            }
+            let (staged, received_bytes) = checked.take()?;
+            let payload = snapshot::SnapshotPayload::Staged(staged);
+            let content = Snapshot { meta: incoming.meta, snapshot: payload };
+            let installing = inner.raft.install_full_snapshot(incoming.vote, content);
+            let installed = runtime::scope(inner.context.clone(), installing).await;
+            let response = installed.map_err(|fatal: Fatal| Error::Stopped(fatal.to_string()))?;
+            Ok(peer::SnapshotResult {
+                vote: Some(convert::vote_to_wire(&response.vote)),
+                received_bytes,
+            })
         })
     }
 
@@ -387,7 +350,6 @@ impl SnapshotReceiver {
 /// Whether a leader that follows the protocol can have sent this snapshot; otherwise
 /// openraft would panic.
 fn fits_log(inner: &Inner, incoming: &Incoming) -> bool {
-    use openraft::async_runtime::WatchReceiver;
     let committed = inner.raft.data_metrics().borrow_watched().local_committed;
     match (committed, incoming.meta.last_log_id) {
         (Some(committed), Some(last)) => last <= committed || last.index > committed.index,

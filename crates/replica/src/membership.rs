@@ -9,6 +9,7 @@ use holdfast_model::{NodeId, ReplicaId};
 use holdfast_runtime::{BoxFuture, sleep, timeout};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
+use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Precondition};
 
 use crate::error::{Error, Result};
@@ -158,25 +159,25 @@ impl Replica {
         voters: BTreeSet<ReplicaId>,
         planned_on: LogPosition,
     ) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change_voters_unboxed(voters, planned_on))
-    }
-
-    async fn change_voters_unboxed(
-        &self,
-        voters: BTreeSet<ReplicaId>,
-        planned_on: LogPosition,
-    ) -> Result<()> {
-        let membership = self.planned(planned_on)?;
-        let [before] = membership.voters.as_slice() else { return Err(refused(UNFINISHED)) };
-        let is_exchange = before.is_disjoint(&voters);
-        if !is_exchange {
-            self.check_stays(&voters)?;
-        }
-        self.check_newcomers(voters.difference(before).copied().collect()).await?;
-        match is_exchange {
-            true => self.begin_joint(membership, voters, planned_on).await,
-            false => self.change(ChangeMembers::ReplaceAllVoters(voters), planned_on).await,
-        }
+        Box::pin(async move {
+            let membership = self.planned(planned_on)?;
+            let [before] = membership.voters.as_slice() else { return Err(refused(UNFINISHED)) };
+            let is_exchange = before.is_disjoint(&voters);
+            if !is_exchange {
+                self.check_stays(&voters)?;
+            }
+            self.check_newcomers(voters.difference(before).copied().collect()).await?;
+            // openraft would skip the joint membership where the quorums of both sets intersect, but
+            // placement and the leaders of earlier releases take the same steps for every change.
+            let mut position = planned_on;
+            if *before != voters {
+                position = self.begin_joint(membership, voters.clone(), planned_on).await?;
+            }
+            match is_exchange {
+                true => Ok(()),
+                false => self.change(ChangeMembers::ReplaceAllVoters(voters), position).await,
+            }
+        })
     }
 
     /// Finishes a change of voters that was begun: the new ones remain, all others are removed.
@@ -185,16 +186,14 @@ impl Replica {
     /// As [`Replica::add_learners`]; [`Error::Membership`] also if no change is under way, or if
     /// this replica leaves with it: hand leadership to one of the new voters.
     pub fn finish_joint(&self, planned_on: LogPosition) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.finish_joint_unboxed(planned_on))
-    }
-
-    async fn finish_joint_unboxed(&self, planned_on: LogPosition) -> Result<()> {
-        let membership = self.planned(planned_on)?;
-        let [_, .., voters] = membership.voters.as_slice() else {
-            return Err(refused("no change of voters is under way"));
-        };
-        self.check_stays(voters)?;
-        self.change(ChangeMembers::ReplaceAllVoters(voters.clone()), planned_on).await
+        Box::pin(async move {
+            let membership = self.planned(planned_on)?;
+            let [_, .., voters] = membership.voters.as_slice() else {
+                return Err(refused("no change of voters is under way"));
+            };
+            self.check_stays(voters)?;
+            self.change(ChangeMembers::ReplaceAllVoters(voters.clone()), planned_on).await
+        })
     }
 
     /// Returns the membership that a change was planned on, if it is still the last one.
@@ -219,14 +218,13 @@ impl Replica {
         }
     }
 
-    /// Adds `voters` as a second set, and leaves it to one of them to remove the first. openraft's
-    /// own change would do both from here.
+    /// Adds `voters` as a second set. Returns the position of that entry once it is applied here.
     async fn begin_joint(
         &self,
         membership: MembershipInfo,
         voters: BTreeSet<ReplicaId>,
         planned_on: LogPosition,
-    ) -> Result<()> {
+    ) -> Result<LogPosition> {
         let members = membership.members.into_iter();
         let nodes: BTreeMap<_, _> = members.map(|(id, node)| (id, RaftNode(node))).collect();
         let sets = membership.voters.into_iter().chain([voters]).collect();
@@ -242,20 +240,20 @@ impl Replica {
         planned_on: LogPosition,
     ) -> Result<()> {
         let raft = &self.inner.raft;
-        self.settled(raft.change_membership_if(change, false, [unchanged(planned_on)])).await
+        let changing = raft.change_membership_if(change, false, [unchanged(planned_on)]);
+        self.settled(changing).await.map(drop)
     }
 
-    /// Waits until a change is made or refused, but not forever.
-    async fn settled<T>(
-        &self,
-        changing: impl Future<Output = std::result::Result<T, ChangeError>>,
-    ) -> Result<()> {
+    /// Waits until a change is made or refused, but not forever. Returns the position of its entry.
+    async fn settled(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
         let changing = async {
             self.inner.sleep.rouse().await;
             changing.await
         };
         let changing = runtime::scope(self.inner.context.clone(), changing);
-        settle(timeout(CHANGE_MAX, changing).await.map(|result| result.map(drop)))
+        settle(
+            timeout(CHANGE_MAX, changing).await.map_err(|_| Error::Timeout("membership change"))?,
+        )
     }
 
     /// Refuses newcomers for which the new quorum could have to wait: they must be close behind
@@ -318,9 +316,7 @@ pub(crate) async fn initialize(inner: &Inner, voters: BTreeMap<ReplicaId, NodeId
     match runtime::scope(inner.context.clone(), initializing).await {
         // The group was founded before, so there is nothing left to do.
         Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-        Err(RaftError::APIError(error @ InitializeError::NotInMembers(_))) => {
-            Err(Error::Membership(error.to_string()))
-        }
+        Err(RaftError::APIError(error)) => Err(Error::Membership(error.to_string())),
         Err(RaftError::Fatal(fatal)) => Err(Error::Stopped(fatal.to_string())),
     }
 }
@@ -336,19 +332,17 @@ fn unchanged(planned_on: LogPosition) -> Precondition<TypeConfig> {
 }
 
 type ChangeError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
-type Changed = std::result::Result<std::result::Result<(), ChangeError>, holdfast_runtime::Elapsed>;
+type Changed = std::result::Result<ClientWriteResponse<TypeConfig>, ChangeError>;
 
-fn settle(changed: Changed) -> Result<()> {
-    match changed {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-            Err(Error::NotLeader { leader: crate::proposer::leader_of(&forward) })
+fn settle(changed: Changed) -> Result<LogPosition> {
+    changed.map(|response| codec::to_kv(&response.log_id)).map_err(|error| match error {
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            Error::NotLeader { leader: crate::proposer::leader_of(&forward) }
         }
-        Ok(Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)))) => {
-            Err(Error::Timeout("leadership was lost while the change was under way"))
+        RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
+            Error::Timeout("leadership was lost while the change was under way")
         }
-        Ok(Err(RaftError::APIError(error))) => Err(Error::Membership(error.to_string())),
-        Ok(Err(RaftError::Fatal(fatal))) => Err(Error::Stopped(fatal.to_string())),
-        Err(_) => Err(Error::Timeout("membership change")),
-    }
+        RaftError::APIError(error) => Error::Membership(error.to_string()),
+        RaftError::Fatal(fatal) => Error::Stopped(fatal.to_string()),
+    })
 }

@@ -31,9 +31,8 @@ pub const BYTES_WORTH: usize = 64 << 10;
 pub const PROPOSALS_WAITING_MAX: usize = 4_096;
 /// Reads that may wait for a round, per range.
 pub const READS_WAITING_MAX: usize = 16_384;
-/// Messages from openraft's own tasks that may wait for its core. The core also sends to itself
-/// through this queue and would wait forever if it were full, so it must never fill up, not even
-/// while the core waits for a disk for hours. Only queued messages use memory.
+/// Messages from openraft's own tasks that may wait for its core, which may wait for a disk for
+/// hours. Only queued messages use memory.
 const NOTIFICATIONS_MAX: u64 = 1 << 20;
 /// Time beyond the longest election timeout for which a restarted voter withholds its
 /// vote, percent.
@@ -201,8 +200,8 @@ impl ReplicaOptions {
             max_in_snapshot_log_to_keep: u64::MAX / 2,
             purge_batch_size: 1,
             api_channel_size: Some(4_096),
-            api_batch_capacity: 1_024,
-            api_batch_linger_ms: 0,
+            api_batch_capacity: Some(1_024),
+            api_batch_linger_ms: Some(0),
             notification_channel_size: Some(NOTIFICATIONS_MAX),
             state_machine_channel_size: Some(256),
             install_snapshot_timeout: 600_000,

@@ -95,7 +95,27 @@ impl Replica {
         &'a self,
         request: &'a ReadRequest,
     ) -> BoxFuture<'a, Result<ReadView, ReadError>> {
-        Box::pin(self.read_unboxed(request))
+        Box::pin(async move {
+            self.inner.check_health_of_read()?;
+            let (term, staleness) = match request.level {
+                ReadLevel::Linearizable => {
+                    let found = self.by_round(&self.inner.rounds, false, request).await?;
+                    (Term(found.term), None)
+                }
+                ReadLevel::Lease => {
+                    let found = self.by_lease(request).await?;
+                    (Term(found.term), None)
+                }
+                ReadLevel::Follower => {
+                    let bound = self.within_staleness(request).await?;
+                    (self.inner.leadership.info().term, Some(bound))
+                }
+            };
+            let point = self.reach(request).await?;
+            self.inner.check_health_of_read()?;
+            let epoch = RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));
+            Ok(ReadView { reader: self.inner.reader.clone(), point, staleness, term, epoch })
+        })
     }
 
     /// Returns the current range time, milliseconds, as far as this replica knows.
@@ -105,28 +125,6 @@ impl Replica {
     /// depend on it. Cost: one short lock.
     pub fn range_time_ms(&self) -> u64 {
         self.inner.leadership.now_ms()
-    }
-
-    async fn read_unboxed(&self, request: &ReadRequest) -> Result<ReadView, ReadError> {
-        self.inner.check_health_of_read()?;
-        let (term, staleness) = match request.level {
-            ReadLevel::Linearizable => {
-                let found = self.by_round(&self.inner.rounds, false, request).await?;
-                (Term(found.term), None)
-            }
-            ReadLevel::Lease => {
-                let found = self.by_lease(request).await?;
-                (Term(found.term), None)
-            }
-            ReadLevel::Follower => {
-                let bound = self.within_staleness(request).await?;
-                (self.inner.leadership.info().term, Some(bound))
-            }
-        };
-        let point = self.reach(request).await?;
-        self.inner.check_health_of_read()?;
-        let epoch = RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));
-        Ok(ReadView { reader: self.inner.reader.clone(), point, staleness, term, epoch })
     }
 
     /// Joins a lease round on the leader. Only the leader has a lease: on a follower, or if

@@ -133,38 +133,32 @@ impl Replica {
         leases: Vec<LeaseId>,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Renewed, ProposeError>> {
-        Box::pin(self.renew_unboxed(leases, deadline))
-    }
-
-    async fn renew_unboxed(
-        &self,
-        leases: Vec<LeaseId>,
-        deadline: Deadline,
-    ) -> Result<Renewed, ProposeError> {
-        let inner = &self.inner;
-        if !inner.health.is_good() {
-            return Err(ProposeError::Stopped);
-        }
-        if !inner.leadership.is_leader() {
-            return Err(ProposeError::NotLeader { leader: inner.leadership.leader() });
-        }
-        if let Some(fresh) = inner.renewed_lately(&leases, deadline).await {
-            return Ok(fresh);
-        }
-        let (answer, renewed) = oneshot::channel();
-        let renewing = Renewing { leases, answer: Some(answer) };
-        inner.renewals.waiting.try_send(Box::new(renewing)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
-                budget: "waiting renewals of the range",
-                retry_after: COLLECT,
-            },
-            mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
-        })?;
-        match deadline.limit(renewed).await {
-            Ok(Ok(renewed)) => renewed,
-            Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
-            Err(_) => Err(ProposeError::Unknown("the deadline passed while it was under way")),
-        }
+        Box::pin(async move {
+            let inner = &self.inner;
+            if !inner.health.is_good() {
+                return Err(ProposeError::Stopped);
+            }
+            if !inner.leadership.is_leader() {
+                return Err(ProposeError::NotLeader { leader: inner.leadership.leader() });
+            }
+            if let Some(fresh) = inner.renewed_lately(&leases, deadline).await {
+                return Ok(fresh);
+            }
+            let (answer, renewed) = oneshot::channel();
+            let renewing = Renewing { leases, answer: Some(answer) };
+            inner.renewals.waiting.try_send(Box::new(renewing)).map_err(|error| match error {
+                mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
+                    budget: "waiting renewals of the range",
+                    retry_after: COLLECT,
+                },
+                mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
+            })?;
+            match deadline.limit(renewed).await {
+                Ok(Ok(renewed)) => renewed,
+                Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
+                Err(_) => Err(ProposeError::Unknown("the deadline passed while it was under way")),
+            }
+        })
     }
 }
 

@@ -39,6 +39,7 @@ use crate::leadership::Role;
 use crate::options::Timings;
 use crate::raft::Group;
 use crate::raft::network::NetworkShared;
+use crate::raft::timers::Timers;
 use crate::replica::{Inner, Replica};
 
 /// Time without reads and entries after which a leader asks whether it may sleep.
@@ -84,6 +85,7 @@ impl Calm {
 /// The sleep of one replica, and the ticks of its openraft.
 pub(crate) struct Sleep {
     raft: Group,
+    pub(crate) timers: Timers,
     network: Arc<NetworkShared>,
     clock: Arc<dyn Clock>,
     timings: Timings,
@@ -94,9 +96,6 @@ pub(crate) struct Sleep {
     is_asleep: AtomicBool,
     /// Whether openraft's lease may have run out because the leader slept.
     has_slept: AtomicBool,
-    /// Whether the ticks are stopped. A lock, since a leader sleeps on its reactor and is tended on
-    /// another: the last change must also be the last that openraft sees.
-    is_parked: Mutex<bool>,
     /// Time of the last read or entry, monotonic nanoseconds.
     busy_at_nanos: AtomicU64,
     /// The latest term of which this leader wanted to hand over. It no longer sends heartbeats
@@ -116,6 +115,7 @@ impl Sleep {
         network.answers.follow(raft);
         Arc::new(Self {
             raft: raft.clone(),
+            timers: Timers::new(raft.clone()),
             network: network.clone(),
             clock: clock.clone(),
             timings: timings.clone(),
@@ -123,7 +123,6 @@ impl Sleep {
             calm: Mutex::default(),
             is_asleep: AtomicBool::new(false),
             has_slept: AtomicBool::new(false),
-            is_parked: Mutex::new(false),
             busy_at_nanos: AtomicU64::new(0),
             left_term: AtomicU64::new(0),
             is_leader_calm: AtomicBool::new(false),
@@ -180,25 +179,9 @@ impl Sleep {
         self.is_asleep.load(Ordering::Acquire)
     }
 
-    /// Stops the ticks.
-    pub(crate) fn park(&self) {
-        let mut is_parked = self.is_parked.lock();
-        if !std::mem::replace(&mut *is_parked, true) {
-            self.raft.runtime_config().tick(false);
-        }
-    }
-
-    /// Resumes the ticks, unless this replica leads and sleeps.
+    /// Resumes the timers, unless this replica leads and sleeps.
     pub(crate) fn unpark(&self) {
-        let mut is_parked = self.is_parked.lock();
-        if !self.is_asleep() && std::mem::replace(&mut *is_parked, false) {
-            self.raft.runtime_config().tick(true);
-        }
-    }
-
-    /// Whether the ticks are stopped.
-    pub(crate) fn is_parked(&self) -> bool {
-        *self.is_parked.lock()
+        self.timers.unpark_unless(|| self.is_asleep());
     }
 
     /// Notes a message of the leader: a shared heartbeat if `is_calm`, or else one of its own.
@@ -275,7 +258,7 @@ impl Sleep {
                 holdfast_env::sometimes!(LEADER_SLEPT);
                 self.has_slept.store(true, Ordering::Release);
             }
-            self.park();
+            self.timers.park();
         } else if self.is_asleep() {
             self.note_busy();
             self.wake(&mut calm);
@@ -300,8 +283,8 @@ impl Sleep {
         Some(Calm { term, index: end, members: members.collect() })
     }
 
-    /// Whether openraft knows that every member within reach holds the whole log. It reads the last
-    /// answers at a tick, so without ticks the members would seem to lack entries.
+    /// Whether openraft knows that every member within reach holds the whole log. Otherwise the
+    /// status of a sleeping range would show members that lack entries.
     fn knows_followers(&self, calm: &Calm) -> bool {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();

@@ -28,8 +28,7 @@ pub struct Status {
     pub last_log: Option<LogIndex>,
     /// The last entry it knows to be committed.
     pub committed: Option<LogPosition>,
-    /// The last entry that openraft knows to be applied. It notes that with the next entry or
-    /// heartbeat; the read point is ahead until then.
+    /// The last entry that openraft knows to be applied. The read point may be ahead for a moment.
     pub applied: Option<LogPosition>,
     /// The index up to which its engine is durable.
     pub durable: LogIndex,
@@ -175,7 +174,7 @@ impl Replica {
             fully_replicated: replication.and(Some(lowest.or(last).unwrap_or(0))).map(LogIndex),
             followers,
             point: inner.reader.point(),
-            parked: inner.sleep.is_parked(),
+            parked: inner.sleep.timers.is_parked(),
             in_flight_bytes: inner.proposer.in_flight_bytes(),
             watch_buffered_bytes: inner.progress.hub.buffered_bytes() as u64,
             membership: MembershipInfo::of(&metrics.membership_config, {

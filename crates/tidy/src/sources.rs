@@ -9,10 +9,9 @@ const SKIPPED: [&str; 4] = [".git", "target", ".cluster", "proptest-regressions"
 /// The file by which cargo marks the folder that it builds into, whatever its name.
 const BUILD_MARK: &str = "CACHEDIR.TAG";
 
-/// Folders that follow other rules: a library that we have changed follows the rules of its
-/// authors, and the files that a test of `wire` generates from `proto/` follow those of the
-/// generator.
-const WRITTEN_ELSEWHERE: [&str; 2] = ["crates/openraft", "crates/wire/src/generated"];
+/// Folders that follow other rules: the files that a test of `wire` generates from `proto/` follow
+/// those of the generator.
+const WRITTEN_ELSEWHERE: [&str; 1] = ["crates/wire/src/generated"];
 
 /// Extensions of text files; files without an extension are read too.
 const TEXT: [&str; 9] = ["rs", "toml", "md", "proto", "yml", "yaml", "sh", "lock", "json"];

@@ -16,36 +16,52 @@ use openraft::async_runtime::WatchReceiver;
 use crate::leadership::Leadership;
 use crate::raft::Group;
 
-/// Returns the time since a quorum last answered openraft.
-type Age = dyn Fn() -> Option<Duration> + Send + Sync;
-
 /// The answers that a leader gets.
 pub(crate) struct Answers {
     clock: Arc<dyn Clock>,
     lease: Duration,
     leadership: Arc<Leadership>,
     /// Unset until openraft is there.
-    of_raft: OnceLock<Box<Age>>,
+    raft: OnceLock<Group>,
     /// Term and sending time of the latest shared heartbeat that a quorum has accepted.
     shared_at: Mutex<Option<(Term, Duration)>>,
 }
 
 impl Answers {
     pub(crate) fn new(clock: Arc<dyn Clock>, lease: Duration, leadership: Arc<Leadership>) -> Self {
-        let (of_raft, shared_at) = (OnceLock::new(), Mutex::default());
-        Self { clock, lease, leadership, of_raft, shared_at }
+        Self { clock, lease, leadership, raft: OnceLock::new(), shared_at: Mutex::default() }
     }
 
     /// Follows the answers that openraft gets from now on.
     pub(crate) fn follow(&self, raft: &Group) {
-        let metrics = raft.data_metrics();
-        let clock = self.clock.clone();
-        let age = move || {
-            let answered = metrics.borrow_watched().last_quorum_acked?;
-            Some(answered.into_inner().elapsed_by(&*clock))
-        };
         // There is one openraft for each replica, so it is never set twice.
-        let _ = self.of_raft.set(Box::new(age));
+        let _ = self.raft.set(raft.clone());
+    }
+
+    /// Returns the time since a quorum last answered openraft.
+    fn raft_ago(&self) -> Option<Duration> {
+        let answered = self.raft.get()?.data_metrics().borrow_watched().last_quorum_acked?;
+        Some(answered.into_inner().elapsed_by(&*self.clock))
+    }
+
+    /// Returns the length of a lease.
+    pub(crate) fn lease(&self) -> Duration {
+        self.lease
+    }
+
+    /// Replaces the heartbeat that became due during the last one, which `took` that long.
+    ///
+    /// openraft counts the lease from when a heartbeat was due, not from when it was sent. If the
+    /// round trip is longer than the heartbeat interval, the lease would lose up to one interval and
+    /// expire between two responses.
+    pub(crate) async fn refresh_next_heartbeat(&self, took: Duration) {
+        let Some(raft) = self.raft.get() else { return };
+        let interval = Duration::from_millis(raft.config().heartbeat_interval);
+        if took >= interval && raft.runtime_config().is_tick_enabled() {
+            // Both fail only if openraft has stopped. The second waits until the first is done.
+            let _ = Box::pin(raft.trigger().heartbeat()).await;
+            let _ = Box::pin(raft.with_raft_state(|_| ())).await;
+        }
     }
 
     /// Returns the monotonic time.
@@ -70,15 +86,13 @@ impl Answers {
 
     /// Returns the time since a quorum last answered anything; `None` if none has.
     pub(crate) fn last_ago(&self) -> Option<Duration> {
-        let of_raft = self.of_raft.get().and_then(|age| age());
-        of_raft.into_iter().chain(self.shared_ago()).min()
+        self.raft_ago().into_iter().chain(self.shared_ago()).min()
     }
 
     /// Whether openraft's lease lasts beyond the answer to a heartbeat that is sent now, if that
     /// takes `next_takes`. Then the answer to an earlier heartbeat can be given up.
     pub(crate) fn can_spare_one(&self, next_takes: Duration) -> bool {
-        let ago = self.of_raft.get().and_then(|age| age());
-        ago.is_some_and(|ago| ago + next_takes < self.lease * 9 / 10)
+        self.raft_ago().is_some_and(|ago| ago + next_takes < self.lease * 9 / 10)
     }
 
     /// Whether a quorum has answered within the lease.

@@ -76,7 +76,9 @@ pub(crate) fn append_result_to_wire(result: &AppendResult) -> peer::AppendRespon
     use peer::append_response::Kind;
     let (kind, log_id, vote) = match result {
         Ok(matched) => (Kind::Matched, matched.as_ref().map(log_id_to_wire), None),
-        Err(AppendError::Conflict(prev)) => (Kind::Conflict, Some(log_id_to_wire(prev)), None),
+        Err(AppendError::Conflict { log_id, .. }) => {
+            (Kind::Conflict, Some(log_id_to_wire(log_id)), None)
+        }
         Err(AppendError::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote_to_wire(vote))),
     };
     peer::AppendResponse { kind: kind.into(), log_id, vote, ..Default::default() }
@@ -96,7 +98,8 @@ pub(crate) fn append_result_from_wire(response: &peer::AppendResponse) -> Result
     Ok(match response.kind() {
         Kind::Matched => Ok(log_id),
         Kind::Conflict => {
-            Err(AppendError::Conflict(log_id.ok_or(Error::Malformed("conflict without a log id"))?))
+            let log_id = log_id.ok_or(Error::Malformed("conflict without a log id"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
         }
         Kind::HigherVote => Err(AppendError::HigherVote(vote_from_wire(response.vote.as_ref())?)),
         Kind::Fatal => return Err(Error::Stopped(response.detail.clone())),
@@ -108,17 +111,27 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest, pre_vote: bool) -> pee
     peer::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote,
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
-pub(crate) fn vote_request_from_wire(request: &peer::VoteRequest) -> Result<VoteRequest> {
-    Ok(VoteRequest {
-        vote: vote_from_wire(request.vote.as_ref())?,
-        last_log_id: request.last_log_id.as_ref().map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
-    })
+/// `own` is the vote of this replica. A candidate of an earlier release does not say which leader
+/// asked it to take over, but that leader led in the term before the candidate's.
+pub(crate) fn vote_request_from_wire(
+    request: &peer::VoteRequest,
+    own: Vote,
+) -> Result<VoteRequest> {
+    let vote = vote_from_wire(request.vote.as_ref())?;
+    let follows_own =
+        own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+    let leadership_transfer_from = match &request.transfer_from {
+        Some(leader) => Some(vote_from_wire(Some(leader))?),
+        None => (request.leadership_transfer && follows_own).then_some(own),
+    };
+    let last_log_id = request.last_log_id.as_ref().map(log_id_from_wire);
+    Ok(VoteRequest { vote, last_log_id, leadership_transfer_from })
 }
 
 /// `known` is the last term whose leader sent its range time, and that time as it is by now.
@@ -212,7 +225,7 @@ mod tests {
         let results: [AppendResult; 4] = [
             Ok(None),
             Ok(Some(id)),
-            Err(AppendError::Conflict(id)),
+            Err(AppendError::Conflict { log_id: id, hint: None }),
             Err(AppendError::HigherVote(vote)),
         ];
         for result in results {
@@ -225,11 +238,26 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_request_keeps_the_mark_of_a_transfer() {
-        let mut request = VoteRequest::new(Vote::new(9, ReplicaId(7)), None);
-        request.leadership_transfer = true;
+    fn vote_request_keeps_the_leader_that_transfers() {
+        let mut request = VoteRequest::new(Vote::new(4, ReplicaId(2)), None);
+        request.leadership_transfer_from = Some(Vote::new_committed(3, ReplicaId(1)));
         let wire = vote_request_to_wire(&request, true);
-        assert!(wire.pre_vote && wire.leadership_transfer);
-        assert_eq!(vote_request_from_wire(&wire).unwrap(), request);
+        assert!(wire.pre_vote && wire.leadership_transfer, "earlier releases need the flag");
+        let own = Vote::new_committed(3, ReplicaId(3));
+        assert_eq!(vote_request_from_wire(&wire, own).unwrap(), request);
+    }
+
+    #[test]
+    fn transfer_flag_alone_stands_for_the_leader_of_the_previous_term() {
+        let vote = Some(vote_to_wire(&Vote::new(4, ReplicaId(2))));
+        let from = |leadership_transfer, own| {
+            let wire = peer::VoteRequest { vote, leadership_transfer, ..Default::default() };
+            vote_request_from_wire(&wire, own).unwrap().leadership_transfer_from
+        };
+        let leader = |term| Vote::new_committed(term, ReplicaId(1));
+        assert_eq!(from(true, leader(3)), Some(leader(3)));
+        assert_eq!(from(false, leader(3)), None);
+        assert_eq!([2, 4].map(|term| from(true, leader(term))), [None; 2]);
+        assert_eq!(from(true, Vote::new(3, ReplicaId(1))), None);
     }
 }

@@ -29,11 +29,11 @@ use crate::capture::Captures;
 use crate::deps::ApplyPools;
 use crate::health::Health;
 use crate::leadership::Leadership;
+use crate::raft::codec;
 use crate::raft::snapshot::SnapshotPayload;
 use crate::raft::types::{
     Applied, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
-use crate::raft::{codec, queue};
 
 /// Entries applied as one engine batch.
 const BATCH_ENTRIES_MAX: usize = 64;
@@ -511,10 +511,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 holdfast_runtime::yield_now().await;
             }
         }
-        self.apply_batch(&mut batch).await?;
-        // The callers have their answers; openraft's core only notes what is applied.
-        queue::let_wait(1);
-        Ok(())
+        self.apply_batch(&mut batch).await
     }
 
     /// Without `force`, the snapshot is the state that is durable now. With it, the engine is

@@ -20,6 +20,7 @@ pub(crate) mod staging;
 #[cfg(test)]
 mod suite;
 pub(crate) mod tail;
+pub(crate) mod timers;
 pub(crate) mod transfers;
 pub(crate) mod types;
 pub(crate) mod values;

@@ -17,7 +17,7 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::Engine;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Term};
-use holdfast_runtime::sleep;
+use holdfast_runtime::{Stop, sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
@@ -28,7 +28,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 use tokio::sync::Notify;
 
 use crate::health::Health;
-use crate::leadership::Leadership;
+use crate::leadership::{Leadership, Role};
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
 use crate::promises::{self, Promise};
 use crate::raft::answers::Answers;
@@ -81,6 +81,8 @@ pub(crate) struct NetworkShared {
     pub(crate) time: LeaderClock,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) answers: Answers,
+    /// Signals that the replica stops.
+    pub(crate) stop: Stop,
 }
 
 impl NetworkShared {
@@ -100,6 +102,20 @@ impl NetworkShared {
                 || matched + 1 >= journal.retained_from(group)
                 || shared.restored.contains(follower)
         })
+    }
+
+    /// Completes when the sessions of `term` are of no more use. openraft reads a session that it
+    /// has closed to its end, which takes minutes if the follower does not respond.
+    fn obsolete(&self, term: Term) -> impl Future<Output = ()> + use<> {
+        let stop = self.stop.clone();
+        let mut leaders = self.leadership.watch();
+        async move {
+            tokio::select! {
+                biased;
+                () = stop.wanted() => {}
+                _ = leaders.wait_for(|info| info.term > term || info.role == Role::Stopped) => {}
+            }
+        }
     }
 
     /// The last index that could be purged if no follower had a claim.
@@ -283,10 +299,11 @@ impl NetStreamAppend<TypeConfig> for Network {
                 let opened = self.shared.peers.open_session(&self.address);
                 let session = opened.map_err(|e| self.failed(&e, action, idle_max))?;
                 let to = self.address;
+                let obsolete = self.shared.obsolete(Term(request.vote.leader_id.term));
                 let shared = &self.shared;
                 let shared = (shared.tail.clone(), shared.time.clone(), shared.claim(to.to));
                 let session = SessionStream::new(to, request, input, session, idle_max, shared);
-                let answers: BoxStream<'s, _> = Box::pin(session);
+                let answers: BoxStream<'s, _> = Box::pin(session.take_until(obsolete));
                 return Ok(answers);
             }
             if !self.shared.answers.may_speak(self.known_at) {
@@ -320,7 +337,11 @@ impl Network {
         // Listens before it looks at the rounds, so that it misses none.
         let probed = shared.probed.notified();
         let urgent = shared.rounds.load(Ordering::Acquire) > 0;
-        let mut answer = shared.peers.heartbeat(&self.address, request, urgent);
+        // openraft sends a member one heartbeat at a time, and waits for the response without a limit.
+        let sent =
+            timeout(shared.answers.lease(), shared.peers.heartbeat(&self.address, request, urgent));
+        let mut answer =
+            std::pin::pin!(sent.map(|answer| answer.unwrap_or(Err(PeerError::Timeout))));
         let answered = tokio::select! {
             biased;
             answered = &mut answer => answered,
@@ -335,6 +356,7 @@ impl Network {
         };
         if answered.is_ok() {
             self.answer_took = shared.answers.now().saturating_sub(began);
+            shared.answers.refresh_next_heartbeat(self.answer_took).await;
         }
         Some(answered)
     }
@@ -347,7 +369,7 @@ impl Network {
     ) -> Result<VoteResponse, RpcError> {
         let ttl = option.hard_ttl();
         if !pre_vote {
-            let promise = Promise::vote(&request.vote, request.leadership_transfer);
+            let promise = Promise::vote(&request.vote, request.leadership_transfer_from.is_some());
             promises::report(self.shared.group(), promise);
         }
         let request = convert::vote_request_to_wire(&request, pre_vote);

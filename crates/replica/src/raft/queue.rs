@@ -1,23 +1,13 @@
 //! The queues between openraft's tasks.
 //!
-//! They do what tokio's do, but take room only for what is in them, and a message can wait for the
-//! next one: it is queued and wakes no task. openraft's core gets a message when the entries of a
-//! leader are applied, and when the last follower has them too. It only notes that, but each
-//! message would cost a turn of the core, as much as one that commits something. Such news is read
-//! with the next entry, heartbeat or tick.
-//!
-//! Invariant: messages are received in the order in which they were queued, whether they can wait
-//! or not.
+//! They do what tokio's do, but use memory only for the messages that are in them.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use holdfast_env::lock::Mutex;
-use holdfast_runtime::BoxFuture;
 use openraft::OptionalSend;
 use openraft::async_runtime::{
     Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError,
@@ -25,48 +15,6 @@ use openraft::async_runtime::{
 
 /// Messages for which an empty queue keeps room.
 const KEPT_MAX: usize = 64;
-
-thread_local! {
-    /// Number of the next messages that can wait; `None` outside of openraft's tasks.
-    static CAN_WAIT: Cell<Option<usize>> = const { Cell::new(None) };
-}
-
-/// Sets how many of the next messages of the current task can wait, if it is one of openraft's.
-/// Once it gives way to other tasks, none can.
-pub(crate) fn let_wait(messages: usize) {
-    CAN_WAIT.set(CAN_WAIT.get().and(Some(messages)));
-}
-
-/// Whether the message that is sent now can wait.
-fn takes_permission() -> bool {
-    let left = CAN_WAIT.get().unwrap_or(0);
-    if left > 0 {
-        let_wait(left - 1);
-    }
-    left > 0
-}
-
-/// A task of openraft, see [`let_wait`].
-pub(crate) struct OpenraftTask<T>(pub(crate) BoxFuture<'static, T>);
-
-impl<T> Future for OpenraftTask<T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        CAN_WAIT.set(Some(0));
-        let _end = TurnEnd;
-        self.0.as_mut().poll(context)
-    }
-}
-
-/// Ends a turn when it is dropped, even after a panic.
-struct TurnEnd;
-
-impl Drop for TurnEnd {
-    fn drop(&mut self) {
-        CAN_WAIT.set(None);
-    }
-}
 
 /// The kind of queue that openraft uses.
 pub struct Queues;
@@ -136,10 +84,6 @@ impl<T> Queue<T> {
             if !state.blocked.iter().any(|task| task.will_wake(context.waker())) {
                 state.blocked.push(context.waker().clone());
             }
-            // All that is queued may be able to wait, but not the task that needs room.
-            let receiver = state.receiver.take();
-            drop(state);
-            receiver.into_iter().for_each(Waker::wake);
             return Poll::Pending;
         }
         let Some(message) = message.take() else { return Poll::Ready(Ok(())) };
@@ -147,7 +91,7 @@ impl<T> Queue<T> {
             return Poll::Ready(Err(SendError(message)));
         }
         state.messages.push_back(message);
-        let receiver = if takes_permission() { None } else { state.receiver.take() };
+        let receiver = state.receiver.take();
         drop(state);
         receiver.into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(()))
@@ -260,12 +204,6 @@ impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
     }
 }
 
-/// Returns how many of the next messages can wait.
-#[cfg(test)]
-pub(crate) fn permissions() -> usize {
-    CAN_WAIT.get().unwrap_or(0)
-}
-
 /// Counts the times it was woken.
 #[cfg(test)]
 #[derive(Default)]
@@ -280,8 +218,6 @@ impl std::task::Wake for Woken {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use futures_util::FutureExt;
     use openraft::testing::runtime::Suite;
 
@@ -301,51 +237,6 @@ mod tests {
         Suite::<Runtime>::test_mpsc_send().await;
         Suite::<Runtime>::test_mpsc_send_to_closed_channel().await;
         Suite::<Runtime>::test_mpsc_backpressure().await;
-    }
-
-    /// Runs `turn` as a turn of one of openraft's tasks.
-    fn in_turn(turn: impl FnOnce() + Send + 'static) {
-        assert!(OpenraftTask(Box::pin(async { turn() })).now_or_never().is_some());
-    }
-
-    #[test]
-    fn a_message_that_can_wait_is_received_in_its_turn_once_another_wakes_the_receiver() {
-        let (sender, mut receiver) = Queues::channel(8);
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(woken.clone());
-        assert!(receiver.0.poll_receive(&mut Context::from_waker(&waker)).is_pending());
-        in_turn(move || {
-            let_wait(1);
-            send(&sender, 1);
-            assert_eq!(woken.0.load(Ordering::Relaxed), 0);
-            send(&sender, 2);
-            assert_eq!(woken.0.load(Ordering::Relaxed), 1);
-        });
-        assert_eq!([receiver.try_recv(), receiver.try_recv()], [Ok(1), Ok(2)]);
-    }
-
-    #[test]
-    fn a_full_queue_wakes_its_receiver_even_if_all_its_messages_can_wait() {
-        let (sender, receiver) = Queues::channel(1);
-        let woken = Arc::new(Woken::default());
-        let waker = Waker::from(woken.clone());
-        assert!(receiver.0.poll_receive(&mut Context::from_waker(&waker)).is_pending());
-        in_turn(move || {
-            let_wait(2);
-            send(&sender, 1);
-            assert_eq!(woken.0.load(Ordering::Relaxed), 0);
-            assert!(sender.send(2).now_or_never().is_none());
-            assert_eq!(woken.0.load(Ordering::Relaxed), 1);
-        });
-    }
-
-    #[test]
-    fn messages_can_wait_only_in_the_turn_that_said_so() {
-        let_wait(1);
-        assert_eq!(permissions(), 0, "this is no task of openraft");
-        in_turn(|| let_wait(1));
-        assert_eq!(permissions(), 0);
-        in_turn(|| assert_eq!(permissions(), 0));
     }
 
     #[test]

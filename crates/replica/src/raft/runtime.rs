@@ -10,19 +10,24 @@
 #![allow(clippy::disallowed_methods)] // This is the adapter that the bans point to.
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, Ready, ready};
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use holdfast_env::real::{RealClock, RealEntropy};
 use holdfast_env::{Clock, Entropy};
 use holdfast_runtime::BoxFuture;
 use openraft::AsyncRuntime;
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 
-use crate::raft::queue::{OpenraftTask, Queues};
+use crate::raft::queue::Queues;
 use crate::raft::values::Values;
+
+/// Longest sleep that is skipped. openraft sleeps for a microsecond between two completed writes to
+/// the log, and tokio would round that up to a millisecond of commit latency.
+const SKIPPED_SLEEP_MAX: Duration = Duration::from_micros(5);
 
 /// The clock and the randomness of the node that a task belongs to.
 #[derive(Debug)]
@@ -67,6 +72,14 @@ impl openraft::Instant for Instant {
         // Only a replica's tasks can have a simulated clock.
         let now = CONTEXT.try_with(|context| context.clock.monotonic());
         Self(nanos(now.unwrap_or_else(|_| RealClock.monotonic())))
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_add(i64::try_from(duration.as_nanos()).ok()?).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.checked_sub(i64::try_from(duration.as_nanos()).ok()?).map(Self)
     }
 }
 
@@ -141,7 +154,7 @@ pub struct Runtime(TokioRuntime);
 impl AsyncRuntime for Runtime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: Send + 'static> = tokio::task::JoinHandle<T>;
-    type Sleep = tokio::time::Sleep;
+    type Sleep = Either<Ready<()>, tokio::time::Sleep>;
     type Instant = Instant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + Send> = tokio::time::Timeout<T>;
@@ -161,15 +174,18 @@ impl AsyncRuntime for Runtime {
             Ok(context) => Box::pin(CONTEXT.scope(context, future)),
             Err(_) => Box::pin(future),
         };
-        tokio::spawn(OpenraftTask(future))
+        tokio::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        tokio::time::sleep(duration)
+        match duration <= SKIPPED_SLEEP_MAX {
+            true => Either::Left(ready(())),
+            false => Either::Right(tokio::time::sleep(duration)),
+        }
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {
-        tokio::time::sleep(deadline - <Instant as openraft::Instant>::now())
+        Self::sleep(deadline - <Instant as openraft::Instant>::now())
     }
 
     fn timeout<R, F: Future<Output = R> + Send>(
@@ -217,6 +233,13 @@ mod tests {
         assert!(earlier < now);
         assert_eq!(now - earlier, Duration::from_secs(1));
         assert_eq!(earlier - now, Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sleep_of_a_microsecond_does_not_wait_for_the_timer() {
+        use futures_util::FutureExt;
+        assert!(Runtime::sleep(Duration::from_micros(1)).now_or_never().is_some());
+        assert!(Runtime::sleep(Duration::from_millis(1)).now_or_never().is_none());
     }
 
     #[test]

@@ -1,17 +1,7 @@
 //! A replication session: sends openraft's requests and returns the answers in order.
 //!
-//! Two things are taken out of openraft's hands here.
-//! * openraft learns of an answer only if the answer holds for every request it could belong to.
-//!   openraft finds the request of an answer by log id alone and takes the newest one that fits,
-//!   although the answer may be to an older one. The sending time of the newer request would then
-//!   count as confirmed by the follower although nothing sent then has arrived, and leases and read
-//!   rounds would depend on it. So of several requests that end at the same entry, only the answer
-//!   to the last one is passed on.
-//! * openraft is asked for a request only if there may be something worth sending, see
-//!   [`super::tail`].
-//!
-//! Answers of followers that commit nothing do not wake openraft's core, unless they show that a
-//! follower has caught up: those for entries that are committed, or that no other voter has yet.
+//! openraft is asked for a request only if there may be something worth sending, see
+//! [`super::tail`].
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -27,12 +17,11 @@ use openraft::errors::Unreachable;
 use tokio::sync::mpsc;
 use tokio_util::sync::PollSender;
 
-use crate::options::ENTRIES_IN_FLIGHT_MAX;
 use crate::peers::{PeerAddress, PeerError, Session};
+use crate::raft::convert;
 use crate::raft::network::{LeaderClock, rpc_error};
 use crate::raft::tail::{Follow, Tail};
 use crate::raft::types::{AppendEntries, AppendResult, RpcError};
-use crate::raft::{convert, queue};
 
 /// Longest time until a follower learns of a commit, even while entries are under way that cannot
 /// be committed, and if nothing there waits for it. It may apply what was committed a little later.
@@ -43,12 +32,6 @@ const COMMITS_EVERY_MS: u64 = 50;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Checks without an answer after which a follower counts as silent.
 const LOOKS_QUIET: u32 = 3;
-
-/// Messages to openraft's core that an answer leads to: one for the lease and one for the log.
-const MESSAGES_PER_ANSWER: usize = 2;
-/// Entries of which openraft may learn late that a follower has them: those that can be under way.
-/// If it has more, it is a newcomer or comes back, and may become a voter or the leader.
-const NOTED_LATE_MAX: u64 = ENTRIES_IN_FLIGHT_MAX as u64;
 
 /// Decides whether the log after an index may be kept for a follower that has matched that index;
 /// the flag is `true` if the follower does not answer.
@@ -81,8 +64,6 @@ pub(crate) struct SessionStream<S> {
     claim: Claim,
     /// Index that the follower is known to have matched.
     matched: u64,
-    /// Matched index that was last reported to openraft; `None` before the first answer.
-    reported: Option<u64>,
     idle_max: Duration,
     /// Runs while answers are due.
     look: Alarm,
@@ -116,7 +97,6 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
             due: 0,
             claim,
             matched,
-            reported: None,
             idle_max,
             look: Alarm::default(),
             looks: 0,
@@ -184,56 +164,32 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         Poll::Ready(Some(Err(error)))
     }
 
-    /// Returns what openraft learns of an answer; `None` if a later answer covers it.
+    /// Returns what openraft learns of an answer.
     fn answered(
         &mut self,
         answer: Result<peer::AppendResponse, PeerError>,
-    ) -> Option<Poll<Option<Result<AppendResult, RpcError>>>> {
+    ) -> Poll<Option<Result<AppendResult, RpcError>>> {
         let last = self.in_flight.pop_front();
         self.looks = 0;
         let answer = match answer {
-            Ok(answer) => {
-                self.follow.set_can_wait(answer.commit_can_wait);
-                convert::append_result_from_wire(&answer)
-            }
+            Ok(answer) => answer,
             Err(error) => {
                 let action = RPCTypes::AppendEntries;
-                return Some(self.fail(rpc_error(&self.address, &error, action, self.idle_max)));
+                return self.fail(rpc_error(&self.address, &error, action, self.idle_max));
             }
         };
-        if let Ok(Ok(_)) = answer {
+        self.follow.set_can_wait(answer.commit_can_wait);
+        let result = match convert::append_result_from_wire(&answer) {
+            Ok(result) => result,
+            Err(error) => return self.fail(Unreachable::new(&error).into()),
+        };
+        if result.is_ok() {
             self.matched = self.matched.max(last.unwrap_or(0));
             self.follow.set_matched(self.matched);
+            self.follow.answered(self.matched);
         }
-        match answer {
-            Ok(Ok(matched)) if self.is_ambiguous(matched.map_or(0, |id| id.index)) => None,
-            Ok(result) => {
-                if let Ok(Some(matched)) = result {
-                    if self.can_wait(matched.index) {
-                        queue::let_wait(MESSAGES_PER_ANSWER);
-                    }
-                    self.reported = Some(matched.index);
-                }
-                self.ended = result.is_err();
-                Some(Poll::Ready(Some(Ok(result))))
-            }
-            Err(error) => Some(self.fail(Unreachable::new(&error).into())),
-        }
-    }
-
-    /// Whether openraft can learn later that the follower has matched `index`, because that commits
-    /// nothing, and it knows the follower to be close. More entries may be under way: it learns of
-    /// this one with the sync or the answer that commits them.
-    fn can_wait(&self, index: u64) -> bool {
-        let is_close = self.reported.is_some_and(|last| index <= last + NOTED_LATE_MAX);
-        // Noted in any case.
-        let may_commit = self.follow.answered(index);
-        is_close && !may_commit
-    }
-
-    /// Whether openraft would match an answer up to `matched` with a request still under way.
-    fn is_ambiguous(&self, matched: u64) -> bool {
-        self.in_flight.front().is_some_and(|last| *last <= matched)
+        self.ended = result.is_err();
+        Poll::Ready(Some(Ok(result)))
     }
 
     /// Whether answers have been overdue for too long, or the log that the follower needs
@@ -294,19 +250,13 @@ impl<S: Stream<Item = AppendEntries> + Unpin> Stream for SessionStream<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
-        queue::let_wait(0);
         if this.ended {
             return Poll::Ready(None);
         }
         this.pump(context);
-        loop {
-            let answer = match this.answers.poll_recv(context) {
-                Poll::Ready(Some(answer)) => answer,
-                end => return this.unanswered(end.is_ready(), context),
-            };
-            if let Some(item) = this.answered(answer) {
-                return item;
-            }
+        match this.answers.poll_recv(context) {
+            Poll::Ready(Some(answer)) => this.answered(answer),
+            end => this.unanswered(end.is_ready(), context),
         }
     }
 }
@@ -323,7 +273,6 @@ mod tests {
     use super::*;
     use crate::peers::SESSION_REQUESTS_MAX;
     use crate::raft::codec;
-    use crate::raft::queue::OpenraftTask;
     use crate::raft::types::{Entry, Payload, Vote};
 
     #[derive(Default)]
@@ -401,15 +350,6 @@ mod tests {
             sent
         }
 
-        /// Sends entry 1, behind the first request, which is answered.
-        async fn send_first_entry(&mut self) {
-            self.tail.ends_at(1);
-            self.input.try_send(request(0, 1)).unwrap();
-            assert_eq!(self.sent().await, [0, 1]);
-            self.answer(0);
-            assert_eq!(self.reported().await, Some(0));
-        }
-
         fn answer(&self, index: u64) {
             self.answer_of(index, false);
         }
@@ -420,94 +360,6 @@ mod tests {
             let answer = peer::AppendResponse { commit_can_wait, ..answer };
             self.answers.try_send(Ok(answer)).unwrap();
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_answer_that_could_be_taken_for_a_later_requests_is_not_passed_on() {
-        let mut rig = rig();
-        rig.tail.ends_at(3);
-        rig.input.try_send(request(0, 3)).unwrap();
-        assert_eq!(rig.sent().await, [0, 3]);
-        // Committed through the other follower; the commit goes out behind the entries.
-        rig.tail.committed(3);
-        rig.input.try_send(request(3, 3)).unwrap();
-        assert_eq!(rig.sent().await, [3]);
-        rig.answer(0);
-        assert_eq!(rig.reported().await, Some(0), "nothing else ends there");
-        rig.answer(3);
-        assert_eq!(rig.reported().await, None, "two requests end there, one is not answered");
-        rig.answer(3);
-        assert_eq!(rig.reported().await, Some(3));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_answer_wakes_openraft_unless_everything_is_committed() {
-        let mut rig = rig();
-        rig.send_first_entry().await;
-        let task = OpenraftTask(Box::pin(async move {
-            rig.answer(1);
-            let of_entry = (rig.reported().await, queue::permissions());
-            rig.tail.committed(1);
-            rig.input.try_send(request(1, 1)).unwrap();
-            assert_eq!(rig.sent().await, [1]);
-            rig.answer(1);
-            [of_entry, (rig.reported().await, queue::permissions())]
-        }));
-        assert_eq!(task.await, [(Some(1), 0), (Some(1), MESSAGES_PER_ANSWER)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_answer_that_commits_nothing_can_wait_while_the_next_entry_is_under_way() {
-        let mut rig = rig();
-        assert_eq!(rig.sent().await, [0]);
-        rig.answer(0);
-        assert_eq!(rig.reported().await, Some(0));
-        for index in [1, 2] {
-            rig.tail.ends_at(index);
-            rig.input.try_send(request(index - 1, index)).unwrap();
-            assert_eq!(rig.sent().await, [index]);
-            // The first one through the other follower.
-            rig.tail.committed(1);
-        }
-        let task = OpenraftTask(Box::pin(async move {
-            rig.answer(1);
-            let of_committed = (rig.reported().await, queue::permissions());
-            rig.answer(2);
-            [of_committed, (rig.reported().await, queue::permissions())]
-        }));
-        assert_eq!(task.await, [(Some(1), MESSAGES_PER_ANSWER), (Some(2), 0)]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_answer_can_wait_while_no_other_voter_has_the_entry() {
-        let mut rig = rig();
-        rig.tail.own_syncs.lead(true);
-        rig.send_first_entry().await;
-        let task = OpenraftTask(Box::pin(async move {
-            rig.answer(1);
-            (rig.reported().await, queue::permissions())
-        }));
-        assert_eq!(task.await, (Some(1), MESSAGES_PER_ANSWER));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_answer_wakes_openraft_if_a_follower_has_caught_up_with_it() {
-        let mut rig = rig();
-        rig.tail.ends_at(9);
-        rig.tail.committed(9);
-        rig.input.try_send(request(0, 9)).unwrap();
-        assert_eq!(rig.sent().await, [0, 9]);
-        let task = OpenraftTask(Box::pin(async move {
-            rig.answer(0);
-            assert_eq!(rig.reported().await, Some(0));
-            rig.answer(9);
-            let of_entries = (rig.reported().await, queue::permissions());
-            rig.input.try_send(request(9, 9)).unwrap();
-            assert_eq!(rig.sent().await, [9]);
-            rig.answer(9);
-            [of_entries, (rig.reported().await, queue::permissions())]
-        }));
-        assert_eq!(task.await, [(Some(9), 0), (Some(9), MESSAGES_PER_ANSWER)]);
     }
 
     #[tokio::test(start_paused = true)]

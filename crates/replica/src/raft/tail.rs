@@ -128,12 +128,11 @@ impl Follow {
         self.tail.end() > sent
     }
 
-    /// Notes that the follower has matched `index`. Returns whether that may commit anything; see
-    /// [`OwnSyncs::answered`].
-    #[must_use]
-    pub(crate) fn answered(&self, index: u64) -> bool {
-        let committed = self.tail.committed.load(Ordering::Acquire);
-        index > committed && self.tail.own_syncs.answered(index, committed)
+    /// Notes that the follower has matched `index`; see [`OwnSyncs::answered`].
+    pub(crate) fn answered(&self, index: u64) {
+        if index > self.tail.committed.load(Ordering::Acquire) {
+            self.tail.own_syncs.answered(index);
+        }
     }
 
     /// Returns the last committed index if no entry is under way.

@@ -23,6 +23,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<ReplicaId, RaftNode>;
     type Payload = Payload;
     type Entry = Entry;
     type AsyncRuntime = Runtime;
@@ -40,18 +42,18 @@ impl openraft::RaftTypeConfig for TypeConfig {
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, ReplicaId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
-pub(crate) type Payload = openraft::EntryPayload<Encoded, ReplicaId, RaftNode>;
+pub(crate) type Payload = openraft::EntryPayload<Encoded, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, Payload>;
 pub(crate) type Membership = openraft::Membership<ReplicaId, RaftNode>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, ReplicaId, RaftNode>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, ReplicaId, RaftNode>;
-pub(crate) type Snapshot = openraft::Snapshot<LeaderId, ReplicaId, RaftNode, SnapshotPayload>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotPayload>;
 pub(crate) type AppendEntries = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 pub(crate) type Transfer = openraft::raft::TransferLeaderRequest<TypeConfig>;
-pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
-pub(crate) type AppendError = openraft::raft::StreamAppendError<TypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
+pub(crate) type AppendError = openraft::raft::AppendError<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type WriteResult = openraft::raft::ClientWriteResult<TypeConfig>;
@@ -104,20 +106,5 @@ impl<T> Callback<T> {
 impl<T: Send + 'static> Responder<TypeConfig, T> for Callback<T> {
     fn on_complete(self, result: T) {
         (self.0)(result);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use openraft::ChangeMembers;
-
-    use super::RaftNode;
-
-    #[test]
-    fn messages_of_openraft_show_the_first_and_the_last_of_many_members() {
-        let text = |count: u64| ChangeMembers::<u64, RaftNode>::from(1..=count).to_string();
-        assert_eq!(text(0), "ReplaceAllVoters([])");
-        assert_eq!(text(5), "ReplaceAllVoters([1,2,3,4,5])");
-        assert_eq!(text(6), "ReplaceAllVoters([1,2,3,4,..,6])");
     }
 }

@@ -22,6 +22,7 @@ pub fn vote(term: u64, candidate: ReplicaId, pre_vote: bool, transfer: bool) -> 
         last_log_id: Some(peer::LogId { term: u64::MAX, leader: u64::MAX, index: u64::MAX }),
         leadership_transfer: transfer,
         pre_vote,
+        transfer_from: None,
     }
 }
 
@@ -189,10 +190,13 @@ async fn a_handing_over_of_leadership_does_not_wait_for_the_boot_delay() {
     cluster.put("k", "v").await;
     let follower = cluster.follower().await;
     let id = follower.id();
+    let next_term = follower.replica.leader().term.0 + 1;
     let (replica, disk) = cluster.crash(id, 0).await;
     cluster.boot(id, replica, disk).await.unwrap();
     let restarted = &cluster.nodes[&id].replica;
-    let granted = restarted.handle_vote(vote(50, ReplicaId(4_711), false, true)).await.unwrap();
+    sleep(Duration::from_millis(1)).await;
+    let request = vote(next_term, ReplicaId(4_711), false, true);
+    let granted = restarted.handle_vote(request).await.unwrap();
     assert!(granted.granted, "{granted:?}");
 }
 

@@ -20,5 +20,6 @@ mod sessions;
 mod sleep;
 mod snapshots;
 mod stalls;
+mod timers;
 mod watches;
 mod writes;

@@ -103,9 +103,11 @@ async fn a_leader_that_leaves_hands_over_before_the_voters_change() {
     // A new leader changes nothing before a quorum has answered it.
     cluster.put("k", "v").await;
     let (_, position) = members(new, None).await;
+    let last = new.reader().point().index.0;
     new.change_voters(staying.clone(), position).await.unwrap();
-    let (info, _) = members(new, Some(position)).await;
+    let (info, changed) = members(new, Some(position)).await;
     assert_eq!(info.voters, [staying]);
+    assert_eq!(changed.index.0, last + 2, "a joint membership lies between");
 }
 
 #[tokio::test(start_paused = true)]

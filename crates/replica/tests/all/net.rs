@@ -47,6 +47,8 @@ pub struct Net {
     pub votes: AtomicUsize,
     /// Nodes that the next request to take over does not reach.
     pub lost_transfers: Mutex<BTreeSet<NodeId>>,
+    /// Nodes that the next heartbeat does not reach.
+    pub lost_heartbeats: Mutex<BTreeSet<NodeId>>,
     /// Time for which heartbeats wait for those of other ranges, unless they are urgent.
     pub heartbeat_batch: Mutex<Duration>,
     /// Nodes of a release that does not know shared heartbeats.
@@ -250,6 +252,12 @@ impl Peers for End {
             net.heartbeats.fetch_add(1, Ordering::Relaxed);
             net.urgent_heartbeats.fetch_add(usize::from(urgent), Ordering::Relaxed);
             batch = *net.heartbeat_batch.lock();
+            if net.lost_heartbeats.lock().remove(&to.node) {
+                return Box::pin(async {
+                    sleep(PATIENCE).await;
+                    Err(PeerError::Timeout)
+                });
+            }
         }
         let sent =
             self.call(to, move |replica| async move { replica.handle_heartbeat(request).await });

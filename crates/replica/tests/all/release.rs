@@ -89,6 +89,17 @@ async fn what_a_hanging_journal_has_queued_keeps_no_stopped_replica() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn session_to_an_unresponsive_follower_ends_with_its_leader() {
+    let mut cluster = Cluster::start(3).await;
+    let [leader, follower] = leader_and_follower(&cluster).await;
+    cluster.net.deafen(follower);
+    cluster.put("k", "v").await;
+    let (engine, _) = remove(&mut cluster, leader).await;
+    is_gone(|| engine.strong_count(), "the engine").await;
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_stops_waiting_for_the_end_of_a_replica_harms_nobody_who_asks_it_something() {
     let cluster = Cluster::start(3).await;
     let replica = &cluster.follower().await.replica;

@@ -596,10 +596,15 @@ pub struct VoteRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "2")]
     pub last_log_id: ::core::option::Option<LogId>,
+    /// Whether a leader has asked the candidate to take over.
     #[prost(bool, tag = "3")]
     pub leadership_transfer: bool,
     #[prost(bool, tag = "4")]
     pub pre_vote: bool,
+    /// The vote of that leader. Only a voter that follows it disregards its lease. Nodes before
+    /// cluster version 5 send the flag alone, which stands for the leader of the previous term.
+    #[prost(message, optional, tag = "5")]
+    pub transfer_from: ::core::option::Option<Vote>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteResponse {

@@ -1,0 +1,173 @@
+//! Decides whether commands that add data are accepted, delayed or refused.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
+
+use holdfast_kv::{Command, Operation};
+
+/// The overload at which commands that make data grow are refused.
+const OVERLOAD_MILLI: u32 = 1_000;
+/// Longest delay of a command while flushes and compactions are behind, short of a refusal.
+const PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// The reason why commands that make data grow are refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoGrowth {
+    /// Flushes and compactions are far behind; this is temporary.
+    Overrun,
+    /// Too much waits to be written to the journal; this ends when the disk has caught up.
+    Unwritten,
+    /// The disk or the journal has no room.
+    Full,
+}
+
+/// Whether commands that make data grow are accepted. While they are, this is looked up only once
+/// per entry, because the journal answers under a lock that all ranges share.
+pub(crate) struct Growth {
+    look: Box<Look>,
+    refused: AtomicBool,
+    /// The overload found last: the lag of flushes and compactions, in thousandths.
+    overload_milli: AtomicU32,
+    /// Whether this is range 0, which accepts everything.
+    pub(super) is_system: bool,
+}
+
+type Look = dyn Fn() -> Result<u32, NoGrowth> + Send + Sync;
+
+impl Growth {
+    /// `look` returns how far flushes and compactions are behind, in thousandths; from
+    /// 1,000 on, growth is refused.
+    pub(crate) fn new(
+        look: impl Fn() -> Result<u32, NoGrowth> + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self::with_look(Box::new(look), false))
+    }
+
+    /// Returns the growth of range 0. It accepts the few writes that are needed to free space, such
+    /// as dropping a keyspace.
+    pub(crate) fn of_system() -> Arc<Self> {
+        Arc::new(Self::with_look(Box::new(|| Ok(0)), true))
+    }
+
+    fn with_look(look: Box<Look>, is_system: bool) -> Self {
+        let refused = AtomicBool::new(false);
+        let overload_milli = AtomicU32::new(0);
+        Self { look, refused, overload_milli, is_system }
+    }
+
+    /// Returns the last result; if that was a refusal, looks again.
+    pub(super) fn check(&self) -> Result<u32, NoGrowth> {
+        match self.refused.load(Ordering::Relaxed) {
+            true => self.look_again(),
+            false => Ok(self.overload_milli.load(Ordering::Relaxed)),
+        }
+    }
+
+    /// Whether the disk or the journal has no space now.
+    pub(super) fn is_full(&self) -> bool {
+        (self.look)() == Err(NoGrowth::Full)
+    }
+
+    pub(super) fn look_again(&self) -> Result<u32, NoGrowth> {
+        let found = (self.look)().and_then(|overload| match overload {
+            OVERLOAD_MILLI.. => Err(NoGrowth::Overrun),
+            less => Ok(less),
+        });
+        self.refused.store(found.is_err(), Ordering::Relaxed);
+        self.overload_milli.store(found.unwrap_or(OVERLOAD_MILLI), Ordering::Relaxed);
+        found
+    }
+}
+
+/// Returns the delay of a command at this overload. It grows with the square of the overload, so
+/// that a small one is hardly felt.
+pub(super) fn pause(overload_milli: u32) -> Duration {
+    let milli = overload_milli.min(OVERLOAD_MILLI);
+    PAUSE_MAX * milli * milli / (OVERLOAD_MILLI * OVERLOAD_MILLI)
+}
+
+/// Whether a command may make data grow. Commands that free space are accepted even if
+/// the disk is full.
+pub fn grows(command: &Command) -> bool {
+    let operation_grows = |operation: &Operation| match operation {
+        Operation::Put(_)
+        | Operation::Increment(_)
+        | Operation::LeaseGrant(_)
+        | Operation::LockAcquire(_) => true,
+        Operation::Txn(txn) => txn.stores(),
+        Operation::Etcd(txn) => txn.stores(),
+        Operation::Delete(_)
+        | Operation::DeleteRange(_)
+        | Operation::Renew(_)
+        | Operation::LeaseRevoke(_)
+        | Operation::LockKeepAlive(_)
+        | Operation::LockRelease(_)
+        // Small, and a client that has just connected needs it to delete anything.
+        | Operation::SessionOpen(_)
+        | Operation::SessionKeepAlive(_)
+        | Operation::SessionClose(_)
+        | Operation::Expire(_)
+        | Operation::Compact(_)
+        | Operation::Configure(_)
+        | Operation::EtcdAuth(_)
+        | Operation::EtcdAlarm(_)
+        | Operation::Noop(()) => false,
+    };
+    command.items.iter().filter_map(|item| item.operation.as_ref()).any(operation_grows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn growth_is_refused_from_the_next_entry_on_and_accepted_as_soon_as_there_is_space() {
+        let full = Arc::new(AtomicBool::new(false));
+        let disk = full.clone();
+        let look = move || match disk.load(Ordering::Relaxed) {
+            true => Err(NoGrowth::Full),
+            false => Ok(0),
+        };
+        let growth = Growth::new(look);
+        full.store(true, Ordering::Relaxed);
+        assert_eq!(growth.check(), Ok(0), "it was not looked up since");
+        assert_eq!(growth.look_again(), Err(NoGrowth::Full));
+        assert_eq!(growth.check(), Err(NoGrowth::Full));
+        full.store(false, Ordering::Relaxed);
+        assert_eq!(growth.check(), Ok(0));
+    }
+
+    #[test]
+    fn writers_slow_down_evenly_before_they_are_refused() {
+        let overload = Arc::new(AtomicU32::new(0));
+        let engine = overload.clone();
+        let growth = Growth::new(move || Ok(engine.load(Ordering::Relaxed)));
+        let mut pauses = Vec::new();
+        for milli in (0..1_000).step_by(100) {
+            overload.store(milli, Ordering::Relaxed);
+            let _ = growth.look_again();
+            pauses.push(pause(growth.check().unwrap()));
+        }
+        assert_eq!(pauses[0], Duration::ZERO);
+        assert!(pauses.is_sorted() && pauses[1] > Duration::ZERO && pauses[9] < PAUSE_MAX);
+        let steps = pauses.windows(2).map(|pair| pair[1] - pair[0]);
+        assert!(steps.max().unwrap() <= PAUSE_MAX / 5, "no step is a cliff: {pauses:?}");
+        overload.store(1_000, Ordering::Relaxed);
+        assert_eq!(growth.look_again(), Err(NoGrowth::Overrun));
+        assert_eq!(growth.check(), Err(NoGrowth::Overrun));
+        overload.store(500, Ordering::Relaxed);
+        assert_eq!(growth.check(), Ok(500), "a refusal is looked at again");
+    }
+
+    #[test]
+    fn what_frees_space_is_not_refused_on_a_full_disk() {
+        assert!(grows(&Command::single(holdfast_kv::command::Put::default())));
+        assert!(!grows(&Command::single(holdfast_kv::command::Delete::default())));
+        // Without a session, a client that has just connected could not delete anything.
+        assert!(!grows(&Command::single(holdfast_kv::command::SessionOpen::default())));
+        let mixed =
+            [Operation::Delete(Default::default()), Operation::Increment(Default::default())];
+        assert!(grows(&Command::batch(mixed)));
+    }
+}

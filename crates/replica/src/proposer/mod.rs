@@ -1,0 +1,249 @@
+//! Admits commands, queues them for the [`Packer`], and returns their outcomes to the callers.
+
+mod growth;
+mod packer;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_kv::{Command, Outcome, ReadPoint, Reader};
+use holdfast_model::{RangeEpoch, Term};
+use holdfast_runtime::{Deadline, Pool, sleep};
+use openraft::errors::ForwardToLeader;
+use tokio::sync::{mpsc, oneshot};
+
+pub use self::growth::grows;
+use self::growth::pause;
+pub(crate) use self::growth::{Growth, NoGrowth};
+pub(crate) use self::packer::Packer;
+use crate::admission::{Admission, Permit};
+use crate::error::ProposeError;
+use crate::leadership::Leadership;
+use crate::options::PROPOSALS_WAITING_MAX;
+use crate::raft::types::TypeConfig;
+use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
+use crate::unapplied::{Unapplied, shortest_lifetime_ms};
+
+/// Time that an overloaded client is asked to wait.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// A command that is in the journals of a quorum and applied here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Committed {
+    /// One outcome per item of the command.
+    pub outcomes: Vec<Outcome>,
+    /// The read point of the batch it was applied in, at the command's own revision: a
+    /// read at it or later sees the command, and a watch that continues from there
+    /// misses nothing that came after it.
+    pub point: ReadPoint,
+    /// Term of its entry.
+    pub term: Term,
+    /// Epoch of the range when it was applied.
+    pub epoch: RangeEpoch,
+}
+
+const WAITING: u8 = 0;
+const PROPOSED: u8 = 1;
+const WITHDRAWN: u8 = 2;
+
+/// Settles the race between a deadline and the packer: a command is either proposed or
+/// withdrawn, never both.
+#[derive(Debug, Default)]
+struct Claim(AtomicU8);
+
+impl Claim {
+    fn mark_proposed(&self) -> bool {
+        self.take(PROPOSED)
+    }
+
+    fn withdraw(&self) -> bool {
+        self.take(WITHDRAWN)
+    }
+
+    fn take(&self, to: u8) -> bool {
+        self.0.compare_exchange(WAITING, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}
+
+/// A command on its way into an entry. Queues hold pointers to it: they have room for 32 items from
+/// the start, and most ranges write nothing for long.
+pub(crate) struct Proposal {
+    command: Bytes,
+    /// About how many keys it removes.
+    keys_removed: u64,
+    /// The shortest lifetime that it may start.
+    lifetime_ms: Option<u64>,
+    claim: Arc<Claim>,
+    answer: Answer,
+}
+
+/// The receiver of the outcome, and the command's share of the budgets until then.
+struct Answer {
+    sender: oneshot::Sender<Result<Committed, ProposeError>>,
+    _permits: [Permit; 2],
+}
+
+/// The callers' side of the proposer.
+#[derive(Clone)]
+pub(crate) struct Proposer {
+    queue: mpsc::Sender<Box<Proposal>>,
+    leadership: Arc<Leadership>,
+    range_budget: Arc<Admission>,
+    node_budget: Arc<Admission>,
+    growth: Arc<Growth>,
+    reader: Reader,
+    intervals: IntervalKeys,
+    /// Threads that may wait for the disk.
+    reads: Pool,
+    pub(crate) unapplied: Arc<Unapplied>,
+}
+
+impl Proposer {
+    pub(crate) fn new(
+        leadership: Arc<Leadership>,
+        range_budget: Arc<Admission>,
+        node_budget: Arc<Admission>,
+        growth: Arc<Growth>,
+        (reader, reads): (Reader, Pool),
+    ) -> (Self, mpsc::Receiver<Box<Proposal>>) {
+        let (queue, proposals) = mpsc::channel(PROPOSALS_WAITING_MAX);
+        let intervals = IntervalKeys::default();
+        let proposer = Self {
+            queue,
+            leadership,
+            range_budget,
+            node_budget,
+            growth,
+            reader,
+            intervals,
+            reads,
+            unapplied: Arc::default(),
+        };
+        (proposer, proposals)
+    }
+
+    /// See [`Replica::propose`](crate::Replica::propose).
+    pub(crate) async fn submit(
+        &self,
+        command: &Command,
+        deadline: Deadline,
+    ) -> Result<Committed, ProposeError> {
+        if !self.leadership.is_leader() {
+            return Err(ProposeError::NotLeader { leader: self.leadership.leader() });
+        }
+        match self.growth.check() {
+            Ok(0) => {}
+            found if grows(command) => self.slow_down(found, deadline).await?,
+            _ => {}
+        }
+        let permits = self.admit(command.weight() as u64)?;
+        let claim = Arc::new(Claim::default());
+        let (sender, outcome) = oneshot::channel();
+        let answer = Answer { sender, _permits: permits };
+        let keys_removed = match keys_removed(command, &self.reader, &self.intervals) {
+            Some(keys) => keys,
+            None => {
+                let read = read_keys_removed(command, &self.reader, &self.intervals, &self.reads);
+                deadline.limit(read).await.map_err(|_| ProposeError::Deadline)?
+            }
+        };
+        let encoded = command.to_bytes();
+        let claimed = claim.clone();
+        let proposal = Proposal {
+            command: encoded,
+            keys_removed,
+            lifetime_ms: shortest_lifetime_ms(command),
+            claim: claimed,
+            answer,
+        };
+        self.queue.try_send(Box::new(proposal)).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => overloaded("waiting commands of the range"),
+            mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
+        })?;
+        match deadline.limit(outcome).await {
+            Ok(Ok(outcome)) => {
+                if let (Ok(committed), 1..) = (&outcome, keys_removed) {
+                    self.intervals.learn(command, &committed.outcomes);
+                }
+                outcome
+            }
+            Ok(Err(_)) if claim.withdraw() => Err(ProposeError::Stopped),
+            Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
+            Err(_) if claim.withdraw() => Err(ProposeError::Deadline),
+            Err(_) => Err(ProposeError::Unknown("the deadline passed while it was under way")),
+        }
+    }
+
+    /// Delays a command that makes data grow while flushes and compactions are behind,
+    /// the longer the further behind they are: writers slow down to the pace of the
+    /// disk before they are refused.
+    async fn slow_down(
+        &self,
+        found: Result<u32, NoGrowth>,
+        deadline: Deadline,
+    ) -> Result<(), ProposeError> {
+        let overload = found.map_err(|why| match why {
+            NoGrowth::Overrun => overloaded("flushes and compactions of the range"),
+            NoGrowth::Unwritten => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
+            NoGrowth::Full => ProposeError::DiskFull,
+        })?;
+        holdfast_env::sometimes!(WRITE_SLOWED);
+        deadline.limit(sleep(pause(overload))).await.map_err(|_| ProposeError::Deadline)
+    }
+
+    /// Refuses (or admits again) commands that make the range grow, independently of
+    /// the node's refusal.
+    pub(crate) fn refuse_growth(&self, refuse: bool) {
+        if self.range_budget.refuses_growth() != refuse {
+            self.range_budget.refuse_growth(refuse);
+            // While nothing is refused, growth is looked up only once per entry.
+            let _ = self.growth.look_again();
+        }
+    }
+
+    /// Whether the disk or the journal has no room for commands that make the range grow.
+    pub(crate) fn refuses_growth(&self) -> bool {
+        self.growth.is_full()
+    }
+
+    /// Bytes of the range's commands under way.
+    pub(crate) fn in_flight_bytes(&self) -> u64 {
+        self.range_budget.used_bytes()
+    }
+
+    fn admit(&self, bytes: u64) -> Result<[Permit; 2], ProposeError> {
+        let range = self.range_budget.try_acquire(bytes);
+        let range = range.ok_or_else(|| overloaded(self.range_budget.name()))?;
+        let node = self.node_budget.try_acquire(bytes);
+        let node = node.ok_or_else(|| overloaded(self.node_budget.name()))?;
+        Ok([range, node])
+    }
+}
+
+fn overloaded(budget: &'static str) -> ProposeError {
+    ProposeError::Overloaded { budget, retry_after: RETRY_AFTER }
+}
+
+/// Returns the leader that openraft points to.
+pub(crate) fn leader_of(
+    forward: &ForwardToLeader<TypeConfig>,
+) -> Option<(holdfast_model::ReplicaId, holdfast_model::NodeId)> {
+    forward.leader_id.zip(forward.leader_node.map(|host| host.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_proposed_or_withdrawn_but_never_both() {
+        let claim = Claim::default();
+        assert!(claim.mark_proposed());
+        assert!(!claim.withdraw());
+        let claim = Claim::default();
+        assert!(claim.withdraw());
+        assert!(!claim.mark_proposed());
+    }
+}

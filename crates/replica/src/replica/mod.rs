@@ -1,0 +1,390 @@
+//! The handle of one replica: the interface of a Raft group for its node and the API above.
+
+mod open;
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, Entropy};
+use holdfast_journal::{GroupId, Journal};
+use holdfast_kv::{Command, Reader};
+use holdfast_lsm::Engine;
+use holdfast_model::{NodeId, ReplicaId};
+use holdfast_runtime::{BoxFuture, Deadline, Handle, Pool, Stop, Tasks, timeout};
+use holdfast_watch::{LockWaiter, WatchError, WatchFilter, WatchStream};
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use crate::admission::Admission;
+use crate::elections;
+use crate::error::{ProposeError, Result};
+use crate::health::{Failure, Health};
+use crate::leadership::{LeaderInfo, Leadership, Role};
+use crate::options::ReplicaOptions;
+use crate::proposer::{Committed, Proposer};
+use crate::raft::Group;
+use crate::raft::machine::{Progress, SharedMachine};
+use crate::raft::network::NetworkShared;
+use crate::raft::runtime::{self, Context};
+use crate::raft::staging::StagingArea;
+use crate::raft::waiting::Waiting;
+use crate::reads::{FollowerReads, Proofs, Rounds};
+use crate::renewals::Renewals;
+use crate::sleep::Sleep;
+use crate::standstill::Standstill;
+
+/// Longest wait for the tasks of a stopping replica, and for its core.
+const STOP_PATIENCE: Duration = Duration::from_secs(5);
+
+/// One copy of a range. Clones are the same replica.
+#[derive(Clone)]
+pub struct Replica {
+    pub(crate) inner: Arc<Inner>,
+}
+
+/// State shared by the handle and the tasks of a replica.
+pub(crate) struct Inner {
+    pub(crate) options: ReplicaOptions,
+    pub(crate) group: GroupId,
+    pub(crate) journal: Arc<Journal>,
+    pub(crate) engine: Arc<Engine>,
+    pub(crate) admission: Arc<Admission>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    pub(crate) staging: Arc<StagingArea>,
+    pub(crate) pool: Pool,
+    reactor: Handle,
+    tasks: Tasks,
+    pub(crate) context: Arc<Context>,
+    pub(crate) raft: Group,
+    pub(crate) state: SharedMachine,
+    pub(crate) reader: Reader,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) leadership: Arc<Leadership>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) standstill: Standstill,
+    /// Whether openraft's core has ended.
+    has_ended: Arc<AtomicBool>,
+    pub(crate) network: Arc<NetworkShared>,
+    pub(crate) proposer: Proposer,
+    pub(crate) rounds: Rounds,
+    pub(crate) lease_rounds: Rounds,
+    pub(crate) proofs: Arc<Proofs>,
+    pub(crate) follower_reads: FollowerReads,
+    pub(crate) renewals: Renewals,
+    /// Time of the leader's last message, monotonic nanoseconds.
+    pub(crate) heard_at_nanos: AtomicU64,
+    /// Time at which the replica was opened, monotonic.
+    pub(crate) opened_at: Duration,
+    pub(crate) boot_delay_over: AtomicBool,
+    pub(crate) may_have_granted_lease: bool,
+    /// Nodes whose connection is lost. A lock, since other threads report them.
+    pub(crate) lost: Mutex<elections::Losses>,
+    pub(crate) sleep: Arc<Sleep>,
+    /// Whether the range had a leader when `tend` was last called.
+    led: watch::Sender<bool>,
+}
+
+impl Replica {
+    /// Founds the group: its first members are `voters`. To be called on one of them only; does
+    /// nothing if the group already has members. The result is not durable when this returns: call
+    /// it again after every start until the group has a leader.
+    ///
+    /// # Errors
+    /// [`Error::Membership`](crate::Error::Membership) if this replica is not among the voters, [`Error::Stopped`](crate::Error::Stopped).
+    pub fn initialize(&self, voters: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(crate::membership::initialize(&self.inner, voters))
+    }
+
+    /// Proposes a command and waits until it is committed and applied here.
+    ///
+    /// Commands that wait together share one entry. Validate the command before (`kv::validate`).
+    ///
+    /// # Errors
+    /// All but [`ProposeError::Unknown`] mean that nothing was appended: the command may be sent
+    /// elsewhere. After `Unknown` only a session can find out the outcome.
+    pub fn propose<'a>(
+        &'a self,
+        command: &'a Command,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, std::result::Result<Committed, ProposeError>> {
+        Box::pin(async move {
+            if !self.inner.health.is_good() {
+                return Err(ProposeError::Stopped);
+            }
+            self.inner.proposer.submit(command, deadline).await
+        })
+    }
+
+    /// Begins a watch on this replica's applied state.
+    ///
+    /// # Errors
+    /// [`WatchError::Compacted`] if `filter.from` is compacted,
+    /// [`WatchError::TooMany`], [`WatchError::Stopped`].
+    pub fn watch(&self, filter: WatchFilter) -> std::result::Result<WatchStream, WatchError> {
+        let inner = &self.inner;
+        inner.progress.hub.watch(inner.reader.clone(), inner.pool.clone(), filter)
+    }
+
+    /// Waits for lock `name` to be granted to `owner`. Must be called before the lock is requested,
+    /// so that no grant is missed. `None` if too many callers wait.
+    pub fn wait_for_grant(&self, name: Bytes, owner: Bytes) -> Option<LockWaiter> {
+        self.inner.progress.hub.wait_for_grant(name, owner)
+    }
+
+    /// The applied state as it is, for reads whose freshness was ensured by other means.
+    pub fn reader(&self) -> &Reader {
+        &self.inner.reader
+    }
+
+    /// The options the replica was opened with.
+    pub fn options(&self) -> &ReplicaOptions {
+        &self.inner.options
+    }
+
+    /// Returns the leader, as far as this replica knows.
+    pub fn leader(&self) -> LeaderInfo {
+        self.inner.leadership.info()
+    }
+
+    /// Whether this replica leads, as far as it knows. Cost: one atomic load.
+    pub fn is_leader(&self) -> bool {
+        self.inner.leadership.is_leader()
+    }
+
+    /// Follows [`Replica::is_led`], as of the last call of [`Replica::tend`]; also false while the
+    /// replica is [stalled](crate::ReplicationState::Stalled) or
+    /// [distrusted](Replica::is_distrusted). If a leader was known when the replica was opened, it
+    /// counts as heard from at that moment.
+    pub fn led_watch(&self) -> watch::Receiver<bool> {
+        self.inner.led.subscribe()
+    }
+
+    /// Hands leadership to the voter on `to`, or to the most up-to-date one. Returns the new
+    /// leader.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`](crate::Error::NotLeader); [`Error::Membership`](crate::Error::Membership) if no other voter can take it;
+    /// [`Error::Timeout`](crate::Error::Timeout): no voter took it; [`Error::Unconfirmed`](crate::Error::Unconfirmed): one may have.
+    pub fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<ReplicaId>> {
+        Box::pin(async move {
+            let context = self.inner.context.clone();
+            runtime::scope(context, elections::transfer(&self.inner, to)).await
+        })
+    }
+
+    /// Refuses (or admits again) commands that make the range grow, because most of its replicas
+    /// have no room. Commands that free space are still accepted.
+    pub fn refuse_growth(&self, refuse: bool) {
+        self.inner.proposer.refuse_growth(refuse);
+    }
+
+    /// Whether commands that make the range grow are refused here because there is no room.
+    pub fn refuses_growth(&self) -> bool {
+        self.inner.proposer.refuses_growth()
+    }
+
+    /// Returns the reason why this replica ended, if it was not asked to.
+    pub fn failure(&self) -> Option<Failure> {
+        self.inner.health.failure()
+    }
+
+    /// Retires the replica, because another component found that some of its data is not what was
+    /// written: it never takes part in anything again.
+    pub fn report_damage(&self, reason: &str) {
+        self.inner.health.retire(reason.to_owned());
+    }
+
+    /// Stops the replica: hands leadership over first, then ends all tasks.
+    ///
+    /// Waiting commands are answered with `Stopped` if they were not proposed, with
+    /// `Unknown` otherwise.
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            if inner.leadership.is_leader()
+                && let Err(error) = self.transfer_leader(None).await
+            {
+                tracing::info!(range = %inner.options.range, %error, "cannot hand over leadership");
+            }
+            self.stop().await;
+        })
+    }
+
+    /// Whether all work of a stopped replica has ended. A core that waits for a disk ends only when
+    /// the disk answers: until then it may still write to journal and engine.
+    pub fn has_ended(&self) -> bool {
+        self.inner.has_ended.load(Ordering::Acquire)
+    }
+
+    /// Stops the replica at once, like a crash of the process. Returns after some seconds at the
+    /// latest; see [`Replica::has_ended`].
+    pub fn stop(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let inner = &self.inner;
+            inner.health.stopping();
+            inner.progress.hub.stop();
+            inner.tasks.ask_to_stop();
+            if timeout(STOP_PATIENCE, inner.end_raft()).await.is_err() {
+                let range = inner.options.range;
+                tracing::warn!(%range, "the disk does not answer; the replica stops once it does");
+            }
+            if let Err(error) = inner.tasks.stop(STOP_PATIENCE).await {
+                tracing::warn!(range = %inner.options.range, %error, "replica did not stop in time");
+            }
+        })
+    }
+
+    /// Reports that the connection to `node` is lost, or that three of its heartbeats are missing:
+    /// if it hosts the leader, the voters campaign as soon as their leases have run out.
+    pub fn peer_lost(&self, node: NodeId) {
+        // If the leader sleeps, the first tick would make this replica campaign, whichever node is
+        // lost.
+        if !self.inner.sleep.is_leader_calm() {
+            self.unpark();
+        }
+        let loss = self.inner.lost.lock().begin(node);
+        if let Some(loss) = loss {
+            let inner = self.inner.clone();
+            self.inner.spawn(elections::campaign_quickly(inner, node, loss));
+        }
+    }
+
+    /// Reports that `node` is connected again.
+    pub fn peer_back(&self, node: NodeId) {
+        self.inner.lost.lock().end(node);
+    }
+
+    /// Whether the range sleeps, as far as this replica knows.
+    pub fn is_calm(&self) -> bool {
+        self.inner.sleep.is_calm()
+    }
+
+    /// Parks or wakes the ticker of this replica; the node calls this for every replica
+    /// every tenth of a second, or some tenths if the range sleeps.
+    ///
+    /// A follower that heard from its own group's leader a moment ago needs no ticks, because
+    /// nothing is due. Without a known leader it is never parked, except while its core waits for
+    /// the log and would not process them. A leader is parked only while it sleeps.
+    pub fn tend(&self) {
+        let info = self.inner.leadership.info();
+        let is_heard = self.hears_leader(info.role);
+        self.inner.leadership.note_heard(is_heard);
+        let is_stalled = self.is_stalled(info.role);
+        self.inner.leadership.note_stalled(is_stalled);
+        let is_led = info.leader.is_some() && is_heard && !is_stalled && !self.is_distrusted();
+        self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
+        let is_quiet = info.role == Role::Follower && info.leader.is_some();
+        let fresh = self.inner.unheard_for() < self.inner.sleep.silence_max();
+        match self.inner.waiting.is_long() || is_quiet && fresh && self.inner.may_campaign() {
+            true => self.park(),
+            false => self.unpark(),
+        }
+    }
+
+    /// Stops the ticks of a follower; it then never campaigns by itself.
+    pub fn park(&self) {
+        self.inner.sleep.timers.park();
+    }
+
+    /// Resumes the ticks, unless this replica leads and sleeps.
+    pub fn unpark(&self) {
+        self.inner.sleep.unpark();
+    }
+}
+
+impl Inner {
+    /// Runs `future` on the replica's reactor, with its clock, until the replica stops.
+    pub(crate) fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
+        let future = runtime::scope(self.context.clone(), future);
+        self.tasks.spawn_until_stop_on(&self.reactor, future);
+    }
+
+    /// Returns the signal for work that runs in tasks of others, and must end with the replica.
+    pub(crate) fn stop_signal(&self) -> Stop {
+        self.tasks.stop_signal()
+    }
+
+    /// Ends openraft's core; it has ended when this returns, whatever the result.
+    ///
+    /// Runs in a task that is never cancelled: openraft 0.10 panics in every call that is still
+    /// under way if the first caller that waits for the end of its core stops waiting.
+    pub(crate) async fn end_raft(&self) {
+        let raft = self.raft.clone();
+        let has_ended = self.has_ended.clone();
+        let end = async move {
+            let _ = raft.shutdown().await;
+            has_ended.store(true, Ordering::Release);
+        };
+        let _ = self.tasks.spawn_on(&self.reactor, runtime::scope(self.context.clone(), end)).await;
+    }
+
+    /// Whether the replica may vote and campaign: no lease granted before the start can
+    /// still be valid.
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.boot_delay_over.load(Ordering::Acquire)
+    }
+
+    /// Whether this replica is the only voter of its range.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let mut voters = metrics.membership_config.membership().voter_ids();
+        voters.next() == Some(self.options.replica) && voters.next().is_none()
+    }
+
+    /// Whether `replica` votes or is a learner, by the last membership in the log.
+    pub(crate) fn is_member(&self, replica: ReplicaId) -> bool {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.membership().get_node(&replica).is_some()
+    }
+
+    /// Returns the rank of this replica among the voters that are not on `node`; `None`
+    /// if it is not one.
+    pub(crate) fn rank_without(&self, node: NodeId) -> Option<u32> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let elsewhere = |id: &ReplicaId| membership.get_node(id).is_some_and(|h| h.0 != node);
+        let rank =
+            membership.voter_ids().filter(elsewhere).position(|id| id == self.options.replica)?;
+        u32::try_from(rank).ok()
+    }
+
+    /// Whether the connection to `node` is lost.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        self.lost.lock().of(node).is_some()
+    }
+
+    /// Returns the time since the last message of the leader.
+    pub(crate) fn unheard_for(&self) -> Duration {
+        let heard = Duration::from_nanos(self.heard_at_nanos.load(Ordering::Acquire));
+        self.clock.monotonic().saturating_sub(heard)
+    }
+
+    /// Returns the lowest index that a follower with a claim on the log (at
+    /// `retained_from` or later, or catching up after a snapshot) has matched; `u64::MAX`
+    /// if no follower holds anything back.
+    pub(crate) fn lowest_matched(&self, retained_from: u64) -> u64 {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let replication = metrics.replication.iter().flatten();
+        let matched = replication.map(|(id, matched)| (*id, matched.map_or(0, |m| m.index)));
+        let matched: BTreeMap<ReplicaId, u64> = matched.collect();
+        let restored = &self.network.restored;
+        restored.look(self.clock.monotonic(), |follower| {
+            let index = matched.get(&follower).copied()?;
+            (index + 1 < retained_from && self.network.may_hold_log()).then_some(index)
+        });
+        let has_claim = |id, index| index + 1 >= retained_from || restored.contains(id);
+        let claims = matched.into_iter().filter(|(id, index)| has_claim(*id, *index));
+        claims.map(|(_, index)| index).min().unwrap_or(u64::MAX)
+    }
+}

@@ -1,0 +1,398 @@
+//! Opens a replica: recovers its state, builds its parts and starts its tasks.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use holdfast_env::defect;
+use holdfast_env::lock::Mutex;
+use holdfast_journal::{GroupId, Journal, LogPosition};
+use holdfast_kv::{Reader, StateMachine};
+use holdfast_model::RangeId;
+use holdfast_runtime::{BoxFuture, Stop, Tasks, apart, spawn_on};
+use holdfast_watch::{Hub, ReplicaHistory, WatchHistory, WatchLimits};
+use tokio::sync::{mpsc, watch};
+
+use super::{Inner, Replica};
+use crate::admission::Admission;
+use crate::deps::Deps;
+use crate::error::{Error, Result};
+use crate::health::Health;
+use crate::leadership::Leadership;
+use crate::membership::votes;
+use crate::options::ReplicaOptions;
+use crate::proposer::{Growth, NoGrowth, Packer, Proposer};
+use crate::raft::answers::Answers;
+use crate::raft::log_store::{self, LogStore};
+use crate::raft::machine::{self, Machine, Progress, SharedMachine};
+use crate::raft::network::{Factory, Holds, NetworkShared};
+use crate::raft::restored::Restored;
+use crate::raft::runtime::{self, Context};
+use crate::raft::staging::StagingArea;
+use crate::raft::tail::Tail;
+use crate::raft::transfers::Transfers;
+use crate::raft::waiting::Waiting;
+use crate::raft::{Group, codec};
+use crate::reads::{Assurance, FollowerReads, RoundTask, Rounds};
+use crate::renewals::{self, Renewals, Renewing};
+use crate::sleep::Sleep;
+use crate::standstill::Standstill;
+use crate::{elections, keeper};
+
+/// The receiving ends of the callers' queues, for the tasks.
+struct Queues {
+    proposals: mpsc::Receiver<Box<crate::proposer::Proposal>>,
+    reads: mpsc::Receiver<crate::reads::Answer>,
+    lease_reads: mpsc::Receiver<crate::reads::Answer>,
+    renewing: mpsc::Receiver<Box<Renewing>>,
+}
+
+impl Replica {
+    /// Opens a replica whose group exists in the journal and whose engine is open, and starts it.
+    ///
+    /// It resumes the log where the engine's durable state ends, and is passive until it hears
+    /// from a leader or may campaign. All its tasks run on `deps.reactor`; this may be called
+    /// anywhere.
+    ///
+    /// # Errors
+    /// [`Error::Option`]; [`Error::Machine`], [`Error::Corrupt`]: the replica must be replaced;
+    /// [`Error::Stopped`] if openraft refuses the stored state.
+    pub fn open(options: ReplicaOptions, deps: Deps) -> BoxFuture<'static, Result<Self>> {
+        Box::pin(async move {
+            options.validate()?;
+            let reactor = deps.reactor.clone();
+            let clock = deps.clock.clone();
+            let entropy = deps.entropy.clone();
+            let context = Arc::new(Context { clock, entropy });
+            let opening = open_here(options, deps, context.clone());
+            let opened = spawn_on(&reactor, runtime::scope(context, opening)).await;
+            opened.map_err(|error| Error::Stopped(format!("while opening: {error}")))?
+        })
+    }
+}
+
+/// Opens the replica on the reactor, in its context.
+async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -> Result<Replica> {
+    let (config, state) = (options.to_raft()?, open_state(&deps).await?);
+    let reader = state.reader();
+    let group = GroupId { range: options.range, replica: options.replica };
+    close_gap(&deps.journal, group, state.applied().position)?;
+    let may_have_granted_lease =
+        deps.journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE);
+    let health = new_health(group, &deps, &reader);
+    let leadership = new_leadership(&options, &deps, &state, &health);
+    let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
+    let tasks = Tasks::new();
+    let network = new_network(&options, &deps, &health, &leadership, tasks.stop_signal());
+    let staging = new_staging(&options, &deps);
+    let waiting = Waiting::new(deps.clock.clone());
+    let log = new_log(group, &deps, &health, (&network.tail, &waiting));
+    let machine = new_machine(state, &deps, &progress, &health);
+    let state = machine.state.clone();
+    let factory = Factory(network.clone());
+    let built = apart(pin!(Group::build(options.replica, config, factory, log, machine))).await;
+    let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
+    let (rounds, reads) = Rounds::new();
+    let (lease_rounds, lease_reads) = Rounds::new();
+    let (renewals, renewing) = Renewals::new();
+    let (proposer, proposals) = new_proposer(&options, &deps, &leadership, &reader);
+    let inner = Arc::new(Inner {
+        group,
+        sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
+        journal: deps.journal,
+        engine: deps.engine,
+        admission: deps.admission,
+        opened_at: deps.clock.monotonic(),
+        clock: deps.clock,
+        entropy: deps.entropy,
+        staging,
+        pool: deps.pool,
+        reactor: deps.reactor,
+        tasks,
+        context,
+        raft,
+        state,
+        reader,
+        progress,
+        leadership,
+        health,
+        waiting,
+        standstill: Standstill::default(),
+        has_ended: Arc::default(),
+        network,
+        proposer,
+        rounds,
+        lease_rounds,
+        proofs: Arc::default(),
+        follower_reads: FollowerReads::default(),
+        renewals,
+        heard_at_nanos: AtomicU64::new(0),
+        boot_delay_over: AtomicBool::new(false),
+        may_have_granted_lease,
+        lost: Mutex::default(),
+        led: watch::Sender::new(true),
+        options,
+    });
+    inner.raft.run();
+    inner.start(Queues { proposals, reads, lease_reads, renewing });
+    Ok(Replica { inner })
+}
+
+fn new_log(
+    group: GroupId,
+    deps: &Deps,
+    health: &Arc<Health>,
+    (tail, waiting): (&Arc<Tail>, &Arc<Waiting>),
+) -> LogStore {
+    LogStore {
+        journal: deps.journal.clone(),
+        group,
+        tail: tail.clone(),
+        health: health.clone(),
+        waiting: waiting.clone(),
+        landing: deps.landing.clone(),
+        reads: deps.apply_pools.reads.clone(),
+    }
+}
+
+fn new_leadership(
+    options: &ReplicaOptions,
+    deps: &Deps,
+    state: &StateMachine,
+    health: &Arc<Health>,
+) -> Arc<Leadership> {
+    let group = GroupId { range: options.range, replica: options.replica };
+    let peers = deps.peers.clone();
+    let wall = Box::new(move || peers.agreed_wall());
+    let clock = deps.clock.clone();
+    let timings = options.timings.clone();
+    let journal = deps.journal.clone();
+    let health = health.clone();
+    let last_stamp = Box::new(move || log_store::last_stamp(&journal, group, &health));
+    let leadership = Leadership::new(clock, options.node, timings, wall, last_stamp);
+    // If it cannot be decoded, openraft refuses it as well.
+    let applied = machine::membership_of(&state.applied()).unwrap_or_default();
+    leadership.note_voter(votes(&applied, options.replica) == Some(true));
+    Arc::new(leadership)
+}
+
+/// Creates the health of a replica; errors met by readers of its state are reported to it.
+fn new_health(group: GroupId, deps: &Deps, reader: &Reader) -> Arc<Health> {
+    let health =
+        Health::new(group, deps.journal.clone(), deps.fatal.clone(), deps.bad_sector.clone());
+    let judge = health.clone();
+    reader.on_damage(move |error| judge.judge(error));
+    health
+}
+
+/// Has the log begin behind what is applied, if it ends before that: after a crash between the
+/// installation of a snapshot and the purge of the log that it replaces. openraft does so itself
+/// unless the rest of the log is of a later term than the snapshot.
+fn close_gap(
+    journal: &Journal,
+    group: GroupId,
+    applied: Option<holdfast_kv::LogPosition>,
+) -> Result<()> {
+    let applied = applied.map(|position| codec::to_journal(&codec::from_kv(position)));
+    let missing = || missing_purge(journal.log_state(group).last, applied);
+    let Some(upto) = missing() else { return Ok(()) };
+    journal.purge(group, upto).map_err(|e| Error::Stopped(e.to_string()))?;
+    assert!(missing().is_none(), "what is applied never runs ahead of the log");
+    Ok(())
+}
+
+/// Returns the position up to which a log that ends at `last` still has to be purged.
+fn missing_purge(last: Option<LogPosition>, applied: Option<LogPosition>) -> Option<LogPosition> {
+    applied.filter(|applied| last.is_some_and(|last| last.index < applied.index))
+}
+
+/// Reads the state machine's state, on a thread that may wait for the disk.
+async fn open_state(deps: &Deps) -> Result<StateMachine> {
+    let engine = deps.engine.clone();
+    let opened = deps.pool.run(move || StateMachine::open(engine)).await;
+    opened.map_err(|error| Error::Stopped(error.to_string()))?.map_err(Error::Machine)
+}
+
+fn new_progress(
+    options: &ReplicaOptions,
+    history: Arc<WatchHistory>,
+    reader: &Reader,
+    leadership: &Arc<Leadership>,
+) -> Arc<Progress> {
+    let is_tiny = holdfast_env::buggify::is_chosen(holdfast_env::buggify::Variant::TinyWatchBuffer);
+    let limits = WatchLimits {
+        watches_max: options.watches_max,
+        buffer_bytes_max: if is_tiny { 0 } else { options.watch_buffer_bytes },
+        total_bytes_max: options.watch_total_bytes,
+    };
+    let hub = Hub::new(limits, ReplicaHistory::new(history), reader.point());
+    let progress = Progress::new(hub, leadership.clone());
+    progress.reset(reader);
+    Arc::new(progress)
+}
+
+fn new_staging(options: &ReplicaOptions, deps: &Deps) -> Arc<StagingArea> {
+    let disk = deps.disk.clone();
+    let pool = deps.transfer_pool.clone();
+    let clock = deps.clock.clone();
+    StagingArea::new(disk, pool, clock, options.dir.clone())
+}
+
+fn new_machine(
+    state: StateMachine,
+    deps: &Deps,
+    progress: &Arc<Progress>,
+    health: &Arc<Health>,
+) -> Machine {
+    Machine {
+        reader: state.reader(),
+        state: SharedMachine::new(state),
+        engine: deps.engine.clone(),
+        journal: deps.journal.clone(),
+        pool: deps.pool.clone(),
+        apply_pools: deps.apply_pools.clone(),
+        progress: progress.clone(),
+        engine_work: deps.engine_work.clone(),
+        health: health.clone(),
+    }
+}
+
+fn new_network(
+    options: &ReplicaOptions,
+    deps: &Deps,
+    health: &Arc<Health>,
+    leadership: &Arc<Leadership>,
+    stop: Stop,
+) -> Arc<NetworkShared> {
+    let group = GroupId { range: options.range, replica: options.replica };
+    let last = deps.journal.log_state(group).last;
+    let clock = leadership.clone();
+    Arc::new(NetworkShared {
+        peers: deps.peers.clone(),
+        cluster: options.cluster,
+        range: options.range,
+        node: options.node,
+        replica: options.replica,
+        journal: deps.journal.clone(),
+        engine: deps.engine.clone(),
+        session_idle_max: options.timings.session_idle_max,
+        rounds: Default::default(),
+        probed: Default::default(),
+        holds: Holds::default(),
+        restored: Restored::default(),
+        transfers: Transfers::new(deps.clock.clone()),
+        health: health.clone(),
+        tail: Tail::new(last.map_or(0, |position| position.index)),
+        time: Arc::new(move || clock.leader_time_ms()),
+        leadership: leadership.clone(),
+        answers: Answers::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
+        stop,
+    })
+}
+
+fn new_proposer(
+    options: &ReplicaOptions,
+    deps: &Deps,
+    leadership: &Arc<Leadership>,
+    reader: &Reader,
+) -> (Proposer, mpsc::Receiver<Box<crate::proposer::Proposal>>) {
+    let range_budget = Admission::new("bytes under way in the range", options.in_flight_bytes_max);
+    let node_budget = deps.admission.clone();
+    let journal = deps.journal.clone();
+    let engine = deps.engine.clone();
+    let range = range_budget.clone();
+    let node = node_budget.clone();
+    let look = move || {
+        if range.refuses_growth() || node.refuses_growth() {
+            return Err(NoGrowth::Full);
+        }
+        match journal.accepts_writes() {
+            true => Ok(engine.overload_milli()),
+            false if journal.is_out_of_space() => Err(NoGrowth::Full),
+            false => Err(NoGrowth::Unwritten),
+        }
+    };
+    let is_system = options.range == RangeId(0);
+    let growth = if is_system { Growth::of_system() } else { Growth::new(look) };
+    let reading = (reader.clone(), deps.apply_pools.reads.clone());
+    Proposer::new(leadership.clone(), range_budget, node_budget, growth, reading)
+}
+
+impl Inner {
+    fn start(self: &Arc<Self>, queues: Queues) {
+        self.spawn(elections::follow(self.clone()));
+        self.spawn(keeper::end_on_failure(self.clone()));
+        self.spawn(elections::begin_campaigning(self.clone()));
+        let lease = self.options.timings.election_max;
+        let raft = self.raft.clone();
+        let clock = self.clock.clone();
+        let journal = self.journal.clone();
+        let sleep = self.sleep.clone();
+        let packer =
+            Packer::new(queues.proposals, raft, &self.proposer, lease, clock, journal, sleep);
+        self.spawn(packer.run());
+        let lease = Assurance::Lease(self.options.timings.lease_ack_age_max());
+        self.spawn_rounds(queues.reads, Assurance::Quorum);
+        self.spawn_rounds(queues.lease_reads, lease);
+        self.spawn(renewals::collect(self.clone(), queues.renewing));
+        self.spawn(keeper::expire(self.clone()));
+        self.spawn(keeper::compact(self.clone()));
+        self.spawn(keeper::purge(self.clone()));
+        self.spawn(keeper::probe(self.clone()));
+    }
+
+    fn spawn_rounds(&self, waiting: mpsc::Receiver<crate::reads::Answer>, assurance: Assurance) {
+        let rounds = Arc::new(RoundTask {
+            waiting: tokio::sync::Mutex::new(waiting),
+            assurance,
+            raft: self.raft.clone(),
+            leadership: self.leadership.clone(),
+            progress: self.progress.clone(),
+            network: self.network.clone(),
+            proofs: self.proofs.clone(),
+            clock: self.clock.clone(),
+            timings: self.options.timings.clone(),
+            sleep: self.sleep.clone(),
+            unapplied: self.proposer.unapplied.clone(),
+        });
+        for _ in 0..RoundTask::at_once() {
+            self.spawn(rounds.clone().run());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the size of the future that `task` returns.
+    fn bytes_of<A, F: Future>(_task: impl FnOnce(A) -> F) -> usize {
+        size_of::<F>()
+    }
+
+    #[test]
+    fn no_task_of_a_replica_without_work_takes_much_memory() {
+        let tasks = [
+            bytes_of(elections::follow),
+            bytes_of(keeper::end_on_failure),
+            bytes_of(Packer::run),
+            bytes_of(RoundTask::run),
+            bytes_of(|(inner, waiting)| renewals::collect(inner, waiting)),
+            bytes_of(keeper::expire),
+            bytes_of(keeper::compact),
+            bytes_of(keeper::purge),
+            bytes_of(keeper::probe),
+        ];
+        assert!(tasks.iter().all(|bytes| *bytes <= 1_000), "{tasks:?} bytes");
+    }
+
+    #[test]
+    fn a_log_that_ends_before_what_is_applied_is_purged_whatever_its_last_term() {
+        let at = |term, index| Some(LogPosition { term, leader: 1, index });
+        assert_eq!(missing_purge(at(5, 108), at(4, 109)), at(4, 109));
+        assert_eq!(missing_purge(at(3, 108), at(4, 109)), at(4, 109));
+        assert_eq!(missing_purge(at(5, 110), at(4, 109)), None, "openraft judges what is there");
+        assert_eq!(missing_purge(None, at(4, 109)), None);
+        assert_eq!(missing_purge(at(5, 108), None), None);
+    }
+}
