@@ -331,7 +331,8 @@ fn heartbeat(inner: &Inner, to: ReplicaId) -> Option<(PeerAddress, peer::AppendR
 /// `to` names a node, the next voters are asked after it.
 ///
 /// Once this leader has asked, it serves nothing until its term ends: openraft refuses reads and
-/// entries, and sends no heartbeats. But openraft sends the request once, and a voter that still
+/// entries, and sends no heartbeats. It campaigns only after the transfer has been given up.
+/// openraft sends the request once, and a voter that still
 /// lacks entries after an election timeout drops it. Asking the same voter again does no harm: if
 /// it has campaigned or voted since, it ignores the request.
 ///

@@ -32,15 +32,15 @@ const READ_INDEX_MAX: Duration = Duration::from_secs(2);
 const ENTER_RETRY: Duration = Duration::from_millis(20);
 /// Bytes counted for an entry besides its payload.
 const ENTRY_OVERHEAD_BYTES: u64 = 64;
+/// Committed entries that may wait for apply before further ones are admitted, bytes. openraft
+/// reads a thousand of them ahead into memory, however large they are.
+const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
 /// Admissions of a session's requests that are not answered yet, oldest first.
 type Entered = Arc<Mutex<VecDeque<Option<Entering>>>>;
 
 impl Replica {
     /// Serves a replication session: takes requests in order, answers each in order.
-    ///
-    /// Requests are taken only while the answers are polled. So the transport serves the sessions
-    /// of all ranges in one task, and an entry wakes no task of its own for that.
     ///
     /// The answers end after the requests have, or after one that ends the session (a conflict, a
     /// higher vote, a stopped group); a malformed request, or the end of the replica, ends it
@@ -73,7 +73,8 @@ impl Replica {
     /// Serves one heartbeat.
     ///
     /// # Errors
-    /// [`Error::Malformed`].
+    /// [`Error::Malformed`]. [`Error::Stopped`] also while the disk does not sync entries: openraft
+    /// would respond, and keep a leader in office that can commit nothing.
     pub fn handle_heartbeat(
         &self,
         request: peer::AppendRequest,
@@ -86,10 +87,16 @@ impl Replica {
             let inner = &self.inner;
             let appended =
                 runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
-            Ok(match appended.await {
+            let response = match appended.await {
                 Ok(result) => convert::append_result_to_wire(&result),
                 Err(error) => convert::append_fatal_to_wire(error.to_string()),
-            })
+            };
+            let unsynced_for = inner.network.tail.unsynced_for(inner.clock.monotonic());
+            let is_stalled = unsynced_for >= inner.options.timings.election_min;
+            match is_stalled && response.kind() == peer::append_response::Kind::Matched {
+                true => Err(Error::Stopped("it is waiting for the disk".into())),
+                false => Ok(response),
+            }
         })
     }
 
@@ -370,7 +377,16 @@ impl Inner {
         }
     }
 
-    /// Waits until the journal has room for the entries of `request` and the core takes requests.
+    /// Whether more than [`UNAPPLIED_BYTES_MAX`] wait for apply. That ends without the leader.
+    fn is_apply_behind(&self) -> bool {
+        let applied = *self.progress.applied.borrow();
+        let committed = self.network.tail.last_committed();
+        let after = |index| self.journal.bytes_after(self.group, index);
+        committed > applied + 1
+            && after(applied).saturating_sub(after(committed)) > UNAPPLIED_BYTES_MAX
+    }
+
+    /// Waits until the journal has room for the entries of `request`, and the core and apply keep up.
     /// `None` if the session ends before that.
     async fn let_in(
         &self,
@@ -381,7 +397,7 @@ impl Inner {
         let bytes = request.entries.iter().map(record).sum();
         let began = self.clock.monotonic();
         loop {
-            if !self.waiting.is_long() {
+            if !self.waiting.is_long() && (bytes == 0 || !self.is_apply_behind()) {
                 if bytes == 0 {
                     return Some(None);
                 }

@@ -146,13 +146,13 @@ impl ReplicaOptions {
     /// [`Error::Option`] names the first one that is out of its bounds.
     pub fn validate(&self) -> Result<()> {
         let t = &self.timings;
-        let tick = t.heartbeat * 13 / 64;
+        let spare = t.heartbeat * 13 / 64;
         let checks = [
             (self.replica.0 != 0, "replica", "not 0"),
             (self.node.0 != 0, "node", "not 0"),
             (t.heartbeat >= Duration::from_millis(10), "heartbeat", "at least 10 ms"),
             (
-                t.heartbeat + t.heartbeat_min + tick < t.election_min,
+                t.heartbeat + t.heartbeat_min + spare < t.election_min,
                 "election_min",
                 "more than heartbeat and heartbeat_min together, with a fifth to spare",
             ),

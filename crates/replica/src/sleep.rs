@@ -82,7 +82,7 @@ impl Calm {
     }
 }
 
-/// The sleep of one replica, and the ticks of its openraft.
+/// The sleep of one replica, and the timers of its openraft.
 pub(crate) struct Sleep {
     raft: Group,
     pub(crate) timers: Timers,
@@ -203,10 +203,10 @@ impl Sleep {
         self.is_asleep() || self.is_leader_calm() && !self.network.leadership.is_leader()
     }
 
-    /// Returns the time for which a follower needs no ticks after a message of its leader.
+    /// Returns the time for which a follower needs no election timer after a message of its leader.
     ///
-    /// openraft does not know of shared heartbeats: after one, the first tick makes it campaign. So
-    /// ticks begin when the campaign may.
+    /// openraft does not know of shared heartbeats: after one, it campaigns as soon as its timer
+    /// runs. So the timer resumes when the campaign may begin.
     pub(crate) fn silence_max(&self) -> Duration {
         match self.is_leader_calm() {
             true => self.timings.election_max + self.timings.election_min,

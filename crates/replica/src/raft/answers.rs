@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_model::Term;
+use holdfast_model::{ReplicaId, Term};
 use openraft::async_runtime::WatchReceiver;
 
 use crate::leadership::Leadership;
@@ -44,6 +44,34 @@ impl Answers {
         Some(answered.into_inner().elapsed_by(&*self.clock))
     }
 
+    /// Completes when a replication session to `member` that begins now is of no more use: there is
+    /// another leader, the member is removed, or openraft has stopped.
+    ///
+    /// openraft reads a session that it has closed to its end, which takes minutes if the member does
+    /// not respond. And while such a session reads the log, a purge holds up the whole core.
+    pub(crate) fn session_obsolete(&self, member: ReplicaId) -> impl Future<Output = ()> + use<> {
+        let metrics = self.raft.get().map(Group::server_metrics);
+        async move {
+            let Some(mut metrics) = metrics else { return std::future::pending().await };
+            let leader = metrics.borrow_watched().vote.leader_id;
+            // The metrics may not show a new member yet.
+            let mut was_member = false;
+            loop {
+                {
+                    let now = metrics.borrow_and_update();
+                    let is_member = now.membership_config.get_node(&member).is_some();
+                    if now.vote.leader_id != leader || was_member && !is_member {
+                        return;
+                    }
+                    was_member = is_member;
+                }
+                if metrics.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Returns the length of a lease.
     pub(crate) fn lease(&self) -> Duration {
         self.lease
@@ -57,7 +85,8 @@ impl Answers {
     pub(crate) async fn refresh_next_heartbeat(&self, took: Duration) {
         let Some(raft) = self.raft.get() else { return };
         let interval = Duration::from_millis(raft.config().heartbeat_interval);
-        if took >= interval && raft.runtime_config().is_tick_enabled() {
+        let leads = || raft.server_metrics().borrow_watched().state.is_leader();
+        if took >= interval && raft.runtime_config().is_tick_enabled() && leads() {
             // Both fail only if openraft has stopped. The second waits until the first is done.
             let _ = Box::pin(raft.trigger().heartbeat()).await;
             let _ = Box::pin(raft.with_raft_state(|_| ())).await;

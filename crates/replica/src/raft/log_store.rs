@@ -192,7 +192,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = interval(&range);
-        // Only apply reads this way, so all entries before these are applied.
+        // Only apply reads this way, so it has read all entries before these.
         let needed = self.tail.first_lacking().map_or(start, |lacking| lacking.min(start));
         self.journal.uncache_below(self.group, needed);
         Chunks { log: self, next: start, end, chunk: SmallVec::new().into_iter() }

@@ -17,7 +17,7 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::Engine;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Term};
-use holdfast_runtime::{Stop, sleep, timeout};
+use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
@@ -28,7 +28,7 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory};
 use tokio::sync::Notify;
 
 use crate::health::Health;
-use crate::leadership::{Leadership, Role};
+use crate::leadership::Leadership;
 use crate::peers::{PeerAddress, PeerError, Peers, SnapshotTurn};
 use crate::promises::{self, Promise};
 use crate::raft::answers::Answers;
@@ -81,8 +81,6 @@ pub(crate) struct NetworkShared {
     pub(crate) time: LeaderClock,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) answers: Answers,
-    /// Signals that the replica stops.
-    pub(crate) stop: Stop,
 }
 
 impl NetworkShared {
@@ -102,20 +100,6 @@ impl NetworkShared {
                 || matched + 1 >= journal.retained_from(group)
                 || shared.restored.contains(follower)
         })
-    }
-
-    /// Completes when the sessions of `term` are of no more use. openraft reads a session that it
-    /// has closed to its end, which takes minutes if the follower does not respond.
-    fn obsolete(&self, term: Term) -> impl Future<Output = ()> + use<> {
-        let stop = self.stop.clone();
-        let mut leaders = self.leadership.watch();
-        async move {
-            tokio::select! {
-                biased;
-                () = stop.wanted() => {}
-                _ = leaders.wait_for(|info| info.term > term || info.role == Role::Stopped) => {}
-            }
-        }
     }
 
     /// The last index that could be purged if no follower had a claim.
@@ -288,18 +272,22 @@ impl NetStreamAppend<TypeConfig> for Network {
         Box::pin(async move {
             let ttl = option.hard_ttl();
             let action = RPCTypes::AppendEntries;
-            // openraft pauses between attempts inside this stream: if an attempt fails before it
-            // has taken a request from the stream, the next one follows at once.
-            let Some(request) = input.next().await else {
+            let mut obsolete = (self.purpose != Purpose::Heartbeat)
+                .then(|| Box::pin(self.shared.answers.session_obsolete(self.address.to)));
+            // The first request may wait for the disk.
+            let first = match &mut obsolete {
+                Some(obsolete) => input.by_ref().take_until(obsolete).next().await,
+                None => input.next().await,
+            };
+            let Some(request) = first else {
                 let nothing: BoxStream<'s, _> = Box::pin(stream::empty());
                 return Ok(nothing);
             };
-            if self.purpose != Purpose::Heartbeat {
+            if let Some(obsolete) = obsolete {
                 let idle_max = self.shared.session_idle_max;
                 let opened = self.shared.peers.open_session(&self.address);
                 let session = opened.map_err(|e| self.failed(&e, action, idle_max))?;
                 let to = self.address;
-                let obsolete = self.shared.obsolete(Term(request.vote.leader_id.term));
                 let shared = &self.shared;
                 let shared = (shared.tail.clone(), shared.time.clone(), shared.claim(to.to));
                 let session = SessionStream::new(to, request, input, session, idle_max, shared);

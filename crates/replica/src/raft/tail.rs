@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
+use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use holdfast_env::lock::Mutex;
@@ -23,6 +24,10 @@ use crate::raft::types::TypeConfig;
 pub(crate) struct Tail {
     appended: AtomicU64,
     committed: AtomicU64,
+    /// Index of the last entry that is durable here.
+    synced: AtomicU64,
+    /// The value of `synced` that was first seen to lag behind the log, and when.
+    lagging: Mutex<Option<(u64, Duration)>>,
     pub(crate) own_syncs: OwnSyncs,
     /// Sessions to wake, one for each other replica of the range. The lock is held
     /// while they are woken.
@@ -42,12 +47,13 @@ struct Listener {
 impl Tail {
     /// Creates the tail of a log that ends at `appended`.
     pub(crate) fn new(appended: u64) -> Arc<Self> {
-        Arc::new(Self { appended: AtomicU64::new(appended), ..Self::default() })
+        Arc::new(Self { appended: appended.into(), synced: appended.into(), ..Self::default() })
     }
 
     /// Notes that the log ends at `index` now; entries may have been added or truncated.
     pub(crate) fn ends_at(&self, index: u64) {
         self.appended.store(index, Ordering::Release);
+        self.synced.fetch_min(index, Ordering::AcqRel);
         self.sessions.lock().iter().for_each(|session| session.waker.wake());
     }
 
@@ -71,8 +77,23 @@ impl Tail {
         index: u64,
         sync: IOFlushed<TypeConfig>,
     ) -> Option<IOFlushed<TypeConfig>> {
+        self.synced.store(index, Ordering::Release);
         let committed = self.committed.load(Ordering::Acquire);
         self.own_syncs.ended(index, self.end(), committed, sync)
+    }
+
+    /// Returns for how long entries have waited without any sync, as far as earlier calls saw it.
+    pub(crate) fn unsynced_for(&self, now: Duration) -> Duration {
+        let synced = self.synced.load(Ordering::Acquire);
+        let mut lagging = self.lagging.lock();
+        let since = lagging.filter(|(index, _)| *index == synced).map_or(now, |(_, since)| since);
+        *lagging = (synced < self.end()).then_some((synced, since));
+        lagging.map_or(Duration::ZERO, |_| now.saturating_sub(since))
+    }
+
+    /// Returns the index of the last entry that is known here to be committed.
+    pub(crate) fn last_committed(&self) -> u64 {
+        self.committed.load(Ordering::Acquire)
     }
 
     /// Returns the first index that the follower of a session may lack; `None` without sessions.

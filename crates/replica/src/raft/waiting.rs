@@ -2,8 +2,7 @@
 //!
 //! openraft's core awaits votes, truncations, and appends that the journal has no room
 //! for. Meanwhile it processes no messages. Requests must then wait elsewhere or be
-//! refused, or they would fill memory, and ticks must stop, since the core sends to itself
-//! through the queue that they would fill.
+//! refused, or they would fill memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -244,8 +244,7 @@ impl Replica {
     /// Reports that the connection to `node` is lost, or that three of its heartbeats are missing:
     /// if it hosts the leader, the voters campaign as soon as their leases have run out.
     pub fn peer_lost(&self, node: NodeId) {
-        // If the leader sleeps, the first tick would make this replica campaign, whichever node is
-        // lost.
+        // If the leader sleeps, the election timeout has long passed, whichever node is lost.
         if !self.inner.sleep.is_leader_calm() {
             self.unpark();
         }
@@ -266,12 +265,12 @@ impl Replica {
         self.inner.sleep.is_calm()
     }
 
-    /// Parks or wakes the ticker of this replica; the node calls this for every replica
-    /// every tenth of a second, or some tenths if the range sleeps.
+    /// Stops or resumes the timers of this replica; the node calls this for every replica every tenth
+    /// of a second, or some tenths if the range sleeps.
     ///
-    /// A follower that heard from its own group's leader a moment ago needs no ticks, because
-    /// nothing is due. Without a known leader it is never parked, except while its core waits for
-    /// the log and would not process them. A leader is parked only while it sleeps.
+    /// A follower that heard from its own group's leader a moment ago needs no election timer. Without
+    /// a known leader it is never parked, except while its core waits for the log. A leader is parked
+    /// only while it sleeps.
     pub fn tend(&self) {
         let info = self.inner.leadership.info();
         let is_heard = self.hears_leader(info.role);
@@ -288,12 +287,12 @@ impl Replica {
         }
     }
 
-    /// Stops the ticks of a follower; it then never campaigns by itself.
+    /// Stops the timers of a follower; it then never campaigns by itself.
     pub fn park(&self) {
         self.inner.sleep.timers.park();
     }
 
-    /// Resumes the ticks, unless this replica leads and sleeps.
+    /// Resumes the timers, unless this replica leads and sleeps.
     pub fn unpark(&self) {
         self.inner.sleep.unpark();
     }
@@ -313,8 +312,7 @@ impl Inner {
 
     /// Ends openraft's core; it has ended when this returns, whatever the result.
     ///
-    /// Runs in a task that is never cancelled: openraft 0.10 panics in every call that is still
-    /// under way if the first caller that waits for the end of its core stops waiting.
+    /// Runs in a task that is never cancelled, so that the end is noted even if the caller gives up.
     pub(crate) async fn end_raft(&self) {
         let raft = self.raft.clone();
         let has_ended = self.has_ended.clone();

@@ -9,7 +9,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_journal::{GroupId, Journal, LogPosition};
 use holdfast_kv::{Reader, StateMachine};
 use holdfast_model::RangeId;
-use holdfast_runtime::{BoxFuture, Stop, Tasks, apart, spawn_on};
+use holdfast_runtime::{BoxFuture, Tasks, apart, spawn_on};
 use holdfast_watch::{Hub, ReplicaHistory, WatchHistory, WatchLimits};
 use tokio::sync::{mpsc, watch};
 
@@ -82,8 +82,7 @@ async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -
     let health = new_health(group, &deps, &reader);
     let leadership = new_leadership(&options, &deps, &state, &health);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
-    let tasks = Tasks::new();
-    let network = new_network(&options, &deps, &health, &leadership, tasks.stop_signal());
+    let network = new_network(&options, &deps, &health, &leadership);
     let staging = new_staging(&options, &deps);
     let waiting = Waiting::new(deps.clock.clone());
     let log = new_log(group, &deps, &health, (&network.tail, &waiting));
@@ -108,7 +107,7 @@ async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -
         staging,
         pool: deps.pool,
         reactor: deps.reactor,
-        tasks,
+        tasks: Tasks::new(),
         context,
         raft,
         state,
@@ -262,7 +261,6 @@ fn new_network(
     deps: &Deps,
     health: &Arc<Health>,
     leadership: &Arc<Leadership>,
-    stop: Stop,
 ) -> Arc<NetworkShared> {
     let group = GroupId { range: options.range, replica: options.replica };
     let last = deps.journal.log_state(group).last;
@@ -286,7 +284,6 @@ fn new_network(
         time: Arc::new(move || clock.leader_time_ms()),
         leadership: leadership.clone(),
         answers: Answers::new(deps.clock.clone(), options.timings.election_max, leadership.clone()),
-        stop,
     })
 }
 

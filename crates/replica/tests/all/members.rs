@@ -1,6 +1,7 @@
 //! Changes of a range's members.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use holdfast_env::sim::SimDisk;
@@ -72,6 +73,25 @@ async fn learners_enter_in_one_entry_and_one_that_never_answers_can_be_removed()
     let (info, _) = members(leader, Some(position)).await;
     let known: BTreeSet<_> = info.members.into_keys().collect();
     assert_eq!(known, ids([1_001, 1_002, 1_003, 1_004]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_to_an_unresponsive_learner_ends_with_its_removal() {
+    let mut cluster = Cluster::start(3).await;
+    let (learner, node) = (ReplicaId(1_004), NodeId(4));
+    cluster.boot(node, learner, SimDisk::new()).await.unwrap();
+    let leader = cluster.leader().await;
+    let (_, position) = members(&leader.replica, None).await;
+    leader.replica.add_learner(learner, node, position).await.unwrap();
+    cluster.settle().await;
+    cluster.net.deafen(node);
+    cluster.put("k", "v").await;
+    let open = || cluster.net.sessions.load(Ordering::Relaxed);
+    assert_eq!(open(), 3);
+    let (_, position) = members(&leader.replica, Some(position)).await;
+    leader.replica.remove_learner(learner, position).await.unwrap();
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(open(), 2);
 }
 
 #[tokio::test(start_paused = true)]

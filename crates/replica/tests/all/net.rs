@@ -41,6 +41,8 @@ pub struct Net {
     pub slow_entries: Mutex<BTreeMap<NodeId, Duration>>,
     /// Requests of replication sessions.
     pub appends: AtomicUsize,
+    /// Sessions whose leader still waits for responses.
+    pub sessions: AtomicUsize,
     pub heartbeats: AtomicUsize,
     pub urgent_heartbeats: AtomicUsize,
     /// Requests for votes and pre-votes.
@@ -211,6 +213,16 @@ impl Peers for End {
             }
         });
         let (node, to) = (self.node, *to);
+        let (counted, reader) = (net.clone(), answers.clone());
+        let (open, closed) = tokio::sync::oneshot::channel::<()>();
+        counted.sessions.fetch_add(1, Ordering::Relaxed);
+        spawn(async move {
+            tokio::select! {
+                () = reader.closed() => {}
+                _ = closed => {}
+            }
+            counted.sessions.fetch_sub(1, Ordering::Relaxed);
+        });
         let (there, back) = (net.clone(), net);
         spawn(async move {
             while let Some(request) = outgoing.recv().await {
@@ -224,8 +236,13 @@ impl Peers for End {
                     return;
                 }
             }
+            // The end of the session does not reach a deaf node either.
+            if there.is_deaf(to.node) {
+                sleep(Duration::from_secs(600)).await;
+            }
         });
         spawn(async move {
+            let _open = open;
             while let Some(answer) = served.recv().await {
                 sleep(back.latency()).await;
                 if back.is_deaf(node) {

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation};
 use holdfast_journal::{Entry, GroupId, Journal, LogPosition};
 use holdfast_kv::Command;
-use holdfast_kv::command::Delete;
+use holdfast_kv::command::{Delete, DeleteRange};
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_replica::{Error, ProposeError, ReplicaOptions, ReplicationState};
-use holdfast_runtime::{sleep, timeout};
+use holdfast_runtime::{Pool, sleep, timeout};
 
-use crate::cluster::{Cluster, deadline, elect_late, put};
+use crate::cluster::{Cluster, deadline, elect_late, put, put_operation};
 
 const FIVE_MINUTES: Duration = Duration::from_secs(300);
 /// A little less than one entry can hold.
@@ -65,6 +65,55 @@ async fn a_follower_whose_disk_stood_still_for_minutes_catches_up() {
     follower.journal_stalls.send_replace(false);
     cluster.settle().await;
     assert_eq!(follower.replica.failure(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_that_syncs_nothing_neither_renews_the_lease_nor_becomes_successor() {
+    let cluster = Cluster::start(3).await;
+    cluster.put("k", "v").await;
+    cluster.settle().await;
+    let leader = cluster.leader().await;
+    let mut followers = cluster.nodes.values().filter(|node| node.id() != leader.id());
+    let (lost, hanging) = (followers.next().unwrap(), followers.next().unwrap());
+    cluster.isolate(lost.id(), true);
+    hanging.journal_stalls.send_replace(true);
+    let write = put("k", "v");
+    let stuck = timeout(Duration::from_secs(2), leader.replica.propose(&write, deadline())).await;
+    assert!(stuck.is_err(), "{stuck:?}");
+    let refused = leader.replica.propose(&write, deadline()).await;
+    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
+    let transfer = leader.replica.transfer_leader(None).await;
+    assert!(matches!(transfer, Err(Error::Timeout(_))), "{transfer:?}");
+}
+
+/// Returns a pool whose only thread is busy until the sender is dropped.
+fn blocked_pool() -> (Pool, std::sync::mpsc::Sender<()>) {
+    let pool = Pool::start("blocked", 1, 16).unwrap();
+    let (release, released) = std::sync::mpsc::channel();
+    pool.execute(move || _ = released.recv()).unwrap();
+    (pool, release)
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_whose_apply_stalls_admits_a_bounded_number_of_bytes() {
+    let mut cluster = Cluster::start(3).await;
+    let id = cluster.follower().await.id();
+    let (replica, disk) = cluster.crash(id, 100).await;
+    let (long, _release) = blocked_pool();
+    cluster.apply_pools.long = long;
+    cluster.boot(id, replica, disk).await.unwrap();
+    cluster.propose(&Command::batch((0..900).map(|i| put_operation(&format!("{i}"), "v")))).await;
+    cluster.settle().await;
+    // The deletion of so many keys is applied on the pool.
+    let all = DeleteRange { start: "0".into(), end: "a".into(), ..DeleteRange::default() };
+    cluster.propose(&Command::single(all)).await;
+    for i in 0..30 {
+        cluster.put(&format!("k{i}"), &"x".repeat(LARGE)).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let follower = &cluster.nodes[&id].replica;
+    let unapplied = follower.status().last_log.unwrap().0 - follower.reader().point().index.0;
+    assert!((16..=22).contains(&unapplied), "{unapplied} entries of a megabyte");
 }
 
 #[tokio::test(start_paused = true)]
