@@ -9,8 +9,8 @@ const SKIPPED: [&str; 4] = [".git", "target", ".cluster", "proptest-regressions"
 /// The file by which cargo marks the folder that it builds into, whatever its name.
 const BUILD_MARK: &str = "CACHEDIR.TAG";
 
-/// Folders that follow other rules: the files that a test of `wire` generates from `proto/` follow
-/// those of the generator.
+/// Folders that follow other rules: the files that `codegen` generates from `proto/` follow those
+/// of the generator.
 const WRITTEN_ELSEWHERE: [&str; 1] = ["crates/wire/src/generated"];
 
 /// Extensions of text files; files without an extension are read too.

@@ -1,7 +1,8 @@
-//! The files in `src/generated`, compared with what `proto/` gives.
+//! The files in `crates/wire/src/generated`, compared with what `proto/` gives.
 //!
 //! They are kept because the libraries that make them take four times as long to compile as `wire`.
 //! protox reads the protos: no `protoc` is needed.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,7 +13,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 /// Writes the files anew.
-const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-wire --test all generated";
+const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-codegen";
 
 const PROTOS: [&str; 18] = [
     "holdfast/v1/common.proto",
@@ -74,7 +75,7 @@ const MADE: &str = "tonic::server::Grpc::new(codec)";
 fn the_generated_files_are_those_that_the_protos_give() {
     let folder = tempfile::tempdir().unwrap();
     generate(folder.path());
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/generated");
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../wire/src/generated");
     let (made, present) = (files(folder.path()), files(&kept));
     let names: BTreeSet<&String> = made.keys().chain(present.keys()).collect();
     let is_old = |name: &&String| made.get(*name) != present.get(*name);

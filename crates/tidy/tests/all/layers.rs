@@ -8,9 +8,10 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 29] = [
+const LAYERS: [(&str, u32); 30] = [
     ("model", 0),
     ("env", 0),
+    ("codegen", 0),
     ("runtime", 1),
     ("lsm", 1),
     ("journal", 1),
@@ -85,7 +86,7 @@ const CONFINED: [(&str, &[&str]); 9] = [
             "console", "cli", "testkit", "tests",
         ],
     ),
-    ("tonic-prost-build", &["wire"]),
+    ("tonic-prost-build", &["codegen"]),
     ("tonic-reflection", &["grpc"]),
     ("axum", &["console", "etcd", "rest"]),
     ("clap", &["terminal", "inspect", "transfer", "cli", "server"]),

@@ -6,10 +6,11 @@ use crate::none;
 
 /// Crates that wait more than they compute, or serve people at a terminal: `release` is built in
 /// less time because they are optimized less.
-const WAIT: [&str; 15] = [
+const WAIT: [&str; 16] = [
     "cli",
     "client",
     "cluster",
+    "codegen",
     "console",
     "etcd",
     "examples",

@@ -1,6 +1,5 @@
-//! The wire formats, compared with what other programs expect and with the protos.
+//! The wire formats, compared with what other programs expect.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod etcd;
-mod generated;
