@@ -9,7 +9,7 @@ use holdfast_client::{Compare, Error, Operation, ReadLevel, Relation};
 use holdfast_tests::{refusal, shared};
 use holdfast_wire::v1;
 
-use crate::key_in_each_range;
+use crate::support::key_in_each_range;
 
 #[test]
 fn revisions_and_versions_follow_the_life_of_a_key() {

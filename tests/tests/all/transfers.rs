@@ -1,42 +1,11 @@
-//! `holdfast load` and `holdfast dump` with real records.
+//! `holdfast load` and `holdfast dump`.
 
-use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use holdfast_tests::{Cluster, Finished, Options, SAMPLE, eventually, scenario, shared};
+use anyhow::ensure;
+use holdfast_tests::shared;
 
-/// Returns the records of the sample, `copies` times under different keys, and the expected dump.
-fn records(copies: usize) -> (String, String) {
-    let mut lines = Vec::new();
-    for copy in 0..copies {
-        for line in SAMPLE.lines() {
-            lines.push(if copies == 1 { line.to_owned() } else { format!("{copy:03}/{line}") });
-        }
-    }
-    let file = lines.iter().map(|line| format!("{line}\n")).collect();
-    // Compares only the keys, which end at the TAB.
-    lines.sort_unstable_by(|a, b| a.split('\t').next().cmp(&b.split('\t').next()));
-    (file, lines.iter().map(|line| format!("{line}\n")).collect())
-}
-
-fn write(cluster: &Cluster, name: &str, text: &str) -> Result<PathBuf> {
-    let path = cluster.node(1).folder().join(name);
-    fs::write(&path, text)?;
-    Ok(path)
-}
-
-fn same(dump: &Finished, expected: &str) -> Result<()> {
-    let difference = dump.text().lines().zip(expected.lines()).position(|(a, b)| a != b);
-    ensure!(
-        dump.stdout == expected.as_bytes(),
-        "{} bytes instead of {}, first difference in line {difference:?}",
-        dump.stdout.len(),
-        expected.len()
-    );
-    Ok(())
-}
+use crate::support::sample::{records, same, write};
 
 #[test]
 fn a_dump_gives_back_what_was_loaded_byte_for_byte() {
@@ -146,45 +115,5 @@ fn a_pipe_copies_every_value_and_what_is_left_of_its_life() {
         cli.run_with("--keyspace copy load --with-leased -", &dump.stdout)?.expect_code(0)?;
         ensure!(copy.get("leased").await?.is_some(), "it was not loaded");
         Ok(())
-    });
-}
-
-#[test]
-fn a_load_survives_the_death_of_all_nodes_in_its_middle() {
-    scenario(Options::nodes(3), async |cluster| {
-        let cli = cluster.cli();
-        let (file, expected) = records(80);
-        let path = write(cluster, "many.tsv", &file)?.display().to_string();
-        let client = cluster.client().await?;
-        let load = cli.start(["--timeout", "20s", "load", path.as_str()])?;
-        let begun = eventually(Duration::from_secs(30), async || {
-            let loaded = client.scan("").limit(1).collect().await?.len();
-            ensure!(loaded > 0, "nothing was loaded");
-            Ok(())
-        });
-        begun.await?;
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
-        for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-        }
-        let loaded = load.finish()?.expect_code(0)?;
-        let count = file.lines().count();
-        ensure!(loaded.text().contains(&format!("{count} records loaded")), "{loaded:?}");
-        cluster.healthy().await?;
-        same(&cli.run("--timeout 30s dump")?.expect_code(0)?, &expected)?;
-        // Then the nodes are killed once more, without a load.
-        for i in 1..=3 {
-            cluster.node_mut(i).kill()?;
-        }
-        for i in 1..=3 {
-            cluster.node_mut(i).start()?;
-        }
-        for i in 1..=3 {
-            cluster.answers(i).await?;
-        }
-        cluster.healthy().await?;
-        same(&cli.run("--timeout 30s dump")?.expect_code(0)?, &expected)
     });
 }

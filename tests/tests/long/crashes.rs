@@ -7,7 +7,8 @@ use holdfast_client::Client;
 use holdfast_tests::{Cluster, Load, Options, busy, eventually, scenario};
 use tokio::task::JoinSet;
 
-use crate::key_in_each_range;
+use crate::support::key_in_each_range;
+use crate::support::sample::{records, same, write};
 
 /// The promised limit for the time without a writable leader after a node has died.
 const FAILOVER_MAX: Duration = Duration::from_secs(3);
@@ -232,5 +233,45 @@ fn a_lock_survives_the_death_of_the_leader_with_its_token() {
         let next = eventually(limit, async || Ok(client.lock("crashing").acquire().await?)).await?;
         ensure!(next.fencing_token() > token, "{} after {token}", next.fencing_token());
         Ok(())
+    });
+}
+
+#[test]
+fn a_load_survives_the_death_of_all_nodes_in_its_middle() {
+    scenario(Options::nodes(3), async |cluster| {
+        let cli = cluster.cli();
+        let (file, expected) = records(80);
+        let path = write(cluster, "many.tsv", &file)?.display().to_string();
+        let client = cluster.client().await?;
+        let load = cli.start(["--timeout", "20s", "load", path.as_str()])?;
+        let begun = eventually(Duration::from_secs(30), async || {
+            let loaded = client.scan("").limit(1).collect().await?.len();
+            ensure!(loaded > 0, "nothing was loaded");
+            Ok(())
+        });
+        begun.await?;
+        for i in 1..=3 {
+            cluster.node_mut(i).kill()?;
+        }
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+        }
+        let loaded = load.finish()?.expect_code(0)?;
+        let count = file.lines().count();
+        ensure!(loaded.text().contains(&format!("{count} records loaded")), "{loaded:?}");
+        cluster.healthy().await?;
+        same(&cli.run("--timeout 30s dump")?.expect_code(0)?, &expected)?;
+        // Then the nodes are killed once more, without a load.
+        for i in 1..=3 {
+            cluster.node_mut(i).kill()?;
+        }
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+        }
+        for i in 1..=3 {
+            cluster.answers(i).await?;
+        }
+        cluster.healthy().await?;
+        same(&cli.run("--timeout 30s dump")?.expect_code(0)?, &expected)
     });
 }

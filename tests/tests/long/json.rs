@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_tests::{Cli, Cluster, Finished, Options, Running, binary, scenario, shared};
 use serde_json::{Deserializer, Value, json};
 
-use crate::surfaces::{entries, is_whole};
+use crate::support::surface::{entries, is_whole};
 
 /// Stands for any value, for further fields, and for further documents.
 const ANY: &str = "…";

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use holdfast_client::{Client, Compare, Error, Operation, ReadLevel, Relation};
 use holdfast_tests::{Options, scenario};
 
-use crate::key_in_each_range;
+use crate::support::key_in_each_range;
 
 /// Deadline of calls that no majority can answer.
 const DEADLINE: Duration = Duration::from_secs(2);

@@ -1,19 +1,14 @@
 //! Tests of the test instruments: checkers fail exactly when they should, and the simulation keeps
-//! its promises.
+//! its promises. Simulations that take long are in `long`.
 
 mod examples;
-mod halfway;
 mod histories;
 mod invariants;
 mod mutations;
-mod names;
-mod public_histories;
 mod reference;
-mod scheduled;
+mod runs;
 mod searches;
-mod sectors;
 mod service;
 mod sim;
-mod turnover;
 mod watches;
 mod workloads;

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use holdfast_testkit::sim::{FaultKind, Options, Report, run_with};
 
-use super::sim::{assert_good, for_each};
+use crate::runs::{assert_good, for_each};
 
 /// Seeds of runs with faults; `make campaign` has more.
-const SEEDS: std::ops::RangeInclusive<u64> = if cfg!(debug_assertions) { 1..=1 } else { 1..=6 };
+const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
 
 /// Seeds of kills in moves, one for each step; `make steps` has more.
-const STEP_SEEDS: std::ops::RangeInclusive<u64> =
-    if cfg!(debug_assertions) { 3..=3 } else { 1..=12 };
+const STEP_SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
 
 /// Runs a cluster that begins with `nodes` nodes and gets `spares` more.
 fn run(seed: u64, nodes: usize, spares: usize, faults: &[FaultKind]) -> Report {
@@ -51,7 +50,7 @@ fn nodes_come_and_go_while_those_who_take_part_are_killed() {
         let is_loss = |line: &String| line.contains("is lost while the voters");
         was_lost.fetch_or(report.trace.lines().iter().any(is_loss), Ordering::Relaxed);
     });
-    assert!(was_lost.into_inner() || cfg!(debug_assertions), "no joint membership lost a voter");
+    assert!(was_lost.into_inner(), "no joint membership lost a voter");
 }
 
 #[test]

@@ -90,6 +90,10 @@ const fn node(module: &'static str, name: &'static str) -> Scenario {
     Scenario::Test { suite: "node", module, name }
 }
 
+const fn node_long(module: &'static str, name: &'static str) -> Scenario {
+    Scenario::Test { suite: "node_long", module, name }
+}
+
 const fn placement(module: &'static str, name: &'static str) -> Scenario {
     Scenario::Test { suite: "placement", module, name }
 }
@@ -350,11 +354,11 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::CREATION_NOT_REPEATABLE,
-        &[node("cluster", "a_creation_that_failed_half_way_is_completed_by_the_next_one")],
+        &[node_long("cluster", "a_creation_that_failed_half_way_is_completed_by_the_next_one")],
     ),
     (
         d::WIPED_FOUNDER_FOUNDS_AGAIN,
-        &[node("cluster", "a_wiped_founder_founds_no_second_cluster_beside_its_own")],
+        &[node_long("cluster", "a_wiped_founder_founds_no_second_cluster_beside_its_own")],
     ),
     (
         d::REPLICA_DELETED_ON_NEGATIVE_EVIDENCE,
@@ -369,7 +373,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::FOUNDING_RESUMED_LATE,
-        &[node(
+        &[node_long(
             "returning",
             "a_founding_whose_end_was_not_noted_does_not_bring_back_replicas_that_have_moved",
         )],
@@ -399,7 +403,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::REMOVED_REPLICA_READ,
-        &[node("outside", "a_node_asks_others_for_what_its_own_replica_is_no_member_of")],
+        &[node_long("outside", "a_node_asks_others_for_what_its_own_replica_is_no_member_of")],
     ),
     (
         d::UNKNOWN_OUTCOME_REPEATED,

@@ -1,0 +1,18 @@
+//! Tests of clusters of nodes in this process, through real sockets. `make test-long` runs them.
+// Outside of a `#[test]` clippy does not see that this is test code.
+#![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
+
+mod checks;
+mod cluster;
+mod coordination;
+#[allow(dead_code)] // The programs `all` and `long` each use a part of it.
+#[path = "../all/harness.rs"]
+mod harness;
+mod idle;
+mod joining;
+mod moves;
+mod outside;
+mod returning;
+mod roles;
+mod users;
+mod watches;

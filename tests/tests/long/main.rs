@@ -1,0 +1,40 @@
+//! Tests of real processes for `make test-long`: they are slow, or need the example programs.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+// The same authority as in the tests of the crate that encrypts.
+#[allow(clippy::unwrap_used)]
+#[path = "../../../crates/runtime/tests/all/authority.rs"]
+mod authority;
+mod balance;
+mod borders;
+mod clocks;
+mod crashes;
+mod cut_off;
+mod damage;
+mod disk;
+mod dropping;
+mod encryption;
+mod etcd_crashes;
+mod examples;
+mod founding;
+mod journal;
+mod json;
+mod late_maps;
+mod local;
+mod logs;
+mod metrics;
+mod minority;
+mod one_way;
+mod overheard;
+mod panics;
+mod pauses;
+mod released;
+mod released_fcd813d4;
+mod removals;
+mod restarts;
+mod roles;
+mod snapshots;
+#[path = "../support/mod.rs"]
+mod support;
+mod torture;
+mod turnover;
