@@ -49,7 +49,7 @@ fn stopped(mut child: Child, address: &str) -> Option<i32> {
 #[test]
 fn a_node_whose_log_cannot_be_written_serves_and_stops_in_order() {
     let dir = tempfile::tempdir().unwrap();
-    let host = format!("127.45.{}.1", std::process::id() % 250 + 1);
+    let host = format!("127.47.{}.1", std::process::id() % 250 + 1);
     let http = format!("{host}:17421");
     let sets = [("client", 17401), ("peer", 17411), ("http", 17421)];
     let sets = sets.map(|(key, port)| format!("--set=listen.{key}={host}:{port}"));
