@@ -46,7 +46,7 @@ pub use load::{
 };
 pub use node::{Node, WrongClock};
 pub use rpc::{RawCodec, Rpc, refusal};
-pub use scenario::{scenario, shared};
+pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
 pub use wait::eventually;
 
 /// Real records (key TAB value), as a sample of input for `holdfast load`.

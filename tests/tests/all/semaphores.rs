@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error, SemaphoreState};
-use holdfast_tests::{Cluster, Options, eventually, scenario, shared};
+use holdfast_tests::{Cluster, Options, eventually, exclusive_shared, scenario, shared};
 use tokio::time::{sleep, timeout};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -117,7 +117,7 @@ fn permits_are_given_in_the_order_in_which_they_were_asked_for() {
 #[test]
 fn the_permit_of_a_killed_holder_comes_back_after_its_ttl_and_not_before() {
     const NAME: &str = "semaphores/killed";
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let (client, cli) = (patient(cluster).await?, cluster.cli());
         let hold = ["lock", NAME, "--permits", "2", "--ttl", "2s", "--", "sleep", "9"];
         let mut doomed = cli.start(hold)?;
@@ -148,7 +148,7 @@ fn the_permit_of_a_killed_holder_comes_back_after_its_ttl_and_not_before() {
 #[test]
 fn a_holder_whose_lease_has_ended_is_told() {
     const NAME: &str = "semaphores/lost";
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let client = patient(cluster).await?;
         let permit = client.semaphore(NAME, 2).ttl(Duration::from_secs(2)).acquire().await?;
         ensure!(!permit.is_lost());
@@ -190,7 +190,7 @@ fn another_number_of_permits_is_refused_while_anyone_holds_one() {
 #[test]
 fn who_gives_up_waiting_has_left_the_queue() {
     const NAME: &str = "semaphores/given-up";
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let (client, cli) = (patient(cluster).await?, cluster.cli());
         let permit = client.semaphore(NAME, 1).value("ann").acquire().await?;
         let words = "--timeout 500ms lock semaphores/given-up --permits 1 -- true";

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, EventKind, ReadLevel};
-use holdfast_tests::{Cluster, shared};
+use holdfast_tests::{Cluster, exclusive_shared, shared};
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ fn observe_everywhere(cluster: &Cluster, key: &str) -> JoinSet<Result<Observed>>
 
 #[test]
 fn a_key_with_a_ttl_is_gone_in_time_on_every_node_at_every_level() {
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let client = cluster.client().await?;
         let begun = Instant::now();
         let put = client.put("ttl/short", "x").ttl(TTL).await?;
@@ -101,7 +101,7 @@ fn an_expired_key_is_absent_to_conditions_and_watches_see_its_end() {
 
 #[test]
 fn keys_bound_to_a_lease_live_as_long_as_it_is_renewed_and_no_longer() {
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let client = cluster.client().await?;
         let lease = client.grant_lease("{ttl}", Duration::from_secs(2)).await?;
         client.put("{ttl}/a", "x").lease(lease.id()).await?;
@@ -125,7 +125,7 @@ fn keys_bound_to_a_lease_live_as_long_as_it_is_renewed_and_no_longer() {
 
 #[test]
 fn a_lease_whose_renewals_begin_late_in_its_life_is_kept_all_the_same() {
-    shared(async |cluster| {
+    exclusive_shared(async |cluster| {
         let client = cluster.client().await?;
         let lease = client.grant_lease("{late}", Duration::from_secs(4)).await?;
         client.put("{late}/k", "x").lease(lease.id()).await?;

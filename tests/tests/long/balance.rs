@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_tests::{Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cluster, Options, eventually, exclusive_scenario};
 
 /// Returns the number of ranges that each node leads, in `keyspace` or in total.
 async fn led(cluster: &Cluster, keyspace: Option<&str>) -> Result<BTreeMap<usize, usize>> {
@@ -20,7 +20,7 @@ async fn led(cluster: &Cluster, keyspace: Option<&str>) -> Result<BTreeMap<usize
 
 #[test]
 fn leaders_of_64_ranges_are_spread_evenly_also_after_a_node_was_away() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let created = cluster.cli().run("keyspace create wide --ranges 64")?;
         created.expect_code(0)?;
         let client = cluster.client().await?.keyspace("wide");

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_tests::borders::{
     self, Asked, Caller, HELD, KEYS, Numbers, OWNER, Surroundings, retold,
 };
-use holdfast_tests::{Cluster, Options, Rpc, http_get, scenario};
+use holdfast_tests::{Cluster, Options, Rpc, exclusive_scenario, http_get, scenario};
 use holdfast_wire::etcd::etcdserverpb as etcd;
 use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::etcd::v3electionpb::CampaignRequest;
@@ -129,7 +129,7 @@ fn is_fine(cluster: &mut Cluster, what: &str, asked: &Asked, all_heard: bool) ->
 
 #[test]
 fn no_value_in_a_request_of_the_native_api_harms_a_node() {
-    scenario(alone(), async |cluster| {
+    exclusive_scenario(alone(), async |cluster| {
         let rpc = cluster.rpc(1).await?;
         let methods = borders::methods(v1::DESCRIPTORS)?;
         let around = surroundings(&rpc, "numbers", v1::KeyspaceKind::Native).await?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cluster, Load, Options, busy, eventually, scenario};
+use holdfast_tests::{Cluster, Load, Options, busy, eventually, exclusive_scenario, scenario};
 use tokio::task::JoinSet;
 
 use crate::support::key_in_each_range;
@@ -57,7 +57,7 @@ impl Counting {
 
 #[test]
 fn killing_a_leader_under_load_loses_no_acknowledged_write_and_fails_no_call() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let counters = key_in_each_range(&client, "counter/")?;
         let counting = Counting::start(&client, &counters)?;
@@ -97,7 +97,7 @@ async fn writable_after(client: &Client, keys: &[String]) -> Result<Duration> {
 
 #[test]
 fn every_key_is_writable_again_soon_after_any_node_is_killed() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "gap/")?;
         writable_after(&client, &keys).await?;
@@ -115,7 +115,7 @@ fn every_key_is_writable_again_soon_after_any_node_is_killed() {
 
 #[test]
 fn every_key_is_writable_again_soon_after_a_node_died_when_another_had_just_come_back() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "gap/")?;
         writable_after(&client, &keys).await?;
@@ -159,7 +159,7 @@ async fn start_all(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn killing_all_nodes_at_once_under_load_loses_no_acknowledged_write() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let counters = key_in_each_range(&client, "counter/")?;
         for round in 1..=2 {
@@ -238,7 +238,7 @@ fn a_lock_survives_the_death_of_the_leader_with_its_token() {
 
 #[test]
 fn a_load_survives_the_death_of_all_nodes_in_its_middle() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let cli = cluster.cli();
         let (file, expected) = records(80);
         let path = write(cluster, "many.tsv", &file)?.display().to_string();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
-use holdfast_tests::{Cluster, Options, WrongClock, eventually, scenario};
+use holdfast_tests::{Cluster, Options, WrongClock, eventually, exclusive_scenario, scenario};
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
 use holdfast_wire::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -83,7 +83,7 @@ fn a_watch_of_etcd_that_requires_a_leader_ends_where_its_node_is_cut_off() {
 
 #[test]
 fn what_is_held_stays_held_when_the_leader_is_cut_off() {
-    scenario(Options::nodes(3).linked(), async |cluster| {
+    exclusive_scenario(Options::nodes(3).linked(), async |cluster| {
         let client = cluster.client().await?;
         let ttl = Duration::from_secs(7);
         let lease = client.grant_lease(PLACE, ttl).await?;

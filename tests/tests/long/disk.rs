@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error};
-use holdfast_tests::{Options, eventually, http_get, scenario};
+use holdfast_tests::{Options, eventually, exclusive_scenario, http_get, scenario};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 /// Longest time until nodes notice the change.
@@ -37,7 +37,7 @@ fn a_full_disk_refuses_growth_allows_deletes_and_recovers_by_itself() -> Result<
         .set(format!("disk.read_only_below_bytes={}", free / 2))
         .set(format!("disk.recover_above_bytes={}", free / 10 * 6))
         .set("disk.check_interval_ms=50");
-    scenario(options, async |cluster| {
+    exclusive_scenario(options, async |cluster| {
         let begun = Instant::now();
         let client = cluster.client().await?;
         client.put("disk/kept", "x").await?;
@@ -99,7 +99,7 @@ fn a_disk_that_fills_up_loses_its_leaderships_and_gets_them_back() {
         .set("disk.read_only_below_bytes=33554432")
         .set("disk.recover_above_bytes=67108864")
         .set("disk.check_interval_ms=50");
-    scenario(options, async |cluster| {
+    exclusive_scenario(options, async |cluster| {
         let Some(disk) = cluster.node(3).small_disk() else {
             println!("skipped: no disk can be mounted here");
             return Ok(());

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use holdfast_tests::trials::drops;
-use holdfast_tests::{Options, eventually, scenario};
+use holdfast_tests::{Options, eventually, exclusive_scenario, scenario};
 
 /// Number of rounds; `make trials ONLY=drops` runs two hundred.
 const ROUNDS: u64 = 6;
@@ -13,7 +13,7 @@ const ROUNDS: u64 = 6;
 #[test]
 fn keyspaces_dropped_under_load_end_no_node_and_leave_no_directory() {
     let options = Options::nodes(3).set("engine.memtable_bytes=1048576");
-    scenario(options, async |cluster| drops(cluster, ROUNDS).await.map(drop));
+    exclusive_scenario(options, async |cluster| drops(cluster, ROUNDS).await.map(drop));
 }
 
 #[test]

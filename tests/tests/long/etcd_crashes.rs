@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_tests::{Cluster, Options, eventually, scenario};
+use holdfast_tests::{Cluster, Options, eventually, exclusive_scenario, scenario};
 use holdfast_wire::etcd::etcdserverpb::request_op::Request as Step;
 use holdfast_wire::etcd::etcdserverpb::watch_client::WatchClient;
 use holdfast_wire::etcd::etcdserverpb::watch_request::RequestUnion;
@@ -216,7 +216,7 @@ async fn kill_the_leader(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn a_thousand_watches_miss_nothing_and_repeat_nothing_when_their_leader_dies() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let endpoints = cluster.endpoints();
         let begin = kv(&endpoints[0]).await?.range(one("w/")).await?.into_inner();
         let from = begin.header.context("no header")?.revision + 1;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use holdfast_tests::{Cluster, Options, eventually, http_get, scenario};
+use holdfast_tests::{Cluster, Options, eventually, exclusive_scenario, http_get};
 
 const SEGMENT_BYTES: u64 = 68 << 20;
 const LIMIT_BYTES: u64 = 8 * SEGMENT_BYTES;
@@ -27,7 +27,7 @@ fn an_idle_range_that_pins_the_oldest_segment_is_flushed_and_purged_not_moved() 
         .set(format!("journal.limit_bytes={LIMIT_BYTES}"))
         .set(format!("journal.retention_range_bytes={}", 16 << 20))
         .set("engine.memtable_budget_bytes=2147483648");
-    scenario(options, async |cluster| {
+    exclusive_scenario(options, async |cluster| {
         let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
         for keyspace in ["idle", "busy"] {
             let create = format!("keyspace create {keyspace} --ranges 1 --history latest");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use futures_util::future::try_join_all;
 use holdfast_client::{Client, Compare, Error, Operation, ReadLevel, Relation};
-use holdfast_tests::{Options, scenario};
+use holdfast_tests::{Options, exclusive_scenario, scenario};
 
 use crate::support::key_in_each_range;
 
@@ -78,7 +78,7 @@ async fn is_refused(client: &Client, key: &str) -> Result<()> {
 
 #[test]
 fn with_two_nodes_stopped_only_follower_reads_are_answered_and_say_how_old_they_are() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?;
         let keys = key_in_each_range(&client, "two/")?;
         for key in &keys {

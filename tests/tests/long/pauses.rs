@@ -6,7 +6,9 @@ use anyhow::{Result, ensure};
 use holdfast_client::Client;
 use holdfast_testkit::check::Quota;
 use holdfast_testkit::history::{Level, Recorder};
-use holdfast_tests::{Load, Options, busy, failures, fault, gets_at, read_beside, scenario};
+use holdfast_tests::{
+    Load, Options, busy, exclusive_scenario, failures, fault, gets_at, read_beside, scenario,
+};
 use tokio::task::JoinSet;
 
 /// The consistency levels of reads, without an age limit.
@@ -59,7 +61,7 @@ fn a_paused_node_has_stopped_and_shares_no_process_group_with_other_tests() {
 
 #[test]
 fn no_read_is_stale_while_a_leader_is_paused_or_when_it_wakes() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let client = cluster.client().await?.with_deadline(PATIENCE)?;
         let load = Load::start(&Load::keyspace(&client, "load", 4).await?, busy(1));
         load.acknowledges(200).await?;

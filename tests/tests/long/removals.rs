@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use holdfast_client::{Client, Error};
-use holdfast_tests::{Options, scenario};
+use holdfast_tests::{Options, exclusive_scenario};
 
 /// Number of keys in one range: more than one step of a removal takes.
 const KEYS: usize = 120_000;
@@ -23,7 +23,7 @@ async fn load(client: &Client) -> Result<(), Error> {
 #[test]
 fn removing_many_keys_by_prefix_leaves_other_keyspaces_alone() {
     // A leader that moves for balance would begin a new term too.
-    scenario(Options::nodes(3).set("cluster.balance_leaders=false"), async |cluster| {
+    exclusive_scenario(Options::nodes(3).set("cluster.balance_leaders=false"), async |cluster| {
         let client = cluster.client().await?.with_deadline(Duration::from_secs(20))?;
         client.cluster().create_keyspace("bulk", 1, 0, None).await?;
         let bulk = client.keyspace("bulk");

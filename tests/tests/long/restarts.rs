@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use holdfast_model::NodeId;
-use holdfast_tests::{Cluster, Load, Options, Rpc, busy, eventually, scenario};
+use holdfast_tests::{Cluster, Load, Options, Rpc, busy, eventually, exclusive_scenario, scenario};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::request_op::Request;
 use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
@@ -197,7 +197,7 @@ async fn read_slowly(address: String) -> Result<()> {
 #[test]
 fn a_stop_ends_by_its_deadline_whatever_is_still_read() {
     let options = Options::single().set("shutdown.deadline_ms=2000");
-    scenario(options, async |cluster| {
+    exclusive_scenario(options, async |cluster| {
         let client = cluster.client().await?.keyspace("etcd");
         for page in 0..SLOW_PAGES {
             let mut batch = client.batch();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_tests::exclusive_scenario;
 use holdfast_tests::nemesis::Kind;
-use holdfast_tests::scenario;
 use holdfast_tests::torture::{Strike, options, run};
 
 /// Duration of each strike.
@@ -14,7 +14,7 @@ const STAND: Duration = Duration::from_secs(3);
 fn torture(nodes: usize, seed: u64, strikes: &[&[Kind]]) {
     let strikes: Vec<Strike> =
         strikes.iter().map(|kinds| Strike { kinds: kinds.to_vec() }).collect();
-    scenario(options(nodes), async |cluster| -> Result<()> {
+    exclusive_scenario(options(nodes), async |cluster| -> Result<()> {
         let figures = run(cluster, seed, &strikes, STAND).await?;
         let count: usize = strikes.iter().map(|strike| strike.kinds.len()).sum();
         ensure!(figures.proofs.len() == count, "{:?}", figures.proofs);

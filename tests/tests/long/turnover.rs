@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_testkit::workload::{Kind, Plan};
-use holdfast_tests::{Cluster, Load, Options, busy, eventually, refusal, scenario};
+use holdfast_tests::{
+    Cluster, Load, Options, busy, eventually, exclusive_scenario, refusal, scenario,
+};
 use holdfast_wire::v1::{DrainNodeRequest, ErrorCode, MapRequest, NodeStanding, Range};
 use tokio::time::sleep;
 
@@ -164,7 +166,7 @@ fn a_single_node_in_use_grows_to_three_without_a_failed_call() {
 
 #[test]
 fn a_cluster_grows_from_three_nodes_to_five_and_back_without_a_failed_call() {
-    scenario(Options::nodes(3), async |cluster| {
+    exclusive_scenario(Options::nodes(3), async |cluster| {
         let load = work(cluster).await?;
         for _ in 0..2 {
             let i = cluster.add_node().await?;
