@@ -1,6 +1,14 @@
 //! The search, applied to public histories with known verdicts.
+//!
+//! They are the test data of [Porcupine](https://github.com/anishathalye/porcupine), whose Go
+//! module `tests/porcupine` downloads. If that is impossible these tests fail, unless `tests/run`
+//! starts them: it skips them then.
+#![allow(clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
 
 use holdfast_testkit::check::wgl::{Bound, Found, Model, Span, search};
 use holdfast_testkit::check::{Checker, Finding, Linearizability};
@@ -9,26 +17,33 @@ use holdfast_testkit::history::{
     StepOutput, When,
 };
 
-const REGISTERS: &str = include_str!("../data/etcd-jepsen.txt");
-const APPENDS: &str = include_str!("../data/append-kv.txt");
+/// The histories of appends with 1 and 10 clients, and whether they are linearizable.
+const APPENDS: [(&str, bool); 4] =
+    [("c01-ok", true), ("c01-bad", false), ("c10-ok", true), ("c10-bad", false)];
 
-/// Returns name, verdict and lines of each history in a file.
-fn histories(file: &str) -> Vec<(&str, Found, Vec<&str>)> {
-    let mut all: Vec<(&str, Found, Vec<&str>)> = Vec::new();
-    for line in file.lines().filter(|line| !line.starts_with('#')) {
-        if let Some(head) = line.strip_prefix("= ") {
-            let (name, verdict) = head.split_once(' ').expect("a name and a verdict");
-            let verdict = match verdict {
-                "linearizable" => Found::Linearizable,
-                "illegal" => Found::Illegal,
-                other => panic!("{other} is no verdict"),
-            };
-            all.push((name, verdict, Vec::new()));
-        } else {
-            all.last_mut().expect("a head comes first").2.push(line);
-        }
-    }
-    all
+/// The directory of the module.
+static MODULE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/porcupine");
+    let output = Command::new(script).output().expect("the script can be started");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("the script prints a path").trim_end().into()
+});
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(MODULE.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// Returns the number and the verdict of each history of a register. The module's tests state them
+/// in lines such as `checkJepsen(t, 2, true)`.
+fn verdicts() -> Vec<(u32, Found)> {
+    let verdict = |line: &str| {
+        let arguments = line.trim().strip_prefix("checkJepsen(t, ")?.strip_suffix(')')?;
+        let (number, is_linearizable) = arguments.split_once(", ")?;
+        let found =
+            if is_linearizable.parse().ok()? { Found::Linearizable } else { Found::Illegal };
+        Some((number.parse().ok()?, found))
+    };
+    read("porcupine_test.go").lines().filter_map(verdict).collect()
 }
 
 fn answer(output: Output) -> Outcome {
@@ -43,40 +58,43 @@ fn cas(old: &str, new: &str) -> Request {
     Request::Txn { compares: vec![Compare { key, when }], then, otherwise: Vec::new() }
 }
 
-/// Converts the history of a register. Times are positions in the file.
-fn register(lines: &[&str]) -> History {
+/// Converts the history of a register from a log of Jepsen. Times are line numbers. A line reads
+/// `INFO jepsen.util - PROCESS :TYPE :FUNCTION ARGUMENTS`; those of a CAS are `[OLD NEW]`.
+fn register(log: &str) -> History {
     let mut open: BTreeMap<u32, (u64, Request)> = BTreeMap::new();
     let mut operations: Vec<Operation> = Vec::new();
-    let events = lines.iter().flat_map(|line| line.split_whitespace());
-    for (at, event) in (1..).zip(events) {
-        let digits = event.find(|c: char| !c.is_ascii_digit()).expect("a process, then an act");
-        let process: u32 = event[..digits].parse().expect("a process");
-        let (act, argument) = event[digits..].split_at(1);
-        let request = match act {
-            "r" => Some(Request::get("register")),
-            "w" => Some(Request::put("register", argument)),
-            "c" => {
-                let (old, new) = argument.split_once(',').expect("old and new");
-                Some(cas(old, new))
-            }
+    for (at, line) in (1..).zip(log.lines()) {
+        let words = line.split_whitespace().skip(3).map(|word| word.trim_matches([':', '[', ']']));
+        let words: Vec<&str> = words.collect();
+        let (process, event) = words.split_first().expect("a line has a process");
+        let process: u32 = process.parse().expect("a process is a number");
+        let request = match event {
+            ["invoke", "read", _] => Some(Request::get("register")),
+            ["invoke", "write", value] => Some(Request::put("register", *value)),
+            ["invoke", "cas", old, new] => Some(cas(old, new)),
+            // A write has timed out. It remains open, because it may still take effect.
+            ["info", ..] => continue,
             _ => None,
         };
         if let Some(request) = request {
-            assert!(open.insert(process, (at, request)).is_none(), "one thing at a time");
+            assert!(open.insert(process, (at, request)).is_none(), "one request at a time");
             continue;
         }
-        let (call, request) = open.remove(&process).expect("it was called");
-        let seen = Item { value: argument.to_owned(), ..Item::default() };
-        let output = match (act, &request) {
-            ("=", Request::Get { .. }) if argument == "-" => Output::Read(None),
-            ("=", Request::Get { .. }) => Output::Read(Some(seen)),
-            ("=", Request::Txn { .. }) => {
+        let (call, request) = open.remove(&process).expect("a response has a request");
+        let output = match event {
+            ["ok", "read", "nil"] => Output::Read(None),
+            ["ok", "read", value] => {
+                Output::Read(Some(Item { value: (*value).to_owned(), ..Item::default() }))
+            }
+            ["ok", "write", _] => Output::Written { create: 0, version: 0 },
+            ["ok", "cas", ..] => {
                 Output::Txn { succeeded: true, changed: true, results: vec![StepOutput::Written] }
             }
-            ("!", _) => Output::Txn { succeeded: false, changed: false, results: Vec::new() },
-            ("=", _) => Output::Written { create: 0, version: 0 },
-            ("?", _) => continue,
-            other => panic!("{other:?} is no event"),
+            ["fail", "cas", ..] => {
+                Output::Txn { succeeded: false, changed: false, results: Vec::new() }
+            }
+            ["fail", "read", _] => continue,
+            _ => panic!("unknown event: {line}"),
         };
         let outcome = answer(output);
         operations.push(Operation { process, call, back: at, request, outcome });
@@ -91,8 +109,9 @@ fn register(lines: &[&str]) -> History {
 #[test]
 fn every_labelled_history_of_a_register_gets_its_verdict() {
     let mut counts = BTreeMap::new();
-    for (name, expected, lines) in histories(REGISTERS) {
-        let history = register(&lines);
+    for (number, expected) in verdicts() {
+        let name = format!("test_data/jepsen/etcd_{number:03}.log");
+        let history = register(&read(&name));
         assert!(history.records.len() > 10, "{name} is read");
         // Judged as a whole, regardless of how many operations are of unknown outcome.
         let whole = Linearizability { unknown_max: usize::MAX, ..Linearizability::default() };
@@ -139,31 +158,40 @@ impl Model for Text {
     }
 }
 
+/// Returns the value of a field in a line such as
+/// `{:process 9, :type :invoke, :f :append, :key "0", :value "x 9 0 y"}`. No value has a comma.
+fn field<'a>(line: &'a str, name: &str) -> &'a str {
+    let mut fields = line.trim_matches(['{', '}']).split(", ");
+    let value = fields.find_map(|field| field.strip_prefix(name)?.strip_prefix(' '));
+    value.unwrap_or_else(|| panic!("no field {name}: {line}")).trim_matches('"')
+}
+
 #[test]
 fn every_labelled_history_of_appends_gets_its_verdict() {
-    let text = |json: &str| serde_json::from_str::<String>(json).expect("a JSON string");
-    for (name, expected, lines) in histories(APPENDS) {
-        let mut open: BTreeMap<&str, (u64, &str, &str, String)> = BTreeMap::new();
+    for (name, is_linearizable) in APPENDS {
+        let text = read(&format!("test_data/kv/{name}.txt"));
+        let mut open: BTreeMap<&str, u64> = BTreeMap::new();
         let mut keys: BTreeMap<&str, Vec<Span<(Act, String)>>> = BTreeMap::new();
-        for (at, line) in (1..).zip(&lines) {
-            let mut words = line.splitn(3, ' ');
-            let (process, act) = (words.next().expect("who"), words.next().expect("what"));
-            let rest = words.next().unwrap_or_default();
-            if act != "ok" {
-                let (key, value) = rest.split_once(' ').unwrap_or((rest, "\"\""));
-                open.insert(process, (at, act, key, text(value)));
+        for (at, line) in (1..).zip(text.lines()) {
+            let process = field(line, ":process");
+            if field(line, ":type") == ":invoke" {
+                open.insert(process, at);
                 continue;
             }
-            let (call, act, key, value) = open.remove(process).expect("it was called");
-            let operation = match act {
-                "get" => (Act::Get, text(rest)),
-                "put" => (Act::Put, value),
-                _ => (Act::Append, value),
+            // A response repeats the key, and has the value that was read or written.
+            let call = open.remove(process).expect("a response has a request");
+            let act = match field(line, ":f") {
+                ":get" => Act::Get,
+                ":put" => Act::Put,
+                ":append" => Act::Append,
+                _ => panic!("unknown event: {line}"),
             };
-            keys.entry(key).or_default().push(Span { call, back: Some(at), operation });
+            let operation = (act, field(line, ":value").to_owned());
+            let span = Span { call, back: Some(at), operation };
+            keys.entry(field(line, ":key")).or_default().push(span);
         }
-        let verdicts = keys.values().map(|spans| search(&Text, spans, Bound::default()));
-        let illegal = verdicts.filter(|found| *found != Found::Linearizable).count();
-        assert_eq!(illegal > 0, expected == Found::Illegal, "history {name}");
+        assert!(keys.len() > 1, "{name} is read");
+        let mut verdicts = keys.values().map(|spans| search(&Text, spans, Bound::default()));
+        assert_eq!(verdicts.all(|found| found == Found::Linearizable), is_linearizable, "{name}");
     }
 }
