@@ -6,6 +6,7 @@ mod documents;
 mod layers;
 mod profiles;
 mod style;
+mod suites;
 mod text;
 
 /// Fails with everything that was found, so that one run shows all there is to fix.

@@ -2,18 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_tidy::{SourceFile, Workspace, allowed, functions, mask, sources};
+use holdfast_tidy::{SourceFile, allowed, functions, mask, sources};
 
 use crate::none;
 
 /// Maximum length of a function, from its first line to its last.
 const FUNCTION_LINES_MAX: usize = 70;
-
-/// Maximum number of lines in the sources of a crate, without the tests at the end of each file.
-const CRATE_LINES_MAX: usize = 13_000;
-
-/// Crates that may be larger, because their parts know each other.
-const LARGE_CRATES: [&str; 1] = ["lsm"];
 
 /// Maximum length of a line of Rust or protobuf.
 const COLUMNS_MAX: usize = 100;
@@ -69,19 +63,6 @@ fn functions_stay_short_unless_listed_and_the_list_only_shrinks() {
     let needless = allowed.keys().filter(|name| !long.contains_key(*name));
     found.extend(needless.map(|name| format!("{name} is listed and no longer long")));
     none(found, "functions that are too long (allow/long_functions.txt):");
-}
-
-#[test]
-fn no_crate_but_the_storage_engine_is_large() {
-    let mut lines: BTreeMap<String, usize> = BTreeMap::new();
-    for file in rust().filter(SourceFile::is_crate_source) {
-        let code = file.text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        *lines.entry(file.crate_name().to_owned()).or_default() += code.lines().count();
-    }
-    assert!(lines.len() > 20, "crates are found: {}", lines.len());
-    lines.retain(|name, lines| *lines > CRATE_LINES_MAX && !LARGE_CRATES.contains(&name.as_str()));
-    let found = lines.into_iter().map(|(name, lines)| format!("{name} has {lines} lines"));
-    none(found.collect(), "a crate has at most 13,000 lines:");
 }
 
 #[test]
@@ -173,23 +154,6 @@ fn no_channel_is_unbounded() {
         found.extend(used.map(|word| format!("{}: {word}", file.path)));
     }
     none(found, "channels without a bound:");
-}
-
-#[test]
-fn no_test_is_ignored() {
-    let ignored = rust().filter(|file| mask(&file.text).contains("#[ignore"));
-    none(ignored.map(|file| file.path).collect(), "ignored tests:");
-}
-
-#[test]
-fn integration_tests_of_a_crate_are_one_binary() {
-    let mut found = Vec::new();
-    for package in Workspace::load().members {
-        if package.tests.len() > 1 || package.tests.iter().any(|name| name != "all") {
-            found.push(format!("{}: {:?}", package.name, package.tests));
-        }
-    }
-    none(found, "one test binary per crate, called `all`:");
 }
 
 #[test]
