@@ -49,5 +49,5 @@ pub use rpc::{RawCodec, Rpc, refusal};
 pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
 pub use wait::eventually;
 
-/// Real records (key TAB value), as a sample of input for `holdfast load`.
+/// Records from Debian's package index (key TAB value), as a sample of input for `holdfast load`.
 pub const SAMPLE: &str = include_str!("../data/sample.tsv");
