@@ -36,7 +36,7 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
-use pb::request_op::Request as Step;
+use pb::request_op::Request as TxnOp;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
@@ -440,7 +440,7 @@ fn swap(key: Bytes, revision: i64, value: Bytes) -> pb::TxnRequest {
         target_union: Some(TargetUnion::ModRevision(revision)),
         ..Default::default()
     };
-    let step = pb::RequestOp { request: Some(Step::RequestPut(put(key, value))) };
+    let step = pb::RequestOp { request: Some(TxnOp::RequestPut(put(key, value))) };
     pb::TxnRequest { compare: vec![compare], success: vec![step], failure: Vec::new() }
 }
 
@@ -460,7 +460,7 @@ async fn fill(channel: Channel) -> Result<()> {
     for first in (0..KEYS).step_by(KEYS_AT_ONCE as usize) {
         let step = |number| {
             let put = put(key(number), random.value(VALUE_BYTES));
-            pb::RequestOp { request: Some(Step::RequestPut(put)) }
+            pb::RequestOp { request: Some(TxnOp::RequestPut(put)) }
         };
         let success = (first..first + KEYS_AT_ONCE).map(step).collect();
         kv.txn(pb::TxnRequest { success, ..Default::default() }).await?;
@@ -482,7 +482,7 @@ fn list(key: Bytes, limit: i64) -> pb::RangeRequest {
 async fn write_listed(kv: &mut KvClient<Channel>, first: u64, random: &mut Random) -> Result<i64> {
     let step = |number| {
         let put = put(listed(number), random.value(LISTED_BYTES));
-        pb::RequestOp { request: Some(Step::RequestPut(put)) }
+        pb::RequestOp { request: Some(TxnOp::RequestPut(put)) }
     };
     let success = (first..first + KEYS_AT_ONCE).map(step).collect();
     let answer = kv.txn(pb::TxnRequest { success, ..Default::default() }).await?;

@@ -79,8 +79,9 @@ pub(crate) enum Break {
     HalfOpen,
 }
 
+/// The proxies, rules and counters of all pairs of nodes.
 #[derive(Debug, Default)]
-struct State {
+struct LinkTable {
     /// Nodes that have a proxy.
     opened: BTreeSet<usize>,
     rules: BTreeMap<(usize, usize), Rule>,
@@ -95,7 +96,7 @@ struct State {
 /// The network of one cluster, its nodes numbered from 1.
 #[derive(Clone, Debug)]
 pub struct Links {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LinkTable>>,
     /// Incremented whenever a rule changes or connections are broken.
     version: watch::Sender<u64>,
     callers: Callers,
@@ -108,7 +109,7 @@ impl Links {
         Self { state: Arc::default(), version, callers, listeners: Arc::default() }
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
+    fn with<T>(&self, look: impl FnOnce(&mut LinkTable) -> T) -> T {
         look(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

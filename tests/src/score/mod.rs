@@ -22,7 +22,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-pub use parts::{Part, parts};
+pub use parts::{ScorecardPart, parts};
 pub use table::{Machine, Row, page};
 
 /// Number of output lines that are kept of each part.
@@ -62,7 +62,7 @@ impl Outcome {
     }
 }
 
-fn place(folder: &Path, part: &Part) -> PathBuf {
+fn place(folder: &Path, part: &ScorecardPart) -> PathBuf {
     folder.join(format!("{}.txt", part.name))
 }
 
@@ -70,7 +70,7 @@ fn place(folder: &Path, part: &Part) -> PathBuf {
 ///
 /// # Errors
 /// If the command cannot be started, or its outcome cannot be written.
-pub fn measure(root: &Path, folder: &Path, part: &Part, commit: &str) -> Result<Outcome> {
+pub fn measure(root: &Path, folder: &Path, part: &ScorecardPart, commit: &str) -> Result<Outcome> {
     let began = Instant::now();
     let mut command = Command::new("bash");
     // One stream, so that errors appear next to the output they belong to.
@@ -93,7 +93,7 @@ pub fn measure(root: &Path, folder: &Path, part: &Part, commit: &str) -> Result<
 }
 
 /// Returns the last outcome of `part`, if there is one.
-pub fn known(folder: &Path, part: &Part) -> Option<Outcome> {
+pub fn known(folder: &Path, part: &ScorecardPart) -> Option<Outcome> {
     Outcome::parse(&fs::read_to_string(place(folder, part)).ok()?)
 }
 

@@ -16,7 +16,7 @@ type Figures = fn(&Outcome) -> Vec<Row>;
 
 /// A part of the scorecard.
 #[derive(Clone, Debug)]
-pub struct Part {
+pub struct ScorecardPart {
     /// The name, used to select parts.
     pub name: &'static str,
     /// The shell command, which runs in the root of the repository.
@@ -24,7 +24,7 @@ pub struct Part {
     figures: Figures,
 }
 
-impl Part {
+impl ScorecardPart {
     fn new(name: &'static str, command: impl Into<String>, figures: Figures) -> Self {
         Self { name, command: command.into(), figures }
     }
@@ -51,25 +51,41 @@ impl Part {
 
 /// Returns all parts, the shortest first. `seed` determines all random choices, and `programs` is
 /// the folder of the necessary programs.
-pub fn parts(programs: &Path, seed: u64) -> Vec<Part> {
+pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
     let program = |name: &str| programs.join(name).display().to_string();
     let (torture, simulate) = (program("torture"), program("simulate"));
     vec![
-        Part::new("determinism", format!("{simulate} same 4 {seed}"), determinism),
-        Part::new("abuse", format!("{torture} abuse --seconds 60 --seed {seed}"), abuse),
-        Part::new("leases", format!("{torture} leases --grants 5000 --seed {seed}"), leases),
-        Part::new("fuzz", fuzz_command(), fuzz),
-        Part::new("schedules", format!("{simulate} leases 5000 {seed}"), schedules),
-        Part::new("moves", format!("{} --only turnover --scale 4", program("trials")), moves),
-        Part::new("turnover", turnover_command(&torture, seed), turnover),
-        Part::new("steps", format!("{simulate} steps 200 {seed}"), steps),
-        Part::new("pairs", pairs_command(&torture, seed), pairs),
-        Part::new("storage", storage_command(seed), storage),
-        Part::new("defects", "make --no-print-directory defects", defects),
-        Part::new("search", "make --no-print-directory defects SEEDS=1000", search),
-        Part::new("availability", format!("{torture} availability --events 30"), availability),
-        Part::new("simulation", format!("{simulate} campaign 1200 {}", 1_000 + seed), simulation),
-        Part::new("torture", torture_command(&torture, seed), run),
+        ScorecardPart::new("determinism", format!("{simulate} same 4 {seed}"), determinism),
+        ScorecardPart::new("abuse", format!("{torture} abuse --seconds 60 --seed {seed}"), abuse),
+        ScorecardPart::new(
+            "leases",
+            format!("{torture} leases --grants 5000 --seed {seed}"),
+            leases,
+        ),
+        ScorecardPart::new("fuzz", fuzz_command(), fuzz),
+        ScorecardPart::new("schedules", format!("{simulate} leases 5000 {seed}"), schedules),
+        ScorecardPart::new(
+            "moves",
+            format!("{} --only turnover --scale 4", program("trials")),
+            moves,
+        ),
+        ScorecardPart::new("turnover", turnover_command(&torture, seed), turnover),
+        ScorecardPart::new("steps", format!("{simulate} steps 200 {seed}"), steps),
+        ScorecardPart::new("pairs", pairs_command(&torture, seed), pairs),
+        ScorecardPart::new("storage", storage_command(seed), storage),
+        ScorecardPart::new("defects", "make --no-print-directory defects", defects),
+        ScorecardPart::new("search", "make --no-print-directory defects SEEDS=1000", search),
+        ScorecardPart::new(
+            "availability",
+            format!("{torture} availability --events 30"),
+            availability,
+        ),
+        ScorecardPart::new(
+            "simulation",
+            format!("{simulate} campaign 1200 {}", 1_000 + seed),
+            simulation,
+        ),
+        ScorecardPart::new("torture", torture_command(&torture, seed), run),
     ]
 }
 

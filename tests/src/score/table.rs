@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Outcome, Part};
+use super::{Outcome, ScorecardPart};
 
 /// One row of the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub fn page(
     commit: &str,
     seed: u64,
     machine: &Machine,
-    parts: &[(Part, Option<Outcome>)],
+    parts: &[(ScorecardPart, Option<Outcome>)],
 ) -> (String, usize, usize) {
     let (mut all, mut missed) = (0, 0);
     let mut rows = String::new();

@@ -12,7 +12,7 @@ use holdfast_wire::etcd::etcdserverpb as pb;
 use pb::compare::TargetUnion;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
-use pb::request_op::Request as Step;
+use pb::request_op::Request as TxnOp;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Code;
@@ -144,8 +144,8 @@ fn step(random: &mut Random, newest: i64, depth: u32) -> pb::RequestOp {
     let (key, range_end) = keys(random);
     let prev_kv = random.chance(50);
     let request = match random.below(10) {
-        0 if depth < DEPTH_MAX => Step::RequestTxn(txn(random, newest, depth + 1)),
-        0..3 => Step::RequestRange(pb::RangeRequest {
+        0 if depth < DEPTH_MAX => TxnOp::RequestTxn(txn(random, newest, depth + 1)),
+        0..3 => TxnOp::RequestRange(pb::RangeRequest {
             key,
             range_end,
             limit: random.below(5) as i64,
@@ -156,7 +156,7 @@ fn step(random: &mut Random, newest: i64, depth: u32) -> pb::RequestOp {
             count_only: random.chance(20),
             ..Default::default()
         }),
-        3..5 => Step::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv }),
+        3..5 => TxnOp::RequestDeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv }),
         _ => {
             let (ignore_value, ignore_lease) = (random.chance(10), random.chance(10));
             let is_long = random.below(LONG_SHARE) == 0;
@@ -164,7 +164,7 @@ fn step(random: &mut Random, newest: i64, depth: u32) -> pb::RequestOp {
             let value = if ignore_value { String::new() } else { value }.into();
             let has_lease = !ignore_lease && random.chance(20);
             let lease = if has_lease { 1 + random.below(LEASES) as i64 } else { 0 };
-            Step::RequestPut(pb::PutRequest {
+            TxnOp::RequestPut(pb::PutRequest {
                 key,
                 value,
                 lease,

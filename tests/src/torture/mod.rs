@@ -35,7 +35,7 @@ use crate::nemesis::Kind;
 use order::Order;
 
 pub use run::{Strike, run};
-pub use sum::{Figures, Sum};
+pub use sum::{RunCounts, Sum};
 pub use upgrade::upgrade;
 
 /// Number of runs on one cluster before a fresh one is started.

@@ -12,7 +12,7 @@ use holdfast_testkit::workload::Plan;
 use tokio::time::{Instant, sleep};
 
 use super::hashes;
-use super::sum::Figures;
+use super::sum::RunCounts;
 use crate::cluster::Cluster;
 use crate::load::{DEMANDED, Load, failures, fault, keep_history};
 use crate::nemesis::{Field, Kind, Nemesis};
@@ -110,7 +110,7 @@ pub async fn run(
     seed: u64,
     strikes: &[Strike],
     stand: Duration,
-) -> Result<Figures> {
+) -> Result<RunCounts> {
     let keyspace = format!("torture-{seed:x}");
     let admin = cluster.client().await?.with_deadline(ADMIN_DEADLINE)?;
     let history = Some(History::Duration(HISTORY));
@@ -121,7 +121,7 @@ pub async fn run(
     let client = admin.keyspace(&keyspace).with_deadline(DEADLINE)?;
     let load = Load::start(&client, plan(seed, strikes));
     let (recorder, workload) = (load.recorder().clone(), load.workload().clone());
-    let (figures, lost) = match stricken(cluster, &client, load, strikes, stand).await {
+    let (counts, lost) = match stricken(cluster, &client, load, strikes, stand).await {
         Ok(seen) => seen,
         Err(error) => {
             // The load must not continue while the next cluster is tortured.
@@ -142,7 +142,7 @@ pub async fn run(
     let written = noise.ended().await?;
     ensure!(written > 0 || is_quiet, "no evidence: nothing was written before the drop");
     cluster.healthy_but_for(lost).await.context("after dropping the keyspace")?;
-    Ok(figures)
+    Ok(counts)
 }
 
 /// Performs the run itself; also returns the node that has permanently lost its data, if there is
@@ -153,7 +153,7 @@ async fn stricken(
     load: Load,
     strikes: &[Strike],
     stand: Duration,
-) -> Result<(Figures, Option<usize>)> {
+) -> Result<(RunCounts, Option<usize>)> {
     let seed = load.seed();
     let mut field = Field::new(cluster, client.clone(), Random::new(seed));
     let mut proofs = Vec::new();
@@ -183,7 +183,7 @@ async fn stricken(
     let judged: BTreeMap<&'static str, usize> = report.verdicts.iter().filter_map(facts).collect();
     let pairs = judged.get("hashes").copied().unwrap_or(0);
     ensure!(pairs >= RANGES as usize, "no evidence: {pairs} pairs of replicas compared");
-    let figures = Figures {
+    let counts = RunCounts {
         operations: history.operations().filter(|o| o.answer().is_some()).count(),
         events: history.batches().map(|batch| batch.events.len()).sum(),
         failed: failures(&history).into_iter().map(|call| format!("{call:?}")).collect(),
@@ -191,7 +191,7 @@ async fn stricken(
         turnovers,
         judged,
     };
-    Ok((figures, lost))
+    Ok((counts, lost))
 }
 
 /// Returns the evidence that a run with this many nemeses must provide.

@@ -9,7 +9,7 @@ use crate::nemesis::{Kind, Turnovers};
 
 /// The result of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct RunCounts {
     /// Operations that were answered.
     pub operations: usize,
     /// Events that watches delivered.
@@ -53,7 +53,7 @@ impl Sum {
         seed: u64,
         nodes: usize,
         names: &str,
-        done: Result<Figures>,
+        done: Result<RunCounts>,
     ) -> String {
         self.runs += 1;
         match done {
@@ -61,7 +61,7 @@ impl Sum {
                 self.nemeses += figures.proofs.len();
                 self.operations += figures.operations;
                 self.events += figures.events;
-                let Figures { operations, events, proofs, turnovers, judged, .. } = figures;
+                let RunCounts { operations, events, proofs, turnovers, judged, .. } = figures;
                 self.turnovers.add(turnovers);
                 let counts = format!("{operations} operations, {events} events");
                 let proofs = proofs.join("\n    ");

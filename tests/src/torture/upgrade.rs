@@ -20,7 +20,7 @@ use futures_util::future::LocalBoxFuture;
 use super::etcd::Traffic;
 use super::hashes;
 use super::run::{Strike, run};
-use super::sum::{Figures, Sum};
+use super::sum::{RunCounts, Sum};
 use super::users::Users;
 use crate::cli::Cli;
 use crate::cluster::{Cluster, Options};
@@ -87,13 +87,17 @@ async fn upgrade_unboxed(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) 
 }
 
 /// Restarts one node with the other version; no call of a client may fail.
-async fn exchange(cluster: &mut Cluster, users: Option<&mut Users>, seed: u64) -> Result<Figures> {
+async fn exchange(
+    cluster: &mut Cluster,
+    users: Option<&mut Users>,
+    seed: u64,
+) -> Result<RunCounts> {
     let traffic = Traffic::start(cluster.endpoints(), seed);
     let strikes = KINDS.map(|kind| Strike { kinds: vec![kind] });
-    let figures = run(cluster, seed, &strikes, STAND).await;
+    let counts = run(cluster, seed, &strikes, STAND).await;
     let answered = traffic.ended().await?;
-    let mut figures = figures?;
-    let failed = &figures.failed;
+    let mut counts = counts?;
+    let failed = &counts.failed;
     let shown = failed.get(..SHOWN_MAX).unwrap_or(failed);
     ensure!(failed.is_empty(), "{} calls failed, such as {shown:#?}", failed.len());
     let mut replicas = 0;
@@ -103,10 +107,10 @@ async fn exchange(cluster: &mut Cluster, users: Option<&mut Users>, seed: u64) -
     if let Some(users) = users {
         users.change_and_check(cluster).await.context("users")?;
     }
-    if let Some(proof) = figures.proofs.first_mut() {
+    if let Some(proof) = counts.proofs.first_mut() {
         proof.push_str(&format!("; {answered} calls of etcd's clients, {replicas} equal replicas"));
     }
-    Ok(figures)
+    Ok(counts)
 }
 
 /// Finalizes the upgrade, after which no node can go back; returns a description.

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::Figure;
-use super::probe::{Probe, Seen};
+use super::probe::{Latencies, Probe};
 use crate::cluster::{Cluster, Options};
 
 /// Number of clients at full scale, and of the users that they log in as.
@@ -164,7 +164,7 @@ async fn beside_guesses(
     cluster: &Cluster,
     client: &Client,
     newcomers: impl Iterator<Item = u64>,
-) -> Result<(Seen, Duration)> {
+) -> Result<(Latencies, Duration)> {
     let crowd = Crowd::start(cluster)?;
     tokio::time::sleep(WARM_UP).await;
     let (probe, measured) = (Probe::start_gets(client), Instant::now());
@@ -188,7 +188,8 @@ async fn compare(cluster: &Cluster) -> Result<Vec<Figure>> {
     let client = cluster.client().await?;
     // This also stores the values for the gets.
     Probe::of(&client, WARM_UP).await?;
-    let (mut quiet, mut beside, mut longest) = (Seen::default(), Seen::default(), Duration::ZERO);
+    let (mut quiet, mut beside, mut longest) =
+        (Latencies::default(), Latencies::default(), Duration::ZERO);
     for round in 0..ROUNDS {
         let probe = Probe::start_gets(&client);
         tokio::time::sleep(MEASURED).await;

@@ -18,17 +18,17 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Running clients that put small values, or get them, until they are stopped.
 pub(super) struct Probe {
     is_over: Arc<AtomicBool>,
-    clients: JoinSet<Result<Seen>>,
+    clients: JoinSet<Result<Latencies>>,
 }
 
 /// The measurements of these clients.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Latencies {
     /// Durations of all calls, sorted.
     took: Vec<Duration>,
 }
 
-impl Seen {
+impl Latencies {
     /// Returns the given permille of the durations.
     pub fn permille(&self, permille: usize) -> Duration {
         availability::permille(&self.took, permille)
@@ -67,9 +67,9 @@ impl Probe {
     ///
     /// # Errors
     /// If a call failed.
-    pub async fn end(mut self) -> Result<Seen> {
+    pub async fn end(mut self) -> Result<Latencies> {
         self.is_over.store(true, Ordering::Relaxed);
-        let mut all = Seen::default();
+        let mut all = Latencies::default();
         while let Some(seen) = self.clients.join_next().await {
             all = all.and(seen??);
         }
@@ -81,7 +81,7 @@ impl Probe {
     ///
     /// # Errors
     /// Those of [`Probe::end`].
-    pub async fn of(client: &Client, time: Duration) -> Result<Seen> {
+    pub async fn of(client: &Client, time: Duration) -> Result<Latencies> {
         let probe = Self::start(client);
         tokio::time::sleep(time).await;
         probe.end().await
@@ -93,8 +93,8 @@ async fn call(
     number: usize,
     is_reader: bool,
     is_over: Arc<AtomicBool>,
-) -> Result<Seen> {
-    let (mut seen, key) = (Seen::default(), format!("probe/{number}"));
+) -> Result<Latencies> {
+    let (mut seen, key) = (Latencies::default(), format!("probe/{number}"));
     while !is_over.load(Ordering::Relaxed) {
         let begun = Instant::now();
         let answer = match is_reader {

@@ -9,10 +9,10 @@ use futures_util::{StreamExt, TryStreamExt};
 use holdfast_client::{Client, Lease, Operation};
 use holdfast_wire::etcd::etcdserverpb as pb;
 use pb::kv_client::KvClient;
-use pb::request_op::Request as Step;
+use pb::request_op::Request as TxnOp;
 use tonic::transport::{Channel, Endpoint};
 
-use super::probe::{Probe, Seen};
+use super::probe::{Latencies, Probe};
 use super::{Figure, all_of, elections_since, patient, terms};
 use crate::cluster::{Cluster, Options};
 use crate::wait::eventually;
@@ -75,7 +75,7 @@ async fn fill_etcd(client: &KvClient<Channel>, keys: u64) -> Result<()> {
         let put = |at| {
             let put =
                 pb::PutRequest { key: key(at).into(), value: "x".into(), ..Default::default() };
-            pb::RequestOp { request: Some(Step::RequestPut(put)) }
+            pb::RequestOp { request: Some(TxnOp::RequestPut(put)) }
         };
         let success = (from..from + TOGETHER_ETCD).map(put).collect();
         client.clone().txn(patient(pb::TxnRequest { success, ..Default::default() })).await?;
@@ -130,7 +130,7 @@ fn used(cluster: &Cluster) -> Result<Duration> {
 }
 
 /// Measures puts while the nodes do nothing else. What many writes have left to do must be over.
-pub(super) async fn quiet(cluster: &Cluster, client: &Client) -> Result<Seen> {
+pub(super) async fn quiet(cluster: &Cluster, client: &Client) -> Result<Latencies> {
     let is_at_rest = async || {
         let before = used(cluster)?;
         tokio::time::sleep(REST).await;

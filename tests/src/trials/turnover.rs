@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use holdfast_wire::v1::DrainNodeRequest;
 
-use super::probe::{Probe, Seen};
+use super::probe::{Latencies, Probe};
 use super::removal::quiet;
 use super::restore::{VALUE_BYTES, fill};
 use super::{Figure, disk_usage};
@@ -121,7 +121,7 @@ async fn lose(cluster: &mut Cluster, bytes: u64) -> Result<Vec<Figure>> {
     Ok(vec![Figure::seconds(what, took, most)])
 }
 
-fn slower(what: &str, seen: &Seen, quiet: &Seen) -> Figure {
+fn slower(what: &str, seen: &Latencies, quiet: &Latencies) -> Figure {
     let slower = seen.permille(990).as_secs_f64() / quiet.permille(990).as_secs_f64();
     Figure::new(format!("p99 of puts while nodes {what}, of quiet"), slower, SLOWER_MAX, "×")
 }

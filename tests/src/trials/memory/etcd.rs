@@ -8,7 +8,7 @@ use holdfast_wire::etcd::mvccpb::KeyValue;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
-use pb::request_op::Request as Step;
+use pb::request_op::Request as TxnOp;
 use pb::response_op::Response as Told;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
@@ -108,7 +108,7 @@ async fn transact(clients: Clients, at: usize) -> Result<usize> {
     let range = pb::RangeRequest { range_end: format!("long/{FEW:03}").into(), ..all() };
     let (key, value) = (format!("txn/{at}").into(), "x".into());
     let put = pb::PutRequest { key, value, ..Default::default() };
-    let steps = [Step::RequestRange(range), Step::RequestPut(put)];
+    let steps = [TxnOp::RequestRange(range), TxnOp::RequestPut(put)];
     let success = steps.map(|step| pb::RequestOp { request: Some(step) }).into();
     let txn = pb::TxnRequest { success, ..Default::default() };
     let answer = kv(&clients, at)?.txn(patient(txn)).await?.into_inner();
@@ -130,7 +130,7 @@ async fn compare(clients: Clients, at: usize) -> Result<usize> {
         target_union: Some(TargetUnion::Value("x".into())),
     };
     let (key, value) = (format!("compared/{at}").into(), "x".into());
-    let put = Step::RequestPut(pb::PutRequest { key, value, ..Default::default() });
+    let put = TxnOp::RequestPut(pb::PutRequest { key, value, ..Default::default() });
     let success = vec![pb::RequestOp { request: Some(put) }];
     let txn = pb::TxnRequest { compare: vec![compare], success, ..Default::default() };
     let answer = kv(&clients, at)?.txn(patient(txn)).await?.into_inner();
