@@ -1,13 +1,13 @@
 //! Measures the scorecard, prints it and writes it to a file: `score [--seed N] [PART …]`. Parts
 //! that are not named keep their last outcome; without names all parts are measured.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
-#![allow(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::print_stdout)]
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
+use holdfast_tests::runner;
 use holdfast_tests::score::{Machine, known, measure, page, parts};
 
 /// The file that the scorecard is written to.
@@ -22,12 +22,11 @@ fn commit() -> Result<String> {
     Ok(text.trim().to_owned())
 }
 
-fn score() -> Result<bool> {
-    let mut arguments: Vec<String> = std::env::args().skip(1).collect();
+fn score(mut arguments: &[String]) -> Result<bool> {
     let mut seed = 1;
     if arguments.first().is_some_and(|first| first == "--seed") {
         seed = arguments.get(1).context("--seed wants a number")?.parse()?;
-        arguments.drain(..2);
+        arguments = &arguments[2..];
     }
     let commit = commit()?;
     let own = std::env::current_exe()?;
@@ -35,7 +34,7 @@ fn score() -> Result<bool> {
     let build = own.ancestors().nth(3).context("a program lies in a build folder")?;
     let (root, folder) = (Path::new("."), build.join(FOLDER));
     let parts = parts(own.parent().context("a program lies in a folder")?, seed);
-    for name in &arguments {
+    for name in arguments {
         let is_one = parts.iter().any(|part| part.name == name);
         let names: Vec<&str> = parts.iter().map(|part| part.name).collect();
         ensure!(is_one, "{name} is no part; there are {names:?}");
@@ -62,12 +61,5 @@ fn score() -> Result<bool> {
 }
 
 fn main() -> ExitCode {
-    match score() {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("{error:?}");
-            ExitCode::from(2)
-        }
-    }
+    runner::main(async |arguments| score(arguments))
 }

@@ -8,31 +8,33 @@
 //! * Only processes that this program started are signalled, and none outlives it.
 //! * Every cluster has ports and a folder of its own; nothing outside `target/` is written.
 //! * A scenario that fails prints the end of every node's log.
-#![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::print_stderr)]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
-pub mod abuse;
 mod address;
-pub mod availability;
 mod binaries;
 pub mod borders;
 mod cli;
 mod cluster;
 mod disk;
+mod figure;
 mod guardian;
 mod http;
-pub mod leases;
 mod link;
 mod load;
 mod members;
 pub mod nemesis;
 mod node;
 pub mod noise;
+mod report;
 mod rpc;
+pub mod runner;
 mod scenario;
 pub mod score;
 pub mod torture;
 pub mod trials;
 mod wait;
+mod writers;
 
 pub use binaries::{binary, example, keep};
 pub use cli::{Cli, Finished, Running};
@@ -45,6 +47,7 @@ pub use load::{
     read_beside,
 };
 pub use node::{Node, WrongClock};
+pub use report::Report;
 pub use rpc::{RawCodec, Rpc, refusal};
 pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
 pub use wait::eventually;

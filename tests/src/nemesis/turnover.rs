@@ -3,7 +3,6 @@
 //! Each nemesis ends with all ranges whole, and with as many nodes as before unless there was only
 //! one. Nemeses beside it strike while a new node joins, an old one is drained, or replicas move.
 
-use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,8 +11,8 @@ use holdfast_wire::v1;
 use tokio::time::{sleep, timeout};
 
 use super::{Field, Kind, Nemesis, Proof};
-use crate::availability::{in_moves, permille};
 use crate::wait::eventually;
+use crate::writers::in_moves;
 
 /// Longest time until a node belongs to the cluster, or a range has a leader.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -62,29 +61,6 @@ impl Turnovers {
         self.kills += other.kills;
         self.stalls.extend(other.stalls);
         self.shares.extend(other.shares);
-    }
-}
-
-impl fmt::Display for Turnovers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} turnovers", self.count)?;
-        if self.kills > 0 {
-            write!(f, ", {} parties killed", self.kills)?;
-        }
-        if !self.stalls.is_empty() {
-            let mut stalls = self.stalls.clone();
-            stalls.sort_unstable();
-            let [half, most, longest] = [500, 990, 1_000].map(|p| permille(&stalls, p).as_millis());
-            let count = stalls.len();
-            write!(
-                f,
-                ", write stall in {count} moves p50 {half} ms p99 {most} ms max {longest} ms"
-            )?;
-        }
-        if let Some(share) = self.shares.iter().copied().reduce(f64::max) {
-            write!(f, ", a joining node took {share:.2} of an even share at most (wished: 1.3)")?;
-        }
-        Ok(())
     }
 }
 
@@ -389,18 +365,5 @@ mod tests {
         let node = |(node_id, replicas)| v1::NodeStanding { node_id, replicas, ..<_>::default() };
         let nodes = [(1, 10), (2, 10), (5, 4)].map(node);
         assert_eq!([1, 5, 7].map(|id| share(&nodes, id)), [1.25, 0.5, 0.0]);
-    }
-
-    #[test]
-    fn figures_that_were_not_measured_are_left_out() {
-        let mut all = Turnovers { count: 2, ..Turnovers::default() };
-        assert_eq!(all.to_string(), "2 turnovers");
-        let stalls = (1..=4).map(|n| Duration::from_millis(10 * n)).collect();
-        all.add(Turnovers { count: 1, kills: 0, stalls, shares: vec![0.9, 1.04] });
-        assert_eq!(
-            all.to_string(),
-            "3 turnovers, write stall in 4 moves p50 20 ms p99 40 ms max 40 ms, a joining node \
-             took 1.04 of an even share at most (wished: 1.3)"
-        );
     }
 }

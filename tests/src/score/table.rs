@@ -3,25 +3,10 @@
 use std::fs;
 
 use super::{Outcome, ScorecardPart};
+use crate::figure::{Figure, Limit, Verdict};
 
-/// One row of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
-    /// The name of the figure.
-    pub name: String,
-    /// The requirement.
-    pub target: String,
-    /// The measured figure.
-    pub figure: String,
-    /// Whether the requirement is met.
-    pub is_met: bool,
-}
-
-impl Row {
-    pub(super) fn new(name: &str, target: &str, figure: String, is_met: bool) -> Self {
-        Self { name: name.to_owned(), target: target.to_owned(), figure, is_met }
-    }
-}
+/// The measurement of a part without an outcome.
+const NOT_RUN: &str = "not run";
 
 /// The machine on which the figures were measured.
 #[derive(Clone, Debug)]
@@ -64,15 +49,23 @@ pub fn page(
     let mut rows = String::new();
     let mut lines = String::new();
     for (part, outcome) in parts {
-        for row in part.rows(outcome.as_ref()) {
+        let at = outcome.as_ref().map_or("–", |outcome| outcome.commit.as_str());
+        let at = if at == commit { "" } else { at };
+        let mut row = |name: &str, target: &str, measured: &str, is_met: bool| {
             all += 1;
-            missed += usize::from(!row.is_met);
-            let verdict = if row.is_met { "met" } else { "**missed**" };
-            let at = outcome.as_ref().map_or("–", |outcome| outcome.commit.as_str());
-            let at = if at == commit { "" } else { at };
-            let Row { name, target, figure, .. } = row;
-            rows += &format!("| {name} | {target} | {figure} | {verdict} | {at} |\n");
+            missed += usize::from(!is_met);
+            let measured = if outcome.is_some() { measured } else { NOT_RUN };
+            let verdict = if is_met { "met" } else { "**missed**" };
+            rows += &format!("| {name} | {target} | {measured} | {verdict} | {at} |\n");
+        };
+        for figure in (part.figures)(outcome.as_ref().unwrap_or(&Outcome::default())) {
+            let is_met = figure.verdict() == Verdict::Met;
+            row(&figure.name, &target(&figure), &figure.value_text(), is_met);
         }
+        // This row reveals a failure that affects no figure.
+        let is_good = outcome.as_ref().is_some_and(|outcome| outcome.is_good);
+        let name = format!("the command of {} ended well", part.name);
+        row(&name, "yes", if is_good { "yes" } else { "no" }, is_good);
         if let Some(outcome) = outcome {
             let last = outcome.lines.iter().rev().find(|line| !line.trim().is_empty());
             let last = last.map_or("", String::as_str);
@@ -87,4 +80,14 @@ pub fn page(
          The last line of each part:\n\n```\n{lines}```\n"
     );
     (page, all, missed)
+}
+
+/// Formats the limit of `figure`.
+fn target(figure: &Figure) -> String {
+    match figure.limit {
+        Some(Limit::AtMost(0.0)) => "0".to_owned(),
+        Some(Limit::AtMost(limit)) => format!("≤ {}", figure.with_unit(limit)),
+        Some(Limit::AtLeast(limit)) => format!("≥ {limit}"),
+        None => "–".to_owned(),
+    }
 }

@@ -31,11 +31,13 @@ use holdfast_testkit::Random;
 
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
+use crate::report::Report;
 
 use order::Order;
 
 pub use run::{Strike, run};
-pub use sum::{RunCounts, Sum};
+pub use sum::RunCounts;
+pub(crate) use sum::Sum;
 pub use upgrade::upgrade;
 
 /// Number of runs on one cluster before a fresh one is started.
@@ -107,11 +109,11 @@ impl Torture {
     ///
     /// # Errors
     /// If a cluster cannot be started, which is not a result of the torture.
-    pub fn go<'a>(&'a self, say: &'a mut dyn FnMut(&str)) -> LocalBoxFuture<'a, Result<Sum>> {
-        Box::pin(self.go_unboxed(say))
+    pub fn go<'a>(&'a self, say: &'a mut dyn FnMut(&str)) -> LocalBoxFuture<'a, Result<Report>> {
+        Box::pin(async { Ok(self.all_runs(say).await?.report("torture")) })
     }
 
-    async fn go_unboxed(&self, say: &mut dyn FnMut(&str)) -> Result<Sum> {
+    async fn all_runs(&self, say: &mut dyn FnMut(&str)) -> Result<Sum> {
         ensure!(self.strikes > 0, "strikes of a run: at least 1, given 0");
         let began = Instant::now();
         let mut random = Random::new(self.seed);

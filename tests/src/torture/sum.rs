@@ -1,11 +1,12 @@
 //! The results of runs.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use anyhow::Result;
 
+use crate::figure::Figure;
 use crate::nemesis::{Kind, Turnovers};
+use crate::report::Report;
 
 /// The result of one run.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +27,7 @@ pub struct RunCounts {
 
 /// The totals of all runs.
 #[derive(Clone, Debug, Default)]
-pub struct Sum {
+pub(crate) struct Sum {
     seed: u64,
     runs: usize,
     nemeses: usize,
@@ -39,29 +40,22 @@ pub struct Sum {
 }
 
 impl Sum {
-    pub(super) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self { seed, ..Self::default() }
     }
 
-    pub(super) fn skip(&mut self, kind: Kind, why: &'static str) {
+    pub fn skip(&mut self, kind: Kind, why: &'static str) {
         self.skipped.insert(kind.to_string(), why);
     }
 
     /// Adds a run; returns the lines that describe it.
-    pub(super) fn add(
-        &mut self,
-        seed: u64,
-        nodes: usize,
-        names: &str,
-        done: Result<RunCounts>,
-    ) -> String {
+    pub fn add(&mut self, seed: u64, nodes: usize, names: &str, done: Result<RunCounts>) -> String {
         self.runs += 1;
         match done {
-            Ok(figures) => {
-                self.nemeses += figures.proofs.len();
-                self.operations += figures.operations;
-                self.events += figures.events;
-                let RunCounts { operations, events, proofs, turnovers, judged, .. } = figures;
+            Ok(RunCounts { operations, events, proofs, turnovers, judged, .. }) => {
+                self.nemeses += proofs.len();
+                self.operations += operations;
+                self.events += events;
                 self.turnovers.add(turnovers);
                 let counts = format!("{operations} operations, {events} events");
                 let proofs = proofs.join("\n    ");
@@ -80,13 +74,43 @@ impl Sum {
     }
 
     /// Returns the number of events that watches delivered.
-    pub(super) fn events(&self) -> usize {
+    pub fn events(&self) -> usize {
         self.events
     }
 
-    /// Whether there was at least one run and none failed.
-    pub fn is_good(&self) -> bool {
-        self.runs > 0 && self.failed.is_empty()
+    /// Prints and returns the totals. They pass if there was at least one run and none failed.
+    pub fn report(self, runner: &str) -> Report {
+        let mut report = Report::new(runner);
+        report.notes.push(format!("seed {}", self.seed));
+        let skipped = self.skipped.iter().map(|(name, why)| format!("skipped {name}: {why}"));
+        report.notes.extend(skipped);
+        report.notes.extend(self.failed.iter().map(|seed| format!("run {seed} failed")));
+        let Turnovers { count, kills, stalls, shares } = self.turnovers;
+        report.record([
+            Figure::at_least("runs", self.runs as f64, 1.0),
+            Figure::at_most("failed runs", self.failed.len() as f64, 0.0, ""),
+            Figure::count("nemeses", self.nemeses),
+            Figure::count("operations", self.operations),
+            Figure::count("events", self.events),
+            Figure::count("turnovers", count),
+            Figure::count("parties of moves killed", kills),
+        ]);
+        for (checker, facts) in self.judged {
+            report.record([Figure::count(format!("judged by {checker}"), facts)]);
+        }
+        // Only some nemeses measure these, and only the scorecard has limits for them.
+        if !stalls.is_empty() {
+            report.record([Figure::count("measured moves", stalls.len())]);
+            report.record(Figure::percentiles("write stall in moves", stalls, None, None));
+        }
+        if let Some(share) = shares.into_iter().reduce(f64::max) {
+            report.record([Figure::measured(
+                "most replicas of a joining node",
+                share,
+                "× the mean",
+            )]);
+        }
+        report
     }
 }
 
@@ -96,29 +120,35 @@ fn words(judged: &BTreeMap<&'static str, usize>) -> String {
     words.join(", ")
 }
 
-impl fmt::Display for Sum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (name, why) in &self.skipped {
-            write!(f, "skipped {name}: {why}; ")?;
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_torture_passes_with_a_good_run_and_no_failed_one() {
+        let passes = |sum: &Sum| sum.clone().report("torture").finish(None).unwrap();
+        let mut sum = Sum::new(7);
+        assert!(!passes(&sum));
+        sum.add(1, 3, "", Ok(RunCounts::default()));
+        assert!(passes(&sum), "moves and joins need not be measured");
+        sum.add(2, 3, "", Err(anyhow::anyhow!("a write was lost")));
+        assert!(!passes(&sum));
+    }
+
+    #[test]
+    fn figures_of_turnovers_cover_all_runs() {
+        let mut sum = Sum::new(7);
+        for (ms, share) in [(40, 0.9), (20, 1.04)] {
+            let stalls = vec![Duration::from_millis(ms)];
+            let turnovers = Turnovers { count: 1, kills: 0, stalls, shares: vec![share] };
+            sum.add(ms, 3, "", Ok(RunCounts { turnovers, ..RunCounts::default() }));
         }
-        write!(
-            f,
-            "torture: {} runs, {} nemeses, {} operations, {} events, {} failed, seed {}; \
-             judged: {}",
-            self.runs,
-            self.nemeses,
-            self.operations,
-            self.events,
-            self.failed.len(),
-            self.seed,
-            words(&self.judged)
-        )?;
-        if self.turnovers.count > 0 {
-            write!(f, "; {}", self.turnovers)?;
-        }
-        if !self.failed.is_empty() {
-            write!(f, "; failed: {:?}", self.failed)?;
-        }
-        Ok(())
+        let report = sum.report("torture");
+        assert_eq!(report.value("turnovers"), Some(2.0));
+        assert_eq!(report.value("write stall in moves, p50"), Some(20.0));
+        assert_eq!(report.value("write stall in moves, p99"), Some(40.0));
+        assert_eq!(report.value("most replicas of a joining node"), Some(1.04));
     }
 }

@@ -26,6 +26,7 @@ use crate::cli::Cli;
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
 use crate::node::files;
+use crate::report::Report;
 
 const NODES: usize = 3;
 /// The nemeses that each mixture must survive.
@@ -51,11 +52,13 @@ pub fn upgrade<'a>(
     released: &'a Path,
     seed: u64,
     say: &'a mut dyn FnMut(&str),
-) -> LocalBoxFuture<'a, Result<Sum>> {
-    Box::pin(upgrade_unboxed(released, seed, say))
+) -> LocalBoxFuture<'a, Result<Report>> {
+    Box::pin(
+        async move { Ok(roll(released, seed, say).await?.report("upgrade, back, and upgrade")) },
+    )
 }
 
-async fn upgrade_unboxed(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<Sum> {
+async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<Sum> {
     let options = Options::nodes(NODES)
         .linked()
         .program(released)

@@ -5,23 +5,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
 use holdfast_testkit::Random;
 use tokio::task::JoinSet;
 
+use super::Figure;
 use crate::cluster::{Cluster, Options};
 use crate::load::Load;
 use crate::nemesis::{Field, Kind, Nemesis};
 
 /// Memory budget of nodes with bounded caches, in MiB: block cache, indexes and filters, memtables,
 /// recent log entries, pending proposals.
-pub const BUDGET_MIB: u64 = 256 + 256 + 128 + 64 + 256;
-
-/// Returns options for three nodes whose caches do not grow with the machine's memory.
-pub(crate) fn bounded() -> Options {
-    let options = Options::nodes(3).set("engine.cache_bytes=268435456");
-    options.set("engine.index_bytes=268435456")
-}
+pub(super) const BUDGET_MIB: u64 = 256 + 256 + 128 + 64 + 256;
+/// Maximum resident memory of such a node, in MiB: the budget and 20 %.
+pub(crate) const RSS_MAX_MIB: f64 = (BUDGET_MIB * 6 / 5) as f64;
 /// Number of clients that put large values as fast as they can.
 const WRITERS: u64 = 8;
 /// Keys of each client; together their values soon exceed every cache.
@@ -33,35 +29,25 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// Interval between two measurements.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The result of the abuse.
-#[derive(Clone, Debug)]
-pub struct Abused {
-    /// Highest resident memory of a node, in MiB.
-    pub rss_mib: u64,
-    /// Amount of data that was put and acknowledged, in MiB.
-    pub written_mib: u64,
-    /// Reports of the nemeses on their effect.
-    pub proofs: Vec<String>,
+/// Returns options for three nodes whose caches do not grow with the machine's memory.
+pub(super) fn bounded() -> Options {
+    let options = Options::nodes(3).set("engine.cache_bytes=268435456");
+    options.set("engine.index_bytes=268435456")
 }
 
 /// Returns the resident memory of a process in bytes.
-pub(crate) fn resident(process: u32) -> Result<u64> {
+pub(super) fn resident(process: u32) -> Result<u64> {
     let text = fs::read_to_string(format!("/proc/{process}/statm"))?;
     let pages: u64 = text.split(' ').nth(1).context("a resident size")?.parse()?;
     Ok(pages * rustix::param::page_size() as u64)
 }
 
 /// Abuses three nodes for `time` in every way open to clients: watches that are never read, floods
-/// of connections, malformed requests, and large values without a pause. The future is in a box, so
-/// that it is not compiled again for the program that awaits it.
+/// of connections, malformed requests, and large values without a pause.
 ///
 /// # Errors
 /// If a nemesis had no effect, or nothing could be written.
-pub fn abuse(time: Duration, seed: u64) -> LocalBoxFuture<'static, Result<Abused>> {
-    Box::pin(abuse_unboxed(time, seed))
-}
-
-async fn abuse_unboxed(time: Duration, seed: u64) -> Result<Abused> {
+pub(super) async fn trial(time: Duration, seed: u64) -> Result<Vec<Figure>> {
     let mut cluster = Cluster::start(&bounded()).await?;
     let admin = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&admin, "abuse", 4).await?.with_deadline(DEADLINE)?;
@@ -101,11 +87,17 @@ async fn abuse_unboxed(time: Duration, seed: u64) -> Result<Abused> {
     }
     let written_mib = writers.join_all().await.into_iter().sum();
     ensure!(written_mib > 0, "no evidence: nothing was written");
-    let mut proofs = Vec::new();
     for (kind, mut nemesis) in nemeses {
         let proof = nemesis.heal(&mut field).await?;
         ensure!(proof.installed, "no evidence: {kind}: {}", proof.words);
-        proofs.push(format!("{kind}: {}", proof.words));
+        println!("  {kind}: {}", proof.words);
     }
-    Ok(Abused { rss_mib: rss_bytes >> 20, written_mib, proofs })
+    Ok(figures(rss_bytes >> 20, written_mib))
+}
+
+pub(crate) fn figures(rss_mib: u64, written_mib: u64) -> Vec<Figure> {
+    vec![
+        Figure::at_most("highest RSS of a node", rss_mib as f64, RSS_MAX_MIB, "MiB"),
+        Figure::measured("acknowledged puts", written_mib as f64, "MiB"),
+    ]
 }

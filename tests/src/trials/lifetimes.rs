@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures_util::future::LocalBoxFuture;
 use holdfast_testkit::check::{Checker, Lifetimes, Witness};
 use holdfast_testkit::history::{Level, Output, Record, Recorder, Request, RunClock};
 use holdfast_testkit::kv::ClientKv;
@@ -12,6 +11,7 @@ use holdfast_testkit::workload::Actor;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::Figure;
 use crate::cluster::{Cluster, Options};
 use crate::load::{Load, PUNCTUALITY, fault, keep_history};
 
@@ -27,17 +27,6 @@ const DEADLINE: Duration = Duration::from_secs(10);
 const KILL_EVERY: Duration = Duration::from_secs(12);
 /// Maximum number of records.
 const RECORDS_MAX: usize = 1_000_000;
-
-/// The result of the test.
-#[derive(Clone, Copy, Debug)]
-pub struct Granted {
-    /// Leases that were granted.
-    pub grants: usize,
-    /// Observations of keys that were judged.
-    pub judged: usize,
-    /// Leaders that were killed during the test.
-    pub kills: usize,
-}
 
 async fn hold(mut actor: Actor, rounds: u32) {
     for round in 0..rounds {
@@ -59,16 +48,11 @@ async fn hold(mut actor: Actor, rounds: u32) {
     }
 }
 
-/// Grants at least `grants` leases on three nodes, and repeatedly kills a leader meanwhile. The
-/// future is in a box, so that it is not compiled again for the program that awaits it.
+/// Grants at least `grants` leases on three nodes, and repeatedly kills a leader meanwhile.
 ///
 /// # Errors
 /// If a lease ended early or late, or too few were granted.
-pub fn grant(grants: usize, seed: u64) -> LocalBoxFuture<'static, Result<Granted>> {
-    Box::pin(grant_unboxed(grants, seed))
-}
-
-async fn grant_unboxed(grants: usize, seed: u64) -> Result<Granted> {
+pub(super) async fn trial(grants: usize, seed: u64) -> Result<Vec<Figure>> {
     let mut cluster = Cluster::start(&Options::nodes(3)).await?;
     let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     let client = Load::keyspace(&client, "leases", 8).await?.with_deadline(DEADLINE)?;
@@ -111,7 +95,7 @@ async fn grant_unboxed(grants: usize, seed: u64) -> Result<Granted> {
     tokio::task::spawn_blocking(move || judged(&recorder, grants, kills)).await?
 }
 
-fn judged(recorder: &Recorder, grants: usize, kills: usize) -> Result<Granted> {
+fn judged(recorder: &Recorder, grants: usize, kills: usize) -> Result<Vec<Figure>> {
     let history = recorder.history().map_err(|dropped| anyhow!("{dropped} records dropped"))?;
     let given = history.operations().filter(|operation| {
         operation.answer().is_some_and(|answer| matches!(answer.output, Output::Granted { .. }))
@@ -122,10 +106,22 @@ fn judged(recorder: &Recorder, grants: usize, kills: usize) -> Result<Granted> {
     ensure!(given >= grants, "no evidence: {given} leases of {grants}");
     Witness.check(&history).context("witness")?;
     match Lifetimes(PUNCTUALITY).check(&history) {
-        Ok(judged) if judged >= given => Ok(Granted { grants: given, judged, kills }),
+        Ok(judged) if judged >= given => Ok(figures(given, judged, kills)),
         Ok(judged) => bail!("no evidence: {judged} sightings of {given} leases"),
         Err(finding) => {
             bail!("{finding}\nhistory: {}", keep_history(recorder)?.display())
         }
     }
+}
+
+/// Returns the figures of a history that the checker has accepted: it fails at the first lease that
+/// expired early or late.
+pub(crate) fn figures(grants: usize, judged: usize, kills: usize) -> Vec<Figure> {
+    vec![
+        Figure::count("grants", grants),
+        Figure::count("observations judged", judged),
+        Figure::count("leaders killed", kills),
+        Figure::at_most("leases that expired early", 0.0, 0.0, ""),
+        Figure::at_most("leases that expired late", 0.0, 0.0, ""),
+    ]
 }

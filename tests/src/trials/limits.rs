@@ -121,8 +121,8 @@ async fn neighbour(cluster: &Cluster, client: &Client, round: Duration) -> Resul
     ensure!(share > 0.5, "the callers had {answered} of {allowed:.0} calls");
     let what = "p99 of puts beside a keyspace at its rate, of that without";
     Ok(vec![
-        Figure::new(what, *median, SLOWER_MAX, "×"),
-        Figure::new("calls of a keyspace at its rate, of those allowed", share, CALLS_MAX, "×"),
+        Figure::at_most(what, *median, SLOWER_MAX, "×"),
+        Figure::at_most("calls of a keyspace at its rate, of those allowed", share, CALLS_MAX, "×"),
     ])
 }
 

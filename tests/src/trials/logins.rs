@@ -204,7 +204,7 @@ async fn compare(cluster: &Cluster) -> Result<Vec<Figure>> {
     let slower = beside.as_secs_f64() / quiet.as_secs_f64();
     Ok(vec![
         Figure::seconds(format!("logins beside {GUESSERS} who guess"), longest, LOGIN_MAX),
-        Figure::new("p99 of gets beside them, of quiet", slower, SLOWER_MAX, "×"),
+        Figure::at_most("p99 of gets beside them, of quiet", slower, SLOWER_MAX, "×"),
     ])
 }
 

@@ -5,7 +5,10 @@
 //! Invariants:
 //! * Every figure was measured; one that cannot be measured is an error.
 
+pub(crate) mod abuse;
+pub(crate) mod availability;
 mod drops;
+pub(crate) mod lifetimes;
 mod limits;
 mod links;
 mod logins;
@@ -16,12 +19,12 @@ mod restore;
 mod space;
 mod stall;
 mod strangers;
-mod turnover;
+pub(crate) mod turnover;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
@@ -31,52 +34,11 @@ use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_testkit::Random;
 
 use crate::cluster::Cluster;
+use crate::figure::Figure;
+use crate::report::Report;
 
+pub use availability::Event;
 pub use drops::drops;
-
-/// A measured figure with its limit.
-#[derive(Clone, Debug)]
-pub struct Figure {
-    /// The name of the figure.
-    pub what: String,
-    /// The measured value.
-    pub seen: f64,
-    /// The limit; infinite if the figure has none.
-    pub most: f64,
-    /// The unit of both values.
-    pub unit: &'static str,
-}
-
-impl Figure {
-    fn new(what: impl Into<String>, seen: f64, most: f64, unit: &'static str) -> Self {
-        Self { what: what.into(), seen, most, unit }
-    }
-
-    /// Returns a figure without a limit.
-    fn measured(what: impl Into<String>, seen: f64, unit: &'static str) -> Self {
-        Self::new(what, seen, f64::INFINITY, unit)
-    }
-
-    fn seconds(what: impl Into<String>, seen: Duration, most: Duration) -> Self {
-        Self::new(what, seen.as_secs_f64(), most.as_secs_f64(), "s")
-    }
-
-    /// Whether the value is within the limit.
-    pub fn is_met(&self) -> bool {
-        self.seen <= self.most
-    }
-}
-
-impl fmt::Display for Figure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = if self.is_met() { "met" } else { "MISSED" };
-        let Self { what, seen, most, unit } = self;
-        if most.is_infinite() {
-            return write!(f, "{what}: {seen:.2} {unit}");
-        }
-        write!(f, "{what}: {seen:.2} {unit}, at most {most:.2}: {verdict}")
-    }
-}
 
 /// A kind of run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +65,62 @@ pub enum Trial {
     Limits,
     /// Callers say nothing, or measure refusals.
     Strangers,
+    /// Clients send more than nodes can take.
+    Abuse {
+        /// The duration of the abuse.
+        time: Duration,
+        /// The seed of the nemeses.
+        seed: u64,
+    },
+    /// Thousands of leases expire while leaders are killed.
+    Lifetimes {
+        /// The minimum number of leases.
+        grants: usize,
+        /// The seed of the clients.
+        seed: u64,
+    },
+    /// A range loses its leader while clients write.
+    Availability {
+        /// The event at the leader.
+        event: Event,
+        /// The number of these events.
+        count: usize,
+    },
+}
+
+/// Runs `trials` one after the other and prints their figures. `scale` is the size of those in
+/// [`Trial::SCALED`], in per cent. A trial that fails counts as one missed figure. The future is
+/// boxed, so that it is not compiled again for the program that awaits it.
+///
+/// # Errors
+/// If [`Trial::Abuse`] or [`Trial::Availability`] fails: their commands have an exit code for that.
+pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, Result<Report>> {
+    Box::pin(async move {
+        let mut report = Report::new(runner);
+        for trial in trials {
+            let begun = Instant::now();
+            println!("{trial}");
+            if let Trial::Abuse { seed, .. } | Trial::Lifetimes { seed, .. } = trial {
+                report.notes.push(format!("seed {seed}"));
+            }
+            let is_fatal = matches!(trial, Trial::Abuse { .. } | Trial::Availability { .. });
+            match trial.measure(scale).await {
+                Ok(figures) => report.record(figures),
+                Err(error) if is_fatal => return Err(error),
+                Err(error) => {
+                    let failed = Figure::measured(trial.to_string(), None, "");
+                    report.record([failed.with_note(format!("FAILED: {error:#}"))]);
+                }
+            }
+            println!("  {:.0?}", begun.elapsed());
+        }
+        Ok(report)
+    })
 }
 
 impl Trial {
-    /// All trials.
-    pub const ALL: [Self; 11] = [
+    /// The trials of `make trials`, which have no parameter but the scale.
+    pub const SCALED: [Self; 11] = [
         Self::Drops,
         Self::Removal,
         Self::Memory,
@@ -121,16 +134,8 @@ impl Trial {
         Self::Strangers,
     ];
 
-    /// Runs the trial at `scale` per cent of its full size. The future is in a box, so that it is
-    /// not compiled again for the program that awaits it.
-    ///
-    /// # Errors
-    /// If something cannot be measured, or an answer is wrong.
-    pub fn run(self, scale: u64) -> LocalBoxFuture<'static, Result<Vec<Figure>>> {
-        Box::pin(self.run_unboxed(scale))
-    }
-
-    async fn run_unboxed(self, scale: u64) -> Result<Vec<Figure>> {
+    /// Runs the trial; fails if something cannot be measured, or a response is wrong.
+    async fn measure(self, scale: u64) -> Result<Vec<Figure>> {
         match self {
             Self::Drops => drops::trial(scale).await,
             Self::Removal => removal::trial(scale).await,
@@ -143,13 +148,21 @@ impl Trial {
             Self::Logins => logins::trial(scale).await,
             Self::Limits => limits::trial(scale).await,
             Self::Strangers => strangers::trial(scale).await,
+            Self::Abuse { time, seed } => abuse::trial(time, seed).await,
+            Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
+            Self::Availability { event, count } => availability::trial(event, count).await,
         }
     }
 }
 
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", format!("{self:?}").to_lowercase())
+        match self {
+            Self::Abuse { .. } => write!(f, "abuse"),
+            Self::Lifetimes { .. } => write!(f, "lifetimes"),
+            Self::Availability { event, .. } => write!(f, "availability: {event}"),
+            _ => write!(f, "{}", format!("{self:?}").to_lowercase()),
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use tokio::task::JoinSet;
 
-use crate::availability;
+use crate::figure;
 
 /// Number of clients; each uses one key.
 const CLIENTS: usize = 4;
@@ -31,7 +31,7 @@ pub(super) struct Latencies {
 impl Latencies {
     /// Returns the given permille of the durations.
     pub fn permille(&self, permille: usize) -> Duration {
-        availability::permille(&self.took, permille)
+        figure::permille(&self.took, permille)
     }
 
     /// Adds the measurements of another time.

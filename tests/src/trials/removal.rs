@@ -173,9 +173,9 @@ async fn beside(
     let slower = |than: Duration| meanwhile.as_secs_f64() / than.as_secs_f64();
     let puts = format!("p99 of puts beside a removal {what}");
     Ok(vec![
-        Figure::new(format!("{puts}, of quiet"), slower(quiet), SLOWER_MAX, "×"),
+        Figure::at_most(format!("{puts}, of quiet"), slower(quiet), SLOWER_MAX, "×"),
         Figure::measured(format!("{puts}, of that beside busy processors"), slower(busy), "×"),
-        Figure::new(format!("elections beside a removal {what}"), elections, 0.0, ""),
+        Figure::at_most(format!("elections beside a removal {what}"), elections, 0.0, ""),
     ])
 }
 

@@ -114,6 +114,6 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let due = format!("{} MB/s due beside it, of those written", RATE / 1_000_000);
     Ok(vec![
         Figure::seconds(what, took, limit),
-        Figure::new(due, RATE as f64 / rate, SLOWER_MAX, "×"),
+        Figure::at_most(due, RATE as f64 / rate, SLOWER_MAX, "×"),
     ])
 }

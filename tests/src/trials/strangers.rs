@@ -102,7 +102,7 @@ async fn silence(cluster: &Cluster) -> Result<Vec<Figure>> {
     let slower = beside.as_secs_f64() / quiet.as_secs_f64();
     Ok(vec![
         Figure::seconds(format!("{SILENT} silent connections are closed"), took, CLOSED_MAX),
-        Figure::new("p99 of puts beside them, of quiet", slower, SLOWER_MAX, "×"),
+        Figure::at_most("p99 of puts beside them, of quiet", slower, SLOWER_MAX, "×"),
     ])
 }
 
@@ -142,7 +142,7 @@ async fn compare(
     let most = APART_MAX / (samples as f64 / 4.0).sqrt();
     let distance = distance(&mut of_present, &mut of_missing);
     let what = format!("times of refusals for a {what} that exists and one that does not");
-    Ok(Figure::new(what, distance, most, "apart"))
+    Ok(Figure::at_most(what, distance, most, "apart"))
 }
 
 /// Gives the keyspace `etcd` users of its own: `root`, and `anna`.

@@ -6,15 +6,15 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use holdfast_wire::v1::DrainNodeRequest;
 
-use super::probe::{Latencies, Probe};
+use super::probe::Probe;
 use super::removal::quiet;
 use super::restore::{VALUE_BYTES, fill};
 use super::{Figure, disk_usage};
-use crate::availability::{in_moves, permille};
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::share;
 use crate::node::Node;
 use crate::rpc::refusal;
+use crate::writers::in_moves;
 
 /// Amount of data at full scale, without copies.
 const BYTES: u64 = 5_000_000_000;
@@ -26,11 +26,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest time until an operator learns that a node can never leave.
 const REFUSED_MAX: Duration = Duration::from_secs(1);
 /// Maximum slowdown of puts compared with those at nodes that do nothing else, as a factor.
-const SLOWER_MAX: f64 = 2.0;
+pub(crate) const SLOWER_MAX: f64 = 2.0;
 /// Longest time without an acknowledged write while a replica moves, in milliseconds.
-const STALL_MAX_MS: f64 = 200.0;
+pub(crate) const STALL_MAX_MS: f64 = 200.0;
 /// Maximum number of replicas that a joining node takes, as a multiple of the mean.
-const SHARE_MAX: f64 = 1.3;
+pub(crate) const SHARE_MAX: f64 = 1.3;
 /// Silence after which a node counts as lost.
 const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// Rate of snapshots with the default configuration, in bytes per second.
@@ -74,7 +74,7 @@ async fn grow(cluster: &mut Cluster, bytes: u64) -> Result<Vec<Figure>> {
         figures.push(megabytes(format!("moved to node {i}"), held(cluster, i)));
         let node_id = cluster.status(i).await?.node_id;
         let share = share(&cluster.moves().await?.nodes, node_id);
-        figures.push(Figure::new(
+        figures.push(Figure::at_most(
             format!("replicas of node {i}, of the mean"),
             share,
             SHARE_MAX,
@@ -121,9 +121,16 @@ async fn lose(cluster: &mut Cluster, bytes: u64) -> Result<Vec<Figure>> {
     Ok(vec![Figure::seconds(what, took, most)])
 }
 
-fn slower(what: &str, seen: &Latencies, quiet: &Latencies) -> Figure {
-    let slower = seen.permille(990).as_secs_f64() / quiet.permille(990).as_secs_f64();
-    Figure::new(format!("p99 of puts while nodes {what}, of quiet"), slower, SLOWER_MAX, "×")
+/// Returns the figures for the longest time without a write during each move.
+pub(crate) fn stalls(stalls: Vec<Duration>) -> [Figure; 3] {
+    let name = format!("write stall in {MOVES} moves of a range");
+    Figure::percentiles(&name, stalls, None, Some(STALL_MAX_MS))
+}
+
+/// Returns the figure that compares the p99 latency of puts while nodes join or leave with `quiet`.
+pub(crate) fn slower(what: &str, p99: Duration, quiet: Duration) -> Figure {
+    let slower = p99.as_secs_f64() / quiet.as_secs_f64();
+    Figure::at_most(format!("p99 of puts while nodes {what}, of quiet"), slower, SLOWER_MAX, "×")
 }
 
 /// Writes `bytes` bytes; returns the keyspace with the range that is to move.
@@ -149,29 +156,20 @@ pub(super) async fn trial(scale: u64) -> Result<Vec<Figure>> {
 
     let probe = Probe::start(&client);
     figures.extend(grow(&mut cluster, bytes).await?);
-    let joining = probe.end().await?;
+    let joining = probe.end().await?.permille(990);
 
-    let mut stalls = in_moves(&cluster, &moving, MOVES, bytes).await?;
-    stalls.sort_unstable();
-    for (name, rank) in [("p50", 500), ("p99", 990), ("max", 1_000)] {
-        let stall = permille(&stalls, rank).as_secs_f64() * 1e3;
-        let what = format!("write stall in {MOVES} moves of a range, {name}");
-        figures.push(match name {
-            "p99" => Figure::new(what, stall, STALL_MAX_MS, "ms"),
-            _ => Figure::measured(what, stall, "ms"),
-        });
-    }
+    figures.extend(stalls(in_moves(&cluster, &moving, MOVES, bytes).await?));
 
     // Quiet nodes are measured on both sides of each change: five of them share the processors that
     // three had, and the machine itself becomes faster and slower.
     let five_quiet = quiet(&cluster, &client).await?;
-    figures.push(slower("join", &joining, &three_quiet.and(five_quiet.clone())));
+    figures.push(slower("join", joining, three_quiet.and(five_quiet.clone()).permille(990)));
     let probe = Probe::start(&client);
     let (shrunk, left) = shrink(&mut cluster, bytes).await?;
-    let leaving = probe.end().await?;
+    let leaving = probe.end().await?.permille(990);
     figures.extend(shrunk);
     let all_quiet = five_quiet.and(quiet(&cluster, &client).await?);
-    figures.push(slower("leave", &leaving, &all_quiet));
+    figures.push(slower("leave", leaving, all_quiet.permille(990)));
     left.into_iter().try_for_each(Node::discard)?;
     figures.extend(lose(&mut cluster, bytes).await?);
     Ok(figures)

@@ -23,8 +23,8 @@ use holdfast_model::position;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
+use super::abuse::{BUDGET_MIB, RSS_MAX_MIB, bounded, resident};
 use super::{Figure, incompressible};
-use crate::abuse::{BUDGET_MIB, bounded, resident};
 use crate::cluster::Cluster;
 use crate::wait::eventually;
 
@@ -174,14 +174,13 @@ pub(super) async fn trial(_scale: u64) -> Result<Vec<Figure>> {
     let clients = Clients::new(&cluster).await?;
     sdk::fill(&clients).await?;
     etcd::fill(&clients).await?;
-    let limit = BUDGET_MIB as f64 * 1.2;
     let (mut figures, mut failures) = (Vec::new(), Vec::new());
     for kind in sdk::KINDS.into_iter().chain(etcd::KINDS).chain(json::KINDS) {
         let (name, ..) = kind;
         match measure(&cluster, &clients, kind).await.with_context(|| name) {
             Ok(most) => {
                 let what = format!("memory under the largest {name}");
-                figures.push(Figure::new(what, most as f64, limit, "MiB"));
+                figures.push(Figure::at_most(what, most as f64, RSS_MAX_MIB, "MiB"));
             }
             Err(error) => {
                 eprintln!("{error:#}");
