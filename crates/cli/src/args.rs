@@ -956,36 +956,9 @@ pub struct LocalArgs {
     pub settings: Vec<String>,
 }
 
-/// Parses `1500ms`, `2s`, `5m`, `1h`, `7d`, `1.5s`, `1h30m`; a number alone is seconds.
+/// Parses a duration. clap needs an error that does not borrow the text.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = |_| format!("{text:?} is not a duration like 30s or 1h30m");
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Duration::from_secs(seconds));
-    }
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    loop {
-        let is_number = |c: char| c.is_ascii_digit() || c == '.';
-        let (number, after) = rest.split_at(rest.find(|c| !is_number(c)).unwrap_or(rest.len()));
-        let number: f64 = number.parse().map_err(wrong)?;
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let seconds = match unit {
-            "ms" => 0.001,
-            "s" => 1.0,
-            "m" => 60.0,
-            "h" => 3600.0,
-            "d" => 86_400.0,
-            "" => return Err(format!("{text:?} needs a unit: ms, s, m, h or d")),
-            other => return Err(format!("unit {other:?} is none of ms, s, m, h, d")),
-        };
-        let part = Duration::try_from_secs_f64(number * seconds);
-        let part = part.map_err(|e| format!("{text:?}: {e}"))?;
-        sum = sum.checked_add(part).ok_or_else(|| format!("{text:?} is too long"))?;
-        if after.is_empty() {
-            return Ok(sum);
-        }
-        rest = after;
-    }
+    holdfast_model::parse_duration(text).map_err(|error| error.to_string())
 }
 
 /// Parses the time limit of a command. No clock can be asked for the time after the longest ones.
@@ -1192,19 +1165,6 @@ mod tests {
         let global: Vec<&clap::Id> = global.map(clap::Arg::get_id).collect();
         assert!(!global.is_empty());
         check(&command, &global);
-    }
-
-    #[test]
-    fn durations_are_read_as_people_write_them() {
-        assert_eq!(duration("2s"), Ok(Duration::from_secs(2)));
-        assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("150ms"), Ok(Duration::from_millis(150)));
-        assert_eq!(duration("2h"), Ok(Duration::from_secs(7200)));
-        assert_eq!(duration("30"), Ok(Duration::from_secs(30)));
-        assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
-        for bad in ["", "s", "2x", "-1s", "1e99s", "1h30", "1.5", "1h 30m", "1h-30m"] {
-            assert!(duration(bad).is_err(), "{bad}");
-        }
     }
 
     #[test]

@@ -622,7 +622,7 @@ mod tests {
     #[test]
     fn durations_are_written_as_they_are_read() {
         for text in ["1500ms", "90s", "10m", "3h", "2d"] {
-            let duration = crate::args::duration(text).expect(text);
+            let duration = holdfast_model::parse_duration(text).expect(text);
             assert_eq!(duration_text(duration), text);
         }
     }

@@ -1,17 +1,20 @@
 //! The vocabulary of Holdfast: identifiers, hash positions, spans, the cluster map, every limit.
 //!
-//! Owns: the terms that all other crates use, and every size limit with its unit.
+//! Owns: the terms that all other crates use, every size limit with its unit, and the notation of
+//! durations.
 //! Must never know: protobuf, async, files, Raft.
 //! Invariants:
 //! * Identifiers are never reused; the newtypes keep them from being mixed up.
 //! * The spans of one keyspace partition the ring.
 
+mod duration;
 mod ids;
 pub mod limits;
 mod map;
 mod position;
 mod span;
 
+pub use duration::{DurationError, parse_duration};
 pub use ids::{
     ClientId, ClusterId, KeyspaceId, LeaseId, LogIndex, NodeId, RangeEpoch, RangeId, ReplicaId,
     Revision, StoreId, Term,

@@ -5,12 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_gateway::excerpt::excerpt;
+use holdfast_model::parse_duration;
 
 use crate::problem::Problem;
-
-/// The units of times, in milliseconds; a number without one is in seconds.
-const UNITS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 /// The query of a request, every parameter at most once.
 #[derive(Clone, Debug, Default)]
@@ -70,28 +67,9 @@ impl Parameters {
 
 /// Reads a time like `30`, `30s` or `1h30m`, which the request calls `name`.
 pub(crate) fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
-    let time = if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        text.parse().ok().and_then(|seconds: u64| seconds.checked_mul(1_000))
-    } else {
-        sum_of_parts(text)
-    };
-    let given = excerpt(text);
-    let wrong = || Problem::invalid(format!("{name}: a time like 30s or 1h30m, given {given:?}"));
-    time.map(Duration::from_millis).ok_or_else(wrong)
-}
-
-/// Returns the sum of numbers with units, milliseconds.
-fn sum_of_parts(text: &str) -> Option<u64> {
-    let (mut rest, mut sum) = (text, 0_u64);
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(end);
-        let (_, ms) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        sum = sum.checked_add(number.parse::<u64>().ok()?.checked_mul(*ms)?)?;
-        rest = after;
-    }
-    Some(sum)
+    parse_duration(text).map_err(|_| {
+        Problem::invalid(format!("{name}: a time like 30s or 1h30m, given {:?}", excerpt(text)))
+    })
 }
 
 /// Returns the bytes that a percent-encoded text stands for; in a query a plus is a space. `None`
@@ -135,15 +113,8 @@ mod tests {
 
     #[test]
     fn times_are_read_as_the_command_line_reads_them() {
-        let ms = |text| duration("ttl", text).ok().map(|time| time.as_millis());
-        for (text, time) in
-            [("30", 30_000), ("150ms", 150), ("1h30m", 5_400_000), ("2d", 172_800_000)]
-        {
-            assert_eq!(ms(text), Some(time), "{text}");
-        }
-        for wrong in ["", "s", "2x", "-1s", "1h30", "1 h", "99999999999999999999"] {
-            assert_eq!(ms(wrong), None, "{wrong}");
-        }
+        assert_eq!(duration("ttl", "1.5s").ok(), Some(Duration::from_millis(1_500)));
+        assert!(duration("ttl", "1h30").is_err());
     }
 
     #[test]
