@@ -847,7 +847,7 @@ pub struct BenchArgs {
     pub idle_seconds: Option<u64>,
     /// Measure only these parts of the suite, comma-separated.
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
-    pub only: Vec<Part>,
+    pub only: Vec<SuitePart>,
     /// Internal: serve the echo the suite compares with.
     #[arg(long, hide = true, value_name = "ADDRESS")]
     pub serve_echo: Option<String>,
@@ -888,7 +888,7 @@ pub enum Workload {
 
 /// The parts of `bench suite`, in the order in which they are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Part {
+pub enum SuitePart {
     /// Processor time and memory of idle nodes, and the first answers of idle ranges.
     Idle,
     /// Every workload on 1, 8 and 64 ranges, compared with a gRPC echo.

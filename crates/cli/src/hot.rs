@@ -40,7 +40,7 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
         let reasons: Vec<_> = silent.into_values().collect();
         return Err(unavailable(format!("no node answers: {}", reasons.join("; "))));
     }
-    let found = Found::of(&answers, keyspace.map(|keyspace| keyspace.name.as_str()), most);
+    let found = HotKeys::of(&answers, keyspace.map(|keyspace| keyspace.name.as_str()), most);
     match cli.output {
         Output::Json => output::line(&found.document(&silent).to_string())?,
         _ if found.keys.is_empty() => output::line("no key is hot")?,
@@ -69,7 +69,7 @@ fn silent(answers: &Answers) -> BTreeMap<u64, String> {
 }
 
 /// The hot keys of the nodes that answered.
-struct Found {
+struct HotKeys {
     /// The hottest first.
     keys: Vec<HotKey>,
     /// Calls a second by range.
@@ -78,7 +78,7 @@ struct Found {
     withheld: BTreeSet<String>,
 }
 
-impl Found {
+impl HotKeys {
     /// Adds up the answers. Followers serve reads too, so several nodes may report the same key.
     fn of(answers: &Answers, keyspace: Option<&str>, most: usize) -> Self {
         let is_shown = |name: &String| keyspace.is_none_or(|keyspace| name == keyspace);
@@ -209,11 +209,11 @@ mod tests {
         let down = (NodeId(3), Err(anyhow::anyhow!("Connection refused")));
         let first = answer(1, vec![key("a", 300, 0), key("b", 0, 350)], 800);
         let answers = Answers::from([first, answer(2, vec![key("a", 100, 0)], 200), down]);
-        let found = Found::of(&answers, None, 10);
+        let found = HotKeys::of(&answers, None, 10);
         let shown: Vec<_> = found.keys.iter().map(|k| (&k.key[..], found.share(k))).collect();
         assert_eq!(shown, [(&b"a"[..], 40), (&b"b"[..], 35)]);
-        assert_eq!(Found::of(&answers, None, 1).keys.len(), 1);
-        assert!(Found::of(&answers, Some("orders"), 10).keys.is_empty());
+        assert_eq!(HotKeys::of(&answers, None, 1).keys.len(), 1);
+        assert!(HotKeys::of(&answers, Some("orders"), 10).keys.is_empty());
         let silent = silent(&answers);
         assert_eq!(silent, BTreeMap::from([(3, "Connection refused".to_owned())]));
         let document = found.document(&silent);
@@ -225,7 +225,7 @@ mod tests {
     fn a_cut_key_says_how_long_it_is() {
         let long = HotKey { key_bytes: 4_000, ..key("long", 10, 0) };
         let answers = Answers::from([answer(1, vec![long], 10)]);
-        let found = Found::of(&answers, None, 10);
+        let found = HotKeys::of(&answers, None, 10);
         let table = found.table().render();
         assert!(table.contains("long… (4000 bytes)") && table.contains("100 %"), "{table}");
         assert_eq!(found.document(&BTreeMap::new())["keys"][0]["key_is_cut"], true);

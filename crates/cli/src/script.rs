@@ -25,7 +25,7 @@ pub enum Test {
 
 /// One operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ScriptOperation {
     /// Write a key.
     Put(String, String),
     /// Delete a key.
@@ -42,13 +42,14 @@ pub struct Script {
     /// The compares; all must hold for `success` to run.
     pub compares: Vec<(String, Test)>,
     /// The operations that run if all compares hold.
-    pub success: Vec<Step>,
+    pub success: Vec<ScriptOperation>,
     /// The operations that run otherwise.
-    pub failure: Vec<Step>,
+    pub failure: Vec<ScriptOperation>,
 }
 
+/// The section of a script to which the next line belongs.
 #[derive(Clone, Copy, PartialEq)]
-enum Part {
+enum Section {
     If,
     Then,
     Else,
@@ -60,7 +61,7 @@ enum Part {
 /// The line number and the mistake.
 pub fn parse(text: &str) -> Result<Script, String> {
     let mut script = Script::default();
-    let mut part = Part::If;
+    let mut section = Section::If;
     // Editors may begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     for (number, line) in text.lines().enumerate() {
@@ -70,17 +71,17 @@ pub fn parse(text: &str) -> Result<Script, String> {
         match words.as_slice() {
             [] => {}
             [word, ..] if word.starts_with('#') => {}
-            ["then"] if part == Part::If => part = Part::Then,
-            ["else"] if part != Part::Else => part = Part::Else,
-            ["if", key, rest @ ..] if part == Part::If => {
+            ["then"] if section == Section::If => section = Section::Then,
+            ["else"] if section != Section::Else => section = Section::Else,
+            ["if", key, rest @ ..] if section == Section::If => {
                 script.compares.push(((*key).to_owned(), test(rest).map_err(fail)?));
             }
             operation => {
                 let step = step(operation).map_err(fail)?;
-                if part == Part::Else {
+                if section == Section::Else {
                     script.failure.push(step);
                 } else {
-                    part = Part::Then;
+                    section = Section::Then;
                     script.success.push(step);
                 }
             }
@@ -107,13 +108,13 @@ fn test(words: &[&str]) -> Result<Test, String> {
     }
 }
 
-fn step(words: &[&str]) -> Result<Step, String> {
+fn step(words: &[&str]) -> Result<ScriptOperation, String> {
     match words {
-        ["put", key, value] => Ok(Step::Put((*key).to_owned(), (*value).to_owned())),
-        ["del", key] => Ok(Step::Delete((*key).to_owned())),
-        ["get", key] => Ok(Step::Get((*key).to_owned())),
-        ["incr", key] => Ok(Step::Increment((*key).to_owned(), 1)),
-        ["incr", key, by] => Ok(Step::Increment((*key).to_owned(), number(by)?)),
+        ["put", key, value] => Ok(ScriptOperation::Put((*key).to_owned(), (*value).to_owned())),
+        ["del", key] => Ok(ScriptOperation::Delete((*key).to_owned())),
+        ["get", key] => Ok(ScriptOperation::Get((*key).to_owned())),
+        ["incr", key] => Ok(ScriptOperation::Increment((*key).to_owned(), 1)),
+        ["incr", key, by] => Ok(ScriptOperation::Increment((*key).to_owned(), number(by)?)),
         _ => Err("an operation is: put KEY VALUE, del KEY, get KEY, incr KEY [BY]".into()),
     }
 }
@@ -177,15 +178,21 @@ mod tests {
         );
         assert_eq!(
             script.success,
-            [Step::Put("a".into(), "x\ty".into()), Step::Increment("n".into(), -3)]
+            [
+                ScriptOperation::Put("a".into(), "x\ty".into()),
+                ScriptOperation::Increment("n".into(), -3)
+            ]
         );
-        assert_eq!(script.failure, [Step::Get("a".into())]);
+        assert_eq!(script.failure, [ScriptOperation::Get("a".into())]);
     }
 
     #[test]
     fn a_script_may_have_a_byte_order_mark_and_line_ends_of_windows() {
         let script = parse("\u{feff}put a 1\r\nget a\r\n").unwrap();
-        assert_eq!(script.success, [Step::Put("a".into(), "1".into()), Step::Get("a".into())]);
+        assert_eq!(
+            script.success,
+            [ScriptOperation::Put("a".into(), "1".into()), ScriptOperation::Get("a".into())]
+        );
     }
 
     #[test]

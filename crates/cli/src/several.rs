@@ -11,7 +11,7 @@ use crate::args::{Cli, Output, ReadArgs};
 use crate::data::{bytes_json, entry_json, input, missing, missing_json, to_wall_time};
 use crate::exit::{Exit, call_json, refused};
 use crate::output;
-use crate::script::{self, Step, Test};
+use crate::script::{self, ScriptOperation, Test};
 use crate::session;
 
 /// Maximum size of a script.
@@ -191,12 +191,12 @@ fn compare(key: String, test: Test) -> Compare {
     }
 }
 
-fn operation(step: Step) -> Operation {
+fn operation(step: ScriptOperation) -> Operation {
     match step {
-        Step::Put(key, value) => Operation::put(key, value),
-        Step::Delete(key) => Operation::delete(key),
-        Step::Get(key) => Operation::get(key),
-        Step::Increment(key, by) => Operation::increment(key, by),
+        ScriptOperation::Put(key, value) => Operation::put(key, value),
+        ScriptOperation::Delete(key) => Operation::delete(key),
+        ScriptOperation::Get(key) => Operation::get(key),
+        ScriptOperation::Increment(key, by) => Operation::increment(key, by),
     }
 }
 

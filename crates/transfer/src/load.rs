@@ -34,10 +34,10 @@ use crate::note::Note;
 use crate::send::{Sent, is_rejection, send};
 use crate::source::{Asked, LineRead, Lines, open};
 
-/// Maximum number of parts of a file in the queue; each may contain one record of any length.
-const PARTS_READ_AHEAD: usize = 4;
-/// Maximum number of lines in a part.
-const PART_LINES_MAX: usize = 1_000;
+/// Maximum number of chunks of a file in the queue; each may contain one record of any length.
+const CHUNKS_READ_AHEAD: usize = 4;
+/// Maximum number of lines in a chunk.
+const CHUNK_LINES_MAX: usize = 1_000;
 /// Interval of [`Lanes::beat`]: a record waits for others for at most two of them.
 const BEAT: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
@@ -106,7 +106,7 @@ fn bar() -> ProgressBar {
 }
 
 /// The content of a line, as found by the reading thread.
-enum Found {
+enum LineContent {
     Record(Record),
     Rejected(String),
     /// The rest of the file cannot be read.
@@ -116,36 +116,36 @@ enum Found {
 }
 
 /// Consecutive lines with their numbers.
-type Part = Vec<(u64, Found)>;
+type LineChunk = Vec<(u64, LineContent)>;
 
 /// Reads the lines after the first `skip` on a separate thread: a pipe may be silent for a long
 /// time, and earlier lines are written meanwhile. Lines that arrive together are handed over
 /// together, since handing over wakes a thread.
-fn read(mut lines: Lines, file: String, skip: u64) -> mpsc::Receiver<Part> {
-    let (sender, receiver) = mpsc::channel(PARTS_READ_AHEAD);
+fn read(mut lines: Lines, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
+    let (sender, receiver) = mpsc::channel(CHUNKS_READ_AHEAD);
     std::thread::spawn(move || {
-        let mut part = Part::new();
+        let mut chunk = LineChunk::new();
         loop {
             let found = match lines.next() {
-                Ok(LineRead::End) => Some(Found::End),
+                Ok(LineRead::End) => Some(LineContent::End),
                 Ok(LineRead::Blank) => None,
                 Ok(_) if lines.number <= skip => None,
                 Ok(LineRead::TooLong) => {
-                    Some(Found::Rejected("the line is longer than any record".to_owned()))
+                    Some(LineContent::Rejected("the line is longer than any record".to_owned()))
                 }
-                Ok(LineRead::Refused(why)) => Some(Found::Rejected(why)),
+                Ok(LineRead::Refused(why)) => Some(LineContent::Rejected(why)),
                 Ok(LineRead::Line(line)) => {
-                    Some(lines.parse(&line).map_or_else(Found::Rejected, Found::Record))
+                    Some(lines.parse(&line).map_or_else(LineContent::Rejected, LineContent::Record))
                 }
-                Err(error) => Some(Found::Failed(format!("reading the file: {error}"))),
+                Err(error) => Some(LineContent::Failed(format!("reading the file: {error}"))),
             };
             lines.notes.drain(..).for_each(|note| output::note(&format!("{file}{note}")));
-            let is_last = matches!(found, Some(Found::Failed(_) | Found::End));
-            part.extend(found.map(|found| (lines.number, found)));
-            let is_whole = is_last || !lines.is_next_here || part.len() >= PART_LINES_MAX;
-            let is_due = is_whole && !part.is_empty();
+            let is_last = matches!(found, Some(LineContent::Failed(_) | LineContent::End));
+            chunk.extend(found.map(|found| (lines.number, found)));
+            let is_whole = is_last || !lines.is_next_here || chunk.len() >= CHUNK_LINES_MAX;
+            let is_due = is_whole && !chunk.is_empty();
             // Without a receiver, loading has ended.
-            if is_due && sender.blocking_send(std::mem::take(&mut part)).is_err() || is_last {
+            if is_due && sender.blocking_send(std::mem::take(&mut chunk)).is_err() || is_last {
                 return;
             }
         }
@@ -203,10 +203,10 @@ impl<'w> Loading<'w> {
         fork.unwrap_or(&self.client).clone()
     }
 
-    /// Processes a part of the file; returns whether it is the last one.
-    fn take_part(&mut self, part: Part) -> bool {
-        let is_last = matches!(part.last(), Some((_, Found::End | Found::Failed(_))));
-        for (line, found) in part {
+    /// Processes a chunk of the file; returns whether it is the last one.
+    fn take_chunk(&mut self, chunk: LineChunk) -> bool {
+        let is_last = matches!(chunk.last(), Some((_, LineContent::End | LineContent::Failed(_))));
+        for (line, found) in chunk {
             self.take(line, found);
         }
         if is_last {
@@ -216,13 +216,13 @@ impl<'w> Loading<'w> {
     }
 
     /// Processes a line.
-    fn take(&mut self, line: u64, found: Found) {
+    fn take(&mut self, line: u64, found: LineContent) {
         self.read = line;
         match found {
-            Found::Record(record) if record.lease.is_some() && !self.with_leased => {
+            LineContent::Record(record) if record.lease.is_some() && !self.with_leased => {
                 self.tally.leased += 1;
             }
-            Found::Record(record) => {
+            LineContent::Record(record) => {
                 let place = position(&record.key);
                 let range = self.map.lookup(self.client.keyspace_name(), place);
                 // The client routes records for which this map has no range.
@@ -232,10 +232,10 @@ impl<'w> Loading<'w> {
                     self.unopened.push(key);
                 }
             }
-            Found::Rejected(why) => self.tally.reject(line, &why),
+            LineContent::Rejected(why) => self.tally.reject(line, &why),
             // What came before it is written first.
-            Found::Failed(why) => self.tally.unread = Some(why),
-            Found::End => {}
+            LineContent::Failed(why) => self.tally.unread = Some(why),
+            LineContent::End => {}
         }
     }
 
@@ -252,7 +252,7 @@ impl<'w> Loading<'w> {
     /// Writes all records that arrive on `found`; calls `progress` after each batch.
     async fn run(
         &mut self,
-        mut found: mpsc::Receiver<Part>,
+        mut found: mpsc::Receiver<LineChunk>,
         mut progress: impl FnMut(&Self),
     ) -> Result<()> {
         let (mut under_way, mut is_read) = (FuturesUnordered::new(), false);
@@ -280,8 +280,8 @@ impl<'w> Loading<'w> {
                     self.ended(sent);
                     progress(&*self);
                 }
-                part = found.recv(), if goes_on && !is_read && !self.lanes.is_full() => match part {
-                    Some(part) => is_read = self.take_part(part),
+                chunk = found.recv(), if goes_on && !is_read && !self.lanes.is_full() => match chunk {
+                    Some(chunk) => is_read = self.take_chunk(chunk),
                     // The reading thread has died before the end of the file.
                     None => return Err(refused("reading the file ended too early".to_owned())),
                 },

@@ -37,9 +37,9 @@ pub fn unmatched(first: u64) -> String {
     )
 }
 
-/// A place in a row.
+/// The state of the cell that is being read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Place {
+enum CellState {
     /// At the beginning of a cell.
     #[default]
     Start,
@@ -53,7 +53,7 @@ enum Place {
     Wrong,
 }
 
-impl Place {
+impl CellState {
     fn after(self, byte: u8) -> Self {
         match (self, byte) {
             (Self::Start | Self::Closed, b'"') => Self::Quoted,
@@ -69,7 +69,7 @@ impl Place {
 /// The state of a row of cells, as far as it has been read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Row {
-    place: Place,
+    cell: CellState,
     /// Number of TABs between its cells.
     tabs: usize,
     /// Whether the quotes around a cell enclose a quote or a TAB, and so were needed.
@@ -80,11 +80,11 @@ impl Row {
     /// Reads one more line of the row, without its end.
     pub fn take(&mut self, line: &[u8]) {
         for byte in without_cr(line) {
-            let next = self.place.after(*byte);
-            self.tabs += usize::from(next == Place::Start);
-            let is_needed = self.place == Place::Closed || *byte == b'\t';
-            self.has_need |= next == Place::Quoted && is_needed;
-            self.place = next;
+            let next = self.cell.after(*byte);
+            self.tabs += usize::from(next == CellState::Start);
+            let is_needed = self.cell == CellState::Closed || *byte == b'\t';
+            self.has_need |= next == CellState::Quoted && is_needed;
+            self.cell = next;
         }
     }
 
@@ -95,12 +95,12 @@ impl Row {
 
     /// Whether the next line belongs to the same cell.
     pub fn is_open(&self) -> bool {
-        self.place == Place::Quoted
+        self.cell == CellState::Quoted
     }
 
     /// Whether the quotes are not those of a spreadsheet.
     pub fn is_wrong(&self) -> bool {
-        self.place == Place::Wrong
+        self.cell == CellState::Wrong
     }
 
     /// Whether the row is complete and has quotes that hardly anything but a spreadsheet writes.
@@ -142,19 +142,21 @@ pub fn parse(format: Option<Format>, row: &[u8]) -> Result<Record, String> {
 fn unpack(row: &[u8]) -> (Vec<u8>, Option<usize>) {
     let mut text = Vec::with_capacity(row.len());
     let mut key_length = None;
-    let mut place = Place::Start;
+    let mut cell = CellState::Start;
     for byte in row {
-        let next = place.after(*byte);
-        if next == Place::Start {
+        let next = cell.after(*byte);
+        if next == CellState::Start {
             key_length.get_or_insert(text.len());
         }
         // Of two quotes inside of a cell, the second one is kept.
-        let is_added =
-            matches!((place, next), (Place::Start, Place::Quoted) | (Place::Quoted, Place::Closed));
+        let is_added = matches!(
+            (cell, next),
+            (CellState::Start, CellState::Quoted) | (CellState::Quoted, CellState::Closed)
+        );
         if !is_added {
             text.push(*byte);
         }
-        place = next;
+        cell = next;
     }
     (text, key_length)
 }

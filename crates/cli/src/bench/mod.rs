@@ -98,7 +98,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Command, Part};
+    use crate::args::{Command, SuitePart};
 
     #[test]
     fn parts_can_be_chosen_for_the_suite_alone() {
@@ -107,7 +107,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let suite = read("holdfast bench suite --only ranges,idle");
-        assert_eq!(suite.only, [Part::Ranges, Part::Idle]);
+        assert_eq!(suite.only, [SuitePart::Ranges, SuitePart::Idle]);
         assert!(check(&suite).is_ok() && check(&read("holdfast bench put")).is_ok());
         assert!(check(&read("holdfast bench put --only idle")).is_err());
     }

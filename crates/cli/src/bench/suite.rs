@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
-use crate::args::{BenchArgs, Part, Workload};
+use crate::args::{BenchArgs, SuitePart, Workload};
 use crate::bench::driver::Outcome;
 use crate::bench::figure::ratio;
 use crate::bench::measured::Measured;
@@ -203,9 +203,9 @@ pub fn setting(arguments: &BenchArgs) -> String {
 
 /// Returns the parts to measure. Idle nodes come first, whatever the order in `only`, because they
 /// have to be new; the part that kills a node comes last.
-fn parts(only: &[Part]) -> impl Iterator<Item = Part> {
-    let is_wanted = move |part: &Part| only.is_empty() || only.contains(part);
-    Part::value_variants().iter().copied().filter(is_wanted)
+fn parts(only: &[SuitePart]) -> impl Iterator<Item = SuitePart> {
+    let is_wanted = move |part: &SuitePart| only.is_empty() || only.contains(part);
+    SuitePart::value_variants().iter().copied().filter(is_wanted)
 }
 
 /// Runs the parts that were asked for, or all. One that cannot be finished is named in the report,
@@ -218,12 +218,12 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let mut report = Report { setting: setting(arguments), ..Report::new() };
     for part in parts(&arguments.only) {
         let done = match part {
-            Part::Idle => idle::measure(&nodes, arguments, &mut report).await,
-            Part::Workloads => measure_workloads(&nodes, arguments, &mut report).await,
-            Part::Rest => rest::measure(&nodes, arguments, &mut report).await,
-            Part::Encryption => encryption::measure(&nodes, arguments, &mut report).await,
-            Part::Ranges => ranges::measure(&nodes, arguments, &mut report).await,
-            Part::Many => many::measure(&nodes, &mut report).await,
+            SuitePart::Idle => idle::measure(&nodes, arguments, &mut report).await,
+            SuitePart::Workloads => measure_workloads(&nodes, arguments, &mut report).await,
+            SuitePart::Rest => rest::measure(&nodes, arguments, &mut report).await,
+            SuitePart::Encryption => encryption::measure(&nodes, arguments, &mut report).await,
+            SuitePart::Ranges => ranges::measure(&nodes, arguments, &mut report).await,
+            SuitePart::Many => many::measure(&nodes, &mut report).await,
         };
         if let Err(error) = done {
             let name = part.to_possible_value();
@@ -242,11 +242,20 @@ mod tests {
 
     #[test]
     fn parts_keep_their_order_and_are_measured_once() {
-        let parts = |only: &[Part]| parts(only).collect::<Vec<_>>();
-        let all =
-            [Part::Idle, Part::Workloads, Part::Rest, Part::Encryption, Part::Ranges, Part::Many];
+        let parts = |only: &[SuitePart]| parts(only).collect::<Vec<_>>();
+        let all = [
+            SuitePart::Idle,
+            SuitePart::Workloads,
+            SuitePart::Rest,
+            SuitePart::Encryption,
+            SuitePart::Ranges,
+            SuitePart::Many,
+        ];
         assert_eq!(parts(&[]), all);
-        assert_eq!(parts(&[Part::Ranges, Part::Idle, Part::Ranges]), [Part::Idle, Part::Ranges]);
+        assert_eq!(
+            parts(&[SuitePart::Ranges, SuitePart::Idle, SuitePart::Ranges]),
+            [SuitePart::Idle, SuitePart::Ranges]
+        );
     }
 
     #[test]
