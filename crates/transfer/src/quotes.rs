@@ -7,6 +7,11 @@
 //!
 //! Lines that are records with their quotes are loaded with them, as scripts expect, and the user
 //! is told. Quotes that join lines are asked about. [`Search`] finds both.
+//!
+//! The `csv` and `csv-core` crates cannot replace [`Row`]. They accept every input, so `"a" b` and
+//! a quote that is never closed would be loaded as other values, instead of being refused with
+//! their line. They also hide whether a cell was in quotes, which [`Search`] needs. Removing the
+//! quotes takes one short loop over the same states.
 
 use bytes::Bytes;
 use memchr::memchr;

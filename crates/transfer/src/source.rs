@@ -1,5 +1,9 @@
 //! Input files of `load`, whose format is recognised by their first bytes, not by their names.
 //!
+//! Lines are split here, not by the `csv` crate: any line may be JSON, whose quotes are not those
+//! of a cell, a CR before the LF may belong to the value, and a line over the limit must be skipped
+//! without being held in memory.
+//!
 //! Invariants:
 //! * Every file is checked before any file is loaded. If none of its first lines contains a record,
 //!   or quotes may join some of them, it is refused with advice.

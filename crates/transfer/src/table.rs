@@ -2,6 +2,8 @@
 //!
 //! A title looks like a key without a value, names of columns like a record, and a further column
 //! like a part of the value. They can be just that, so they are loaded, and the user is told.
+//! A CSV library has no counterpart: it is told whether the first row is a header, and finds
+//! neither titles nor names.
 
 use crate::format::{Format, begins_json, is_header};
 use crate::quotes::Row;

@@ -1,4 +1,8 @@
 //! A streaming decoder of UTF-16, which spreadsheets and PowerShell write.
+//!
+//! The standard library decodes; this module joins units and surrogate pairs across reads. The
+//! reader of `encoding_rs_io` does not fit: it replaces invalid units with U+FFFD, so a damaged or
+//! truncated file would be loaded with changed keys instead of being refused.
 
 use std::io::{self, BufRead, Read};
 
