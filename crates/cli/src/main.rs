@@ -93,10 +93,10 @@ fn main() -> ExitCode {
 
 /// Ends the program because its arguments cannot be understood or ask for help.
 fn misused(error: &clap::Error) -> ! {
-    let explained = args::explained(error, std::env::args_os());
+    let explained = args::errors::explained(error, std::env::args_os());
     let error = explained.as_ref().unwrap_or(error);
     if error.use_stderr() && asks_for_json() {
-        let exit = exit::report(Output::Json, &refused(args::reason(error)));
+        let exit = exit::report(Output::Json, &refused(args::errors::reason(error)));
         std::process::exit(exit.code().into());
     }
     error.exit()
@@ -107,7 +107,7 @@ fn asks_for_json() -> bool {
     let found = args::grammar().ignore_errors(true).try_get_matches();
     let is_local = found.is_ok_and(|found| found.subcommand_name() == Some("local"));
     let variable = std::env::var_os("HOLDFAST_OUTPUT").filter(|_| !is_local);
-    args::asks_for_json(std::env::args_os(), variable)
+    args::errors::asks_for_json(std::env::args_os(), variable)
 }
 
 /// Whether the command uses the cluster behind the endpoints.

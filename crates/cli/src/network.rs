@@ -82,8 +82,8 @@ pub fn environment() -> Environment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::CertArgs;
     use crate::cert;
+    use crate::cert::args::CertArgs;
 
     #[tokio::test]
     async fn one_host_is_reached_without_encryption_and_others_are_not() {

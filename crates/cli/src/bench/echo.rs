@@ -14,7 +14,7 @@ use holdfast_wire::v1::kv_client::KvClient;
 use holdfast_wire::v1::kv_server::{Kv, KvServer};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::args::BenchArgs;
+use crate::bench::args::BenchArgs;
 use crate::bench::driver::{self, Outcome};
 use crate::bench::workload::Values;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::args::{BenchArgs, Workload};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::nodes::Nodes;
 use crate::bench::paired::PairedRuns;
 use crate::bench::report::Report;

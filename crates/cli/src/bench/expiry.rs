@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use holdfast_model::History;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::args::BenchArgs;
+use crate::bench::args::BenchArgs;
 use crate::bench::nodes::Nodes;
 use crate::bench::report::{Finding, Report, bound, told};
 use crate::bench::steady::{Seen, Steady};

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
 
-use crate::args::BenchArgs;
+use crate::bench::args::BenchArgs;
 use crate::bench::figure::Figure;
 use crate::bench::nodes::{Nodes, cpu_of};
 use crate::bench::report::{Idle, Report};

@@ -1,5 +1,6 @@
 //! Benchmarks: closed loops over the SDK, processor time per operation, a gRPC echo for comparison.
 
+pub mod args;
 mod driver;
 mod echo;
 mod encryption;
@@ -23,7 +24,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use crate::args::{BenchArgs, Cli, Output, Workload};
+use crate::args::{Cli, Output};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::report::Report;
 use crate::exit::{Exit, refused};
 use crate::lock::{Signals, ended_by};
@@ -98,7 +100,8 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::args::{Command, SuitePart};
+    use crate::args::Command;
+    use crate::bench::args::SuitePart;
 
     #[test]
     fn parts_can_be_chosen_for_the_suite_alone() {

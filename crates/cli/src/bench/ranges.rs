@@ -13,7 +13,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde::Deserialize;
 use tokio::process::Command;
 
-use crate::args::{BenchArgs, Workload};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::figure::{Aim, Figure, Spread, ratio};
 use crate::bench::measured::Measured;
 use crate::bench::nodes::Nodes;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
-use crate::args::{BenchArgs, Workload};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::driver::{self, Outcome, Random};
 use crate::bench::nodes::Nodes;
 use crate::bench::paired::PairedRuns;

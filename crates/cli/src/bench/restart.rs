@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use holdfast_client::Client;
 use holdfast_model::History;
 
-use crate::args::{BenchArgs, Workload};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::nodes::Nodes;
 use crate::bench::report::{Report, bound, told};
 use crate::bench::suite;

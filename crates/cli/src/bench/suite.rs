@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
-use crate::args::{BenchArgs, SuitePart, Workload};
+use crate::bench::args::{BenchArgs, SuitePart, Workload};
 use crate::bench::driver::Outcome;
 use crate::bench::figure::ratio;
 use crate::bench::measured::Measured;

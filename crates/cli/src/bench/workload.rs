@@ -12,7 +12,7 @@ use holdfast_model::{History, Revision};
 use holdfast_wire::v1;
 
 use crate::admin;
-use crate::args::{BenchArgs, Workload};
+use crate::bench::args::{BenchArgs, Workload};
 use crate::bench::driver::{self, Outcome, Random};
 use crate::health::health;
 use crate::network;

@@ -9,6 +9,7 @@
 //!   USER/                   a folder for another user: client.crt, client.key, ca.crt
 //! ```
 
+pub mod args;
 mod authority;
 mod check;
 mod files;
@@ -20,7 +21,8 @@ use anyhow::Result;
 use holdfast_runtime::tls::date;
 use serde_json::json;
 
-use crate::args::{Cert, CertArgs, Cli};
+use crate::args::Cli;
+use crate::cert::args::{Cert, CertArgs};
 use crate::cert::authority::{Authority, CA, CA_KEY};
 use crate::cluster::say;
 use crate::exit::{Exit, refused};

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::Result;
 use holdfast_runtime::tls::Files;
 
-use crate::args::CertArgs;
 use crate::cert;
+use crate::cert::args::CertArgs;
 use crate::local::verbs::{found_and_wait, restart};
 use crate::local::{FOLDER, Layout};
 use crate::network;
