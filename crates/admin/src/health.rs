@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, ReplicaRole};
 use holdfast_wire::v1::StatusResponse;
 
-use crate::admin;
+use crate::requests;
 
 /// Maximum number of ranges that are named in one line.
 const NAMED_MAX: usize = 8;
@@ -32,14 +32,14 @@ pub struct Health {
 /// Asks all nodes at once and compares their answers with the map. In a healthy cluster every node
 /// does all of its work, and every range has a leader whose voters are all connected and caught up.
 pub async fn health(endpoints: &[String], timeout: Duration) -> Health {
-    let map = match admin::map(endpoints, timeout).await {
+    let map = match requests::map(endpoints, timeout).await {
         Ok(map) => map,
         Err(error) => {
             return Health { problems: vec![format!("{error:#}")], ..Health::default() };
         }
     };
     let asked = map.nodes.values().map(async |node| {
-        let status = admin::Member::of(&map, node).status(timeout).await;
+        let status = requests::Member::of(&map, node).status(timeout).await;
         (node.id, status.and_then(|status| of_itself(node.id, status)))
     });
     let answers = join_all(asked).await.into_iter().collect();

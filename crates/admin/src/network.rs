@@ -8,8 +8,7 @@ use anyhow::Result;
 use holdfast_client::Environment;
 use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, Stream};
 use holdfast_runtime::tls::{ClientNet, ClientTls, Files};
-
-use crate::exit::refused;
+use holdfast_terminal::exit::refused;
 
 /// The encrypted network; a command uses one cluster, but for a benchmark that compares two.
 static ENCRYPTED: OnceLock<Arc<dyn Net>> = OnceLock::new();

@@ -1,4 +1,4 @@
-//! Calls to one named node: founding, status, map.
+//! Requests to one named node: connecting, the token, status, map.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor};
+use holdfast_terminal::exit::{Exit, code_name, failure, refused, unavailable};
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::{cluster_id, v1};
 use hyper_util::rt::TokioIo;
@@ -14,7 +15,6 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Status};
 
-use crate::exit::{Exit, code_name, failure, refused, unavailable};
 use crate::network;
 
 /// Time limit of connecting to a node.

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use hdrhistogram::Histogram;
+use holdfast_terminal::output;
 use indicatif::{ProgressBar, ProgressStyle};
-
-use crate::output;
 
 /// Longest latency that a histogram can record, in microseconds (one minute).
 const LATENCY_US_MAX: u64 = 60_000_000;

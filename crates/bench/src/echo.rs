@@ -14,9 +14,9 @@ use holdfast_wire::v1::kv_client::KvClient;
 use holdfast_wire::v1::kv_server::{Kv, KvServer};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::bench::args::BenchArgs;
-use crate::bench::driver::{self, Outcome};
-use crate::bench::workload::Values;
+use crate::args::BenchArgs;
+use crate::driver::{self, Outcome};
+use crate::workload::Values;
 
 type Answer<T> = Result<Response<T>, Status>;
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_terminal::output;
 
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::nodes::Nodes;
-use crate::bench::paired::PairedRuns;
-use crate::bench::report::Report;
-use crate::bench::workload::{self, Plan};
-use crate::output;
+use crate::args::{BenchArgs, Workload};
+use crate::nodes::Nodes;
+use crate::paired::PairedRuns;
+use crate::report::Report;
+use crate::workload::{self, Plan};
 
 /// The measured keyspace, which has one range on either side.
 const KEYSPACE: &str = "encryption";

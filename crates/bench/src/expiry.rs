@@ -5,14 +5,14 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use hdrhistogram::Histogram;
 use holdfast_model::History;
+use holdfast_terminal::output;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::bench::args::BenchArgs;
-use crate::bench::nodes::Nodes;
-use crate::bench::report::{Finding, Report, bound, told};
-use crate::bench::steady::{Seen, Steady};
-use crate::bench::workload::{self, Plan};
-use crate::output;
+use crate::args::BenchArgs;
+use crate::nodes::Nodes;
+use crate::report::{Finding, Report, bound, told};
+use crate::steady::{Seen, Steady};
+use crate::workload::{self, Plan};
 
 const KEYSPACE: &str = "expiry";
 const RANGES: u32 = 8;

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::Client;
+use holdfast_local::resident_bytes;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, position};
+use holdfast_terminal::output;
 
-use crate::bench::args::BenchArgs;
-use crate::bench::figure::Figure;
-use crate::bench::nodes::{Nodes, cpu_of};
-use crate::bench::report::{Idle, Report};
-use crate::bench::workload;
-use crate::local::resident_bytes;
-use crate::output;
+use crate::args::BenchArgs;
+use crate::figure::Figure;
+use crate::nodes::{Nodes, cpu_of};
+use crate::report::{Idle, Report};
+use crate::workload;
 
 /// The unused keyspace.
 const KEYSPACE: &str = "idle";

@@ -1,4 +1,10 @@
-//! Benchmarks: closed loops over the SDK, processor time per operation, a gRPC echo for comparison.
+//! `holdfast bench`: closed loops over the SDK, CPU time per operation, a gRPC echo as a baseline.
+//!
+//! Owns: the workloads, the nodes that the suite starts, its targets, the reports.
+//! Must never know: other commands, how a server works inside.
+//! Invariants:
+//! * Dropping a measurement stops the nodes that it has started, and deletes their data.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod args;
 mod driver;
@@ -23,37 +29,35 @@ mod workload;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use holdfast_terminal::exit::{Exit, refused};
+use holdfast_terminal::output::{self, Output};
 
-use crate::args::{Cli, Output};
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::report::Report;
-use crate::exit::{Exit, refused};
-use crate::lock::{Signals, ended_by};
-use crate::output;
+use crate::args::{BenchArgs, Workload};
+use crate::report::Report;
 
-/// Runs one measurement against the cluster of the command line, or a suite on its own nodes.
+/// Runs one measurement on `keyspace` of the cluster at `endpoints`, or a suite on its own nodes,
+/// and prints the report in `form`.
 ///
 /// # Errors
 /// The cluster cannot be reached.
-pub async fn run(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
+pub async fn run(
+    endpoints: &[String],
+    keyspace: &str,
+    form: Output,
+    arguments: &BenchArgs,
+) -> Result<Exit> {
     check(arguments)?;
     if let Some(address) = &arguments.serve_echo {
         echo::serve(address, arguments.value_bytes).await?;
         return Ok(Exit::Done);
     }
-    let mut signals = arguments.has_own_nodes().then(Signals::listen).transpose()?;
-    let interrupted = async {
-        match &mut signals {
-            Some(signals) => signals.next().await,
-            None => std::future::pending().await,
-        }
+    let report = match arguments.workload {
+        Workload::Suite => suite::run(arguments).await?,
+        Workload::Restart => restart::run(arguments).await?,
+        Workload::Expiry => expiry::run(arguments).await?,
+        _ => one(endpoints, keyspace, arguments).await?,
     };
-    // Dropping the measurement stops the nodes that it has started, and deletes their data.
-    let report = tokio::select! {
-        report = measure(cli, arguments) => report?,
-        signal = interrupted => return Ok(ended_by(signal)),
-    };
-    match cli.output {
+    match form {
         Output::Json => output::line(&report.json().to_string())?,
         Output::Table | Output::Raw => output::emit(report.text().as_bytes())?,
     }
@@ -61,15 +65,6 @@ pub async fn run(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
         std::fs::write(path, report.html()).with_context(|| path.display().to_string())?;
     }
     Ok(report.exit())
-}
-
-async fn measure(cli: &Cli, arguments: &BenchArgs) -> Result<Report> {
-    match arguments.workload {
-        Workload::Suite => suite::run(arguments).await,
-        Workload::Restart => restart::run(arguments).await,
-        Workload::Expiry => expiry::run(arguments).await,
-        workload => one(cli, arguments, workload).await,
-    }
 }
 
 /// Refuses options that would have no effect.
@@ -81,8 +76,9 @@ fn check(arguments: &BenchArgs) -> Result<()> {
 }
 
 /// Runs one measurement against the cluster of the command line.
-async fn one(cli: &Cli, arguments: &BenchArgs, workload: Workload) -> Result<Report> {
-    let plan = workload::Plan::new(&cli.endpoints, &cli.keyspace, arguments).await?;
+async fn one(endpoints: &[String], keyspace: &str, arguments: &BenchArgs) -> Result<Report> {
+    let workload = arguments.workload;
+    let plan = workload::Plan::new(endpoints, keyspace, arguments).await?;
     if workload != Workload::Put && workload != Workload::Cas {
         output::note(&format!("writing {} keys first", arguments.keys));
         plan.fill().await?;
@@ -97,21 +93,21 @@ async fn one(cli: &Cli, arguments: &BenchArgs, workload: Workload) -> Result<Rep
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{Args, Command, FromArgMatches};
 
     use super::*;
-    use crate::args::Command;
-    use crate::bench::args::SuitePart;
+    use crate::args::SuitePart;
 
     #[test]
     fn parts_can_be_chosen_for_the_suite_alone() {
-        let read = |line: &str| match Cli::try_parse_from(line.split(' ')).unwrap().command {
-            Command::Bench(arguments) => arguments,
-            other => panic!("{other:?}"),
+        let read = |line: &str| {
+            let grammar = BenchArgs::augment_args(Command::new("bench"));
+            let matches = grammar.try_get_matches_from(line.split(' ')).unwrap();
+            BenchArgs::from_arg_matches(&matches).unwrap()
         };
-        let suite = read("holdfast bench suite --only ranges,idle");
+        let suite = read("bench suite --only ranges,idle");
         assert_eq!(suite.only, [SuitePart::Ranges, SuitePart::Idle]);
-        assert!(check(&suite).is_ok() && check(&read("holdfast bench put")).is_ok());
-        assert!(check(&read("holdfast bench put --only idle")).is_err());
+        assert!(check(&suite).is_ok() && check(&read("bench put")).is_ok());
+        assert!(check(&read("bench put --only idle")).is_err());
     }
 }

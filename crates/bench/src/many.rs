@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use holdfast_model::History;
+use holdfast_terminal::output;
 
-use crate::bench::figure::{Aim, Figure};
-use crate::bench::idle::{self, FirstAnswers};
-use crate::bench::nodes::Nodes;
-use crate::bench::report::Report;
-use crate::bench::workload;
-use crate::output;
+use crate::figure::{Aim, Figure};
+use crate::idle::{self, FirstAnswers};
+use crate::nodes::Nodes;
+use crate::report::Report;
+use crate::workload;
 
 /// The unused keyspaces; one cannot have that many ranges.
 const KEYSPACES: [&str; 4] = ["many1", "many2", "many3", "many4"];

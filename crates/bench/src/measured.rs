@@ -1,12 +1,12 @@
 //! Runs together with what they cost the servers.
 
 use anyhow::Result;
+use holdfast_local::resident_bytes;
 
-use crate::bench::driver::Outcome;
-use crate::bench::nodes::cpu_of;
-use crate::bench::report::Row;
-use crate::bench::suite;
-use crate::local::resident_bytes;
+use crate::driver::Outcome;
+use crate::nodes::cpu_of;
+use crate::report::Row;
+use crate::suite;
 
 /// One run, or several of the same operations.
 #[derive(Clone, Debug, Default)]

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use holdfast_admin::{self as admin, network};
+use holdfast_local::{Layout, cpu_seconds, lifecycle, resident_bytes};
 use rustix::process::Signal;
-
-use crate::local::{self, Layout, cpu_seconds, kill_all, resident_bytes};
-use crate::{admin, network};
 
 /// Loopback address and ports of the nodes; they do not collide with a running local cluster.
 const ADDRESS: &str = "127.0.0.77";
@@ -33,7 +32,7 @@ impl Nodes {
         let mut nodes = Self::at(ADDRESS, FOLDER)?;
         nodes.0.settings = settings;
         nodes.launch()?;
-        local::found_and_wait(&nodes.0).await?;
+        lifecycle::found_and_wait(&nodes.0).await?;
         Ok(nodes)
     }
 
@@ -48,7 +47,7 @@ impl Nodes {
         // This makes the certificates.
         nodes.launch()?;
         network::encrypt_all_but(ADDRESS, &nodes.0.files())?;
-        local::found_and_wait(&nodes.0).await?;
+        lifecycle::found_and_wait(&nodes.0).await?;
         Ok(nodes)
     }
 
@@ -57,7 +56,7 @@ impl Nodes {
         let mut layout = Layout::standard(&PathBuf::from(folder), 3)?;
         layout.address = address.into();
         layout.port_base = PORT_BASE;
-        local::stop_all(&layout);
+        lifecycle::stop_all(&layout);
         let _ = std::fs::remove_dir_all(folder);
         Ok(Self(layout))
     }
@@ -67,12 +66,12 @@ impl Nodes {
     /// # Errors
     /// A port is taken, or the binary is missing.
     pub fn launch(&self) -> Result<()> {
-        local::launch_missing(&self.0).map(|_| ())
+        lifecycle::launch_missing(&self.0).map(|_| ())
     }
 
     /// Sends SIGKILL to all nodes at once.
     pub fn kill(&self) {
-        kill_all(&self.0);
+        lifecycle::kill_all(&self.0);
     }
 
     /// Sends SIGKILL to node `i`.
@@ -142,7 +141,7 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        local::stop_all(&self.0);
+        lifecycle::stop_all(&self.0);
         let _ = std::fs::remove_dir_all(&self.0.root);
     }
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::bench::driver::Outcome;
-use crate::bench::figure::{Spread, ratio};
-use crate::bench::measured::Measured;
-use crate::bench::report::{Finding, bound};
+use crate::driver::Outcome;
+use crate::figure::{Spread, ratio};
+use crate::measured::Measured;
+use crate::report::{Finding, bound};
 
 /// Number of turns of each way.
 const ROUNDS: u32 = 5;

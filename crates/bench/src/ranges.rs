@@ -10,17 +10,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use holdfast_terminal::output;
 use serde::Deserialize;
 use tokio::process::Command;
 
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::figure::{Aim, Figure, Spread, ratio};
-use crate::bench::measured::Measured;
-use crate::bench::nodes::Nodes;
-use crate::bench::records::records;
-use crate::bench::report::Report;
-use crate::bench::workload::{self, Plan};
-use crate::output;
+use crate::args::{BenchArgs, Workload};
+use crate::figure::{Aim, Figure, Spread, ratio};
+use crate::measured::Measured;
+use crate::nodes::Nodes;
+use crate::records::records;
+use crate::report::Report;
+use crate::workload::{self, Plan};
 
 /// Numbers of ranges; all are compared with the first.
 const RANGES: [u32; 4] = [1, 8, 64, 256];

@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use crate::bench::driver::Random;
+use crate::driver::Random;
 
 /// Parts of words.
 const SYLLABLES: [&str; 32] = [

@@ -1,10 +1,10 @@
 //! Benchmark results, as a table for the terminal and as an HTML page.
 
+use holdfast_terminal::exit::Exit;
+use holdfast_terminal::output::Table;
 use serde_json::{Value, json};
 
-use crate::bench::figure::{self, Figure};
-use crate::exit::Exit;
-use crate::output::Table;
+use crate::figure::{self, Figure};
 
 /// One row of the table.
 #[derive(Clone, Debug)]
@@ -359,7 +359,7 @@ pub fn machine() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::figure::Aim;
+    use crate::figure::Aim;
 
     fn row() -> Row {
         Row {

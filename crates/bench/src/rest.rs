@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use holdfast_terminal::output;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::driver::{self, Outcome, Random};
-use crate::bench::nodes::Nodes;
-use crate::bench::paired::PairedRuns;
-use crate::bench::report::Report;
-use crate::bench::workload::{self, Plan};
-use crate::output;
+use crate::args::{BenchArgs, Workload};
+use crate::driver::{self, Outcome, Random};
+use crate::nodes::Nodes;
+use crate::paired::PairedRuns;
+use crate::report::Report;
+use crate::workload::{self, Plan};
 
 /// The measured keyspace, which has one range: all calls go to its leader.
 const KEYSPACE: &str = "rest";

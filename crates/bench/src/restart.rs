@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use holdfast_client::Client;
 use holdfast_model::History;
+use holdfast_terminal::output;
 
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::nodes::Nodes;
-use crate::bench::report::{Report, bound, told};
-use crate::bench::suite;
-use crate::bench::workload::{self, Plan};
-use crate::output;
+use crate::args::{BenchArgs, Workload};
+use crate::nodes::Nodes;
+use crate::report::{Report, bound, told};
+use crate::suite;
+use crate::workload::{self, Plan};
 
 const KEYSPACE: &str = "restart";
 const RANGES: u32 = 8;

@@ -10,8 +10,8 @@ use hdrhistogram::Histogram;
 use holdfast_client::{Batch, Client};
 use tokio::time::{Instant, sleep_until};
 
-use crate::bench::driver::{self, Random};
-use crate::bench::workload::Values;
+use crate::driver::{self, Random};
+use crate::workload::Values;
 
 /// Number of clients that share the rate; each has one operation in flight.
 const CLIENTS: u32 = 64;

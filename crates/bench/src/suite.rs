@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
+use holdfast_terminal::output;
 
-use crate::bench::args::{BenchArgs, SuitePart, Workload};
-use crate::bench::driver::Outcome;
-use crate::bench::figure::ratio;
-use crate::bench::measured::Measured;
-use crate::bench::nodes::Nodes;
-use crate::bench::report::{Report, Row, told};
-use crate::bench::workload::{self, Plan};
-use crate::bench::{echo, encryption, idle, many, ranges, rest};
-use crate::output;
+use crate::args::{BenchArgs, SuitePart, Workload};
+use crate::driver::Outcome;
+use crate::figure::ratio;
+use crate::measured::Measured;
+use crate::nodes::Nodes;
+use crate::report::{Report, Row, told};
+use crate::workload::{self, Plan};
+use crate::{echo, encryption, idle, many, ranges, rest};
 
 /// Address of the echo server, next to the suite's own nodes.
 const ECHO: &str = "127.0.0.77:17499";

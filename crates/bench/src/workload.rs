@@ -7,15 +7,15 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
+use holdfast_admin::network;
 use holdfast_client::{Client, Operation, ReadLevel};
 use holdfast_model::{History, Revision};
 use holdfast_wire::v1;
 
-use crate::admin;
-use crate::bench::args::{BenchArgs, Workload};
-use crate::bench::driver::{self, Outcome, Random};
-use crate::health::health;
-use crate::network;
+use crate::args::{BenchArgs, Workload};
+use crate::driver::{self, Outcome, Random};
 
 /// Maximum number of writes in flight while the keys are filled.
 const FILL_CONCURRENCY: usize = 64;

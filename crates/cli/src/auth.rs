@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_admin as admin;
 use holdfast_wire::v1::auth_client::AuthClient;
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ApiKey, Permission};
@@ -12,7 +13,6 @@ use serde_json::json;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::admin;
 use crate::args::{Auth, AuthKey, AuthRole, AuthUser, Cli, Verbs};
 use crate::cluster::{failed, print, say};
 use crate::exit::{Exit, refused, unavailable};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use holdfast_admin as admin;
 use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
 use holdfast_wire::v1;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
-use crate::admin;
 use crate::args::{Cli, Output};
 use crate::cluster::{failed, keyspace_of, name_of};
 use crate::exit::{Exit, refused};

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
 use holdfast_client::{Error, KeyspaceChanges, KeyspaceOptions, LimitChanges};
 use holdfast_model::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId,
@@ -13,10 +15,8 @@ use holdfast_wire::v1;
 use serde_json::json;
 use tonic::Status;
 
-use crate::admin;
 use crate::args::{self, Cli, Cluster, Keyspace, LimitArgs, Output};
 use crate::exit::{Exit, code_name, failure, late, refused, unavailable};
-use crate::health::health;
 use crate::output::{self, Table};
 use crate::{hot, moves, nodes, session, upgrade};
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
+use holdfast_admin as admin;
 use holdfast_model::NodeId;
 use holdfast_wire::v1::{HotKey, HotKeysResponse};
 use serde_json::{Value, json};
 
-use crate::admin;
 use crate::args::{Cli, Output};
 use crate::cluster::keyspace_of;
 use crate::data::bytes_json;

@@ -4,46 +4,25 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use holdfast_wire::v1;
+use anyhow::{Context, Result};
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
+use holdfast_local::lifecycle::{self, ASK_TIMEOUT, STOP_LIMIT};
+use holdfast_local::{FOLDER, Layout, certificates, endpoints_here};
 use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
-use crate::admin;
 use crate::args::{Local, LocalArgs, Output};
 use crate::cluster::led;
 use crate::data::bytes_json;
-use crate::exit::{Exit, late, refused};
-use crate::health::health;
-use crate::local::layout::Layout;
-use crate::local::process::spawn_detached;
-use crate::local::{FOLDER, certificates, endpoints_here, ports};
+use crate::exit::{Exit, refused};
 use crate::upgrade::VERSION_THAT_MOVES;
 use crate::{output, profile};
 
-/// Time between SIGTERM and SIGKILL.
-const STOP_LIMIT: Duration = Duration::from_secs(15);
-/// Time limit until every range has a leader and is fully replicated.
-const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
-/// Time limit of one answer of a node during the wait for health.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a cluster to be upgraded: a new one does that by itself within seconds.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(5);
 /// Number of nodes of a cluster that does not set one.
 const NODES_DEFAULT: u16 = 3;
-/// Variables that place one node. They cannot be meant for several, but are set, for example, in
-/// the container of a real node: these nodes would open its data, or call its cluster.
-const OF_ONE_NODE: &[&str] = &[
-    "HOLDFAST_NODE__DATA_DIR",
-    "HOLDFAST_LISTEN__CLIENT",
-    "HOLDFAST_LISTEN__PEER",
-    "HOLDFAST_LISTEN__HTTP",
-    "HOLDFAST_ADVERTISE__CLIENT",
-    "HOLDFAST_ADVERTISE__PEER",
-    "HOLDFAST_ADVERTISE__HTTP",
-    "HOLDFAST_CLUSTER__SEEDS",
-    "HOLDFAST_ETCD__LISTEN",
-];
 
 fn layout(arguments: &LocalArgs) -> Result<Layout> {
     let existing = u16::try_from(Layout::existing(&arguments.dir).len())?;
@@ -173,7 +152,7 @@ pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
             let nodes = chosen(&layout, arguments)?.into_iter();
             let (known, unknown): (Vec<u16>, Vec<u16>) =
                 nodes.partition(|i| layout.unknown_process(*i).is_none());
-            stop(&layout, &known);
+            lifecycle::stop(&layout, &known);
             tell(form, &json!({"stopped": known}))?;
             Ok(if unknown.is_empty() { Exit::Done } else { Exit::Failed })
         }
@@ -195,7 +174,7 @@ pub async fn run(verb: &Local, form: Output) -> Result<Exit> {
             layout.is_encrypted &= layout.all_have_certificates();
             let nodes = chosen(&layout, arguments)?;
             for i in &nodes {
-                restart(&layout, *i).await?;
+                lifecycle::restart(&layout, *i).await?;
             }
             tell(form, &json!({"restarted": nodes}))
         }
@@ -256,7 +235,7 @@ fn wipe(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     if !layout.is_cluster() {
         return Err(refused(format!("{dir} holds no local cluster; nothing was deleted")));
     }
-    stop_all(&layout);
+    lifecycle::stop_all(&layout);
     if !layout.delete().with_context(|| dir.to_string())? {
         output::note(&format!("the cluster is deleted; {dir} is kept, it has other files"));
     }
@@ -287,26 +266,26 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     check_start(&layout, arguments)?;
     let mut launched = Vec::new();
     if there.is_cluster() && layout.nodes > there.nodes {
-        launched = launch_missing(&there)?;
+        launched = lifecycle::launch_missing(&there)?;
         check_growth(&there).await?;
     }
     if let Some(node) = arguments.node {
         chosen(&layout, arguments)?;
         let is_down = layout.process(node).is_none();
         if is_down {
-            refuse_taken_ports(&layout, &[node])?;
-            prepare_all(&layout)?;
-            launch(&layout, node)?;
+            lifecycle::refuse_taken_ports(&layout, &[node])?;
+            lifecycle::prepare_all(&layout)?;
+            lifecycle::launch(&layout, node)?;
         }
-        await_answer(&layout, node).await?;
+        lifecycle::await_answer(&layout, node).await?;
         keep_settings(&layout, &[node], is_down.then_some(node).as_slice())?;
         return tell(form, &addresses(&layout));
     }
-    launched.extend(launch_missing(&layout)?);
-    found_and_wait(&layout).await?;
+    launched.extend(lifecycle::launch_missing(&layout)?);
+    lifecycle::found_and_wait(&layout).await?;
     if arguments.tls && layout.any_accepts_plain() {
         output::note("the nodes are restarted one by one, twice, to encrypt their connections");
-        certificates::encrypt(&mut layout).await?;
+        lifecycle::encrypt(&mut layout).await?;
         launched = layout.numbers().collect();
     }
     keep_settings(&layout, &layout.numbers().collect::<Vec<_>>(), &launched)?;
@@ -363,7 +342,7 @@ fn is_found(layout: &Layout) -> bool {
 /// Waits for the nodes of a cluster, and refuses to add others that it would not take in.
 async fn check_growth(there: &Layout) -> Result<()> {
     for i in there.numbers() {
-        await_answer(there, i).await?;
+        lifecycle::await_answer(there, i).await?;
         let end = Instant::now() + UPGRADE_LIMIT;
         loop {
             let status = admin::status(&there.client(i), ASK_TIMEOUT).await?;
@@ -393,28 +372,6 @@ fn keep_settings(layout: &Layout, nodes: &[u16], launched: &[u16]) -> Result<()>
     Ok(())
 }
 
-/// Returns a running node that belongs to no cluster. It joins that of the others by itself.
-async fn outsider(layout: &Layout) -> Result<Option<u16>> {
-    for i in layout.numbers() {
-        if admin::status(&layout.client(i), ASK_TIMEOUT).await?.state == "empty" {
-            return Ok(Some(i));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns the id of a node that may not hold replicas yet. All nodes are asked, since some may not
-/// have heard of it. Nodes of an earlier release do not know, and admit no others.
-async fn joining(endpoints: &[String]) -> Option<u64> {
-    for address in endpoints {
-        let Ok(moves) = admin::moves(address, ASK_TIMEOUT).await else { continue };
-        if let Some(node) = moves.nodes.iter().find(|node| node.state == "joining") {
-            return Some(node.node_id);
-        }
-    }
-    None
-}
-
 /// Returns the path of this program as it can be typed here.
 fn own_path() -> Result<String> {
     let own = std::env::current_exe()?;
@@ -422,179 +379,6 @@ fn own_path() -> Result<String> {
     let near = here.as_deref().and_then(|here| own.strip_prefix(here).ok()).unwrap_or(&own);
     let prefix = if near.components().count() == 1 { "./" } else { "" };
     Ok(format!("{prefix}{}", near.display()))
-}
-
-fn refuse_taken_ports(layout: &Layout, nodes: &[u16]) -> Result<()> {
-    let problems: Vec<String> = nodes
-        .iter()
-        .flat_map(|i| [layout.client(*i), layout.peer(*i), layout.http(*i)])
-        .filter_map(|address| ports::problem(&address))
-        .collect();
-    if problems.is_empty() {
-        return Ok(());
-    }
-    Err(refused(format!("nothing was started: {}", problems.join("; "))))
-}
-
-/// Starts every node that is down and returns their numbers. If a port is taken, it starts none.
-///
-/// # Errors
-/// A port is taken; the text names its likely owner.
-pub fn launch_missing(layout: &Layout) -> Result<Vec<u16>> {
-    let down: Vec<u16> = layout.numbers().filter(|i| layout.process(*i).is_none()).collect();
-    refuse_taken_ports(layout, &down)?;
-    prepare_all(layout)?;
-    for i in &down {
-        launch(layout, *i)?;
-    }
-    Ok(down)
-}
-
-/// Writes all missing configurations before any node starts: from then on the number of
-/// nodes is that of the folders. Certificates come first, because configurations name them.
-fn prepare_all(layout: &Layout) -> Result<()> {
-    if layout.is_encrypted {
-        certificates::make(layout)?;
-    }
-    for i in layout.numbers() {
-        layout.prepare(i).with_context(|| layout.folder(i).display().to_string())?;
-    }
-    Ok(())
-}
-
-fn launch(layout: &Layout, i: u16) -> Result<()> {
-    if !layout.server.exists() {
-        let server = layout.server.display();
-        bail!("{server} is missing; it must be in the folder of this program (`make build`)");
-    }
-    let mut arguments = vec!["--config".to_owned(), layout.config(i).display().to_string()];
-    for setting in layout.settings_of(i) {
-        arguments.extend(["--set".to_owned(), setting]);
-    }
-    let hidden = if layout.nodes > 1 { OF_ONE_NODE } else { &[] };
-    let process = spawn_detached(&layout.server, &arguments, hidden, &layout.log(i))
-        .with_context(|| format!("node {i}; its log is {}", layout.log(i).display()))?;
-    layout.record(i, process)?;
-    Ok(())
-}
-
-/// Stops node `i` and starts it with the settings of `layout`, which are saved once it answers.
-///
-/// # Errors
-/// It does not start.
-pub async fn restart(layout: &Layout, i: u16) -> Result<()> {
-    stop(layout, &[i]);
-    launch(layout, i)?;
-    await_answer(layout, i).await?;
-    layout.keep_settings(i)?;
-    Ok(())
-}
-
-async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
-    certificates::use_for(layout)?;
-    let end = Instant::now() + HEALTHY_LIMIT;
-    loop {
-        match admin::status(&layout.client(i), ASK_TIMEOUT).await {
-            Ok(_) => return Ok(()),
-            Err(error) => {
-                if layout.process(i).is_none() {
-                    bail!("node {i} has ended; the last lines of its log:\n{}", tail(layout, i));
-                }
-                if Instant::now() >= end {
-                    return Err(error.context(format!("node {i} does not answer")));
-                }
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-fn tail(layout: &Layout, i: u16) -> String {
-    let text = fs::read(layout.log(i)).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text).into_owned();
-    let lines: Vec<&str> = text.lines().collect();
-    lines.get(lines.len().saturating_sub(8)..).unwrap_or_default().join("\n")
-}
-
-/// Founds the cluster if no node belongs to one, then waits until all nodes belong to it and it is
-/// healthy.
-///
-/// # Errors
-/// The problems that remain after a minute.
-pub async fn found_and_wait(layout: &Layout) -> Result<()> {
-    for i in layout.numbers() {
-        await_answer(layout, i).await?;
-    }
-    let mut founded = false;
-    for i in layout.numbers() {
-        let status = admin::status(&layout.client(i), ASK_TIMEOUT).await?;
-        founded |= status.state != "empty";
-    }
-    if !founded {
-        let first = layout.numbers().next().unwrap_or(1);
-        let mut client = admin::connect(&layout.client(first), HEALTHY_LIMIT).await?;
-        let request = v1::InitRequest {
-            peer_addresses: layout.numbers().map(|i| layout.peer(i)).collect(),
-            replication_factor: 0,
-        };
-        client.init(admin::within(HEALTHY_LIMIT, request)).await.context("founding the cluster")?;
-    }
-    let endpoints: Vec<String> = layout.numbers().map(|i| layout.client(i)).collect();
-    let end = Instant::now() + HEALTHY_LIMIT;
-    loop {
-        let mut health = health(&endpoints, ASK_TIMEOUT).await;
-        let outsider = outsider(layout).await;
-        if health.problems.is_empty() && matches!(outsider, Ok(None)) {
-            let Some(node) = joining(&endpoints).await else { return Ok(()) };
-            health.problems.push(format!("node {node} is still joining"));
-        }
-        if Instant::now() >= end {
-            if let Ok(Some(i)) = outsider {
-                let log = tail(layout, i);
-                bail!("node {i} has not joined after a minute; the last lines of its log:\n{log}");
-            }
-            let problems = health.problems.join("; ");
-            return Err(late(format!("not healthy after a minute: {problems}")));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Stops every node of the layout.
-pub fn stop_all(layout: &Layout) {
-    stop(layout, &layout.numbers().collect::<Vec<_>>());
-}
-
-/// Sends SIGKILL to all nodes of the layout at once; returns when they have ended.
-pub fn kill_all(layout: &Layout) {
-    let running: Vec<_> =
-        layout.numbers().filter_map(|i| layout.process(i).map(|p| (i, p))).collect();
-    for (_, process) in &running {
-        let _ = process.signal(Signal::KILL);
-    }
-    for (i, process) in &running {
-        process.wait_gone(STOP_LIMIT);
-        layout.forget(*i);
-    }
-}
-
-fn stop(layout: &Layout, nodes: &[u16]) {
-    let running: Vec<_> =
-        nodes.iter().filter_map(|i| layout.process(*i).map(|p| (*i, p))).collect();
-    for (_, process) in &running {
-        // A paused process cannot react to SIGTERM.
-        let _ = process.signal(Signal::CONT);
-        let _ = process.signal(Signal::TERM);
-    }
-    let end = Instant::now() + STOP_LIMIT;
-    for (i, process) in &running {
-        if !process.wait_gone(end.saturating_duration_since(Instant::now())) {
-            output::note(&format!("node {i} did not stop within 15 s; sending SIGKILL"));
-            let _ = process.signal(Signal::KILL);
-            process.wait_gone(STOP_LIMIT);
-        }
-        layout.forget(*i);
-    }
 }
 
 /// Sends `signal` to the chosen node, and returns its number.

@@ -1,7 +1,6 @@
 //! The command line of Holdfast.
 //!
-//! Owns: the grammar, data and cluster commands, the benchmark, local clusters, certificates, the
-//! administration of users.
+//! Owns: the grammar, the profile, the commands for data, clusters, local nodes and users.
 //! Must never know: how a server works inside.
 //! Invariants:
 //! * Standard output contains only results; refusals, errors, notes and progress go to standard
@@ -9,20 +8,15 @@
 //! * The exit code distinguishes done, no, refused, failed and unknown.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod admin;
 mod args;
 mod auth;
-mod bench;
-mod cert;
 mod check;
 mod cluster;
 mod data;
-mod health;
 mod hot;
 mod local;
 mod lock;
 mod moves;
-mod network;
 mod nodes;
 mod profile;
 mod reach;
@@ -38,6 +32,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};
+use holdfast_admin::{self as admin, cert, network};
+use holdfast_bench::args::BenchArgs;
 use holdfast_client::{Client, Error};
 use holdfast_model::DEFAULT_KEYSPACE;
 use holdfast_terminal::{exit, output};
@@ -196,8 +192,8 @@ async fn run(cli: &Cli) -> Result<Exit> {
         Command::Keyspace(command) => cluster::keyspace(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,
         Command::Auth(command) => auth::run(cli, command).await,
-        Command::Cert(command) => cert::run(cli, command),
-        Command::Bench(arguments) => bench::run(cli, arguments).await,
+        Command::Cert(command) => cert::run(cli.output, command),
+        Command::Bench(arguments) => bench(cli, arguments).await,
         Command::Inspect(arguments) => holdfast_inspect::run(cli.output, arguments),
         Command::Version => version::run(cli).await,
         Command::Completion { shell } => {
@@ -213,6 +209,19 @@ async fn run(cli: &Cli) -> Result<Exit> {
             client.close().await;
             exit
         }
+    }
+}
+
+/// Runs a benchmark. A signal drops one that has started nodes, which stops them.
+async fn bench(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
+    let measurement = holdfast_bench::run(&cli.endpoints, &cli.keyspace, cli.output, arguments);
+    if !arguments.has_own_nodes() || arguments.serve_echo.is_some() {
+        return measurement.await;
+    }
+    let mut signals = lock::Signals::listen()?;
+    tokio::select! {
+        exit = measurement => exit,
+        signal = signals.next() => Ok(lock::ended_by(signal)),
     }
 }
 

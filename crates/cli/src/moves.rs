@@ -6,16 +6,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use holdfast_admin as admin;
+use holdfast_admin::health::{Answers, Health, health, named};
 use holdfast_client::{Move, Moves, NodeId, NodeStanding, RangeId};
 use holdfast_wire::v1::SnapshotProgress;
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use crate::admin;
 use crate::args::{Cli, Output};
 use crate::cluster::{changes, say};
 use crate::exit::Exit;
-use crate::health::{Answers, Health, health, named};
 use crate::output::{self, Table};
 use crate::session;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_admin::health::{Answers, health};
 use holdfast_client::{Moves, NodeId};
 use holdfast_wire::v1::ReplicaStatus;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
@@ -12,7 +13,6 @@ use serde_json::json;
 use crate::args::Cli;
 use crate::cluster::{changes, say};
 use crate::exit::{Exit, refused, unfinished};
-use crate::health::{Answers, health};
 use crate::moves::Snapshots;
 use crate::output;
 use crate::{moves, session};

@@ -26,7 +26,6 @@ use serde::Deserialize;
 
 use crate::args::Cli;
 use crate::exit::refused;
-use crate::local;
 use crate::output::{self, word};
 
 /// The content of a profile.
@@ -145,8 +144,14 @@ pub fn names_endpoints() -> bool {
 /// # Errors
 /// An endpoint can never be reached, the profile is damaged, or two options contradict each other.
 pub fn complete(cli: &mut Cli, names_endpoints: bool) -> Result<()> {
-    let here = local::endpoints_here;
-    complete_with(cli, names_endpoints, own()?, here, local::certificates_here)
+    let here = holdfast_local::endpoints_here;
+    complete_with(
+        cli,
+        names_endpoints,
+        own()?,
+        here,
+        holdfast_local::certificates::certificates_here,
+    )
 }
 
 fn complete_with(

@@ -4,10 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use holdfast_admin::{self as admin, network};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::Code;
-
-use crate::{admin, network};
 
 /// Time limit of one answer of an endpoint.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,11 +1,11 @@
 //! Shared parts of the data commands: the SDK client for the given flags, and the read level.
 
 use anyhow::Result;
+use holdfast_admin::network;
 use holdfast_client::{Client, Error, ReadLevel};
 
 use crate::args::{Cli, Read, ReadArgs};
 use crate::exit::refused;
-use crate::network;
 
 /// Returns a client with the endpoints, keyspace and deadline of the command line.
 ///

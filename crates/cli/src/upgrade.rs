@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
 use holdfast_model::NodeId;
 use holdfast_wire::v1::{FinalizeUpgradeRequest, StatusResponse};
 use serde_json::json;
 
-use crate::admin;
 use crate::args::{Cli, Output};
 use crate::cluster::{failed, say};
 use crate::exit::{self, Exit, refused, unavailable};
-use crate::health::health;
 use crate::output::{self, Table};
 
 /// Time limit of a node's status, and of the wait for all nodes to follow.

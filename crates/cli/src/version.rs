@@ -2,15 +2,15 @@
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use holdfast_admin as admin;
 use serde_json::json;
 
-use crate::admin;
 use crate::args::{Cli, Output};
 use crate::exit::Exit;
 use crate::output::{self, Table};
 
 /// Version of the package.
-pub const SHORT: &str = env!("CARGO_PKG_VERSION");
+const SHORT: &str = env!("CARGO_PKG_VERSION");
 
 /// Prints the versions, including the servers that do not answer.
 ///

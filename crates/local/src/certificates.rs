@@ -3,13 +3,11 @@
 use std::path::Path;
 
 use anyhow::Result;
+use holdfast_admin::cert::{self, args::CertArgs};
+use holdfast_admin::network;
 use holdfast_runtime::tls::Files;
 
-use crate::cert;
-use crate::cert::args::CertArgs;
-use crate::local::verbs::{found_and_wait, restart};
-use crate::local::{FOLDER, Layout};
-use crate::network;
+use crate::{FOLDER, Layout};
 
 /// The clients that need a certificate: browsers have none, and should see the console.
 pub const CLIENT_CERTIFICATES: &str = "optional";
@@ -33,37 +31,6 @@ pub fn make(layout: &Layout) -> Result<()> {
         if !layout.node_certificates(i).join("node.crt").exists() {
             cert::node(&made, &format!("node{i}"), &[layout.client(i), layout.peer(i)])?;
         }
-    }
-    Ok(())
-}
-
-/// Encrypts a healthy cluster that is not encrypted, or serves other connections as well.
-///
-/// The nodes are restarted one by one, twice: in between they serve both kinds of connections, so
-/// that none is ever out of reach of the others. If this is interrupted, it can be repeated.
-///
-/// # Errors
-/// A node does not start with its certificate, or the cluster does not become healthy again.
-pub async fn encrypt(layout: &mut Layout) -> Result<()> {
-    make(layout)?;
-    if !layout.is_encrypted {
-        restart_all(layout, true).await?;
-        layout.is_encrypted = true;
-    }
-    restart_all(layout, false).await
-}
-
-async fn restart_all(layout: &Layout, accept_plain: bool) -> Result<()> {
-    for i in layout.numbers() {
-        let folder = std::path::absolute(layout.node_certificates(i))?;
-        let mut node = layout.clone();
-        node.settings.extend([
-            format!("tls.dir={}", folder.display()),
-            format!("tls.client_certificates={CLIENT_CERTIFICATES}"),
-            format!("tls.accept_plain={accept_plain}"),
-        ]);
-        restart(&node, i).await?;
-        found_and_wait(layout).await?;
     }
     Ok(())
 }

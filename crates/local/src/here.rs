@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::local::{FOLDER, Layout};
+use crate::{FOLDER, Layout};
 
 /// Returns the client addresses of the local cluster in this folder, whether it runs or not; none
 /// if there is no cluster.

@@ -7,7 +7,7 @@
 //!   log                   its output
 //!   pid                   "PID START_TIME" of the running process
 //!   settings              its `--set` arguments, one per line; they override holdfast.toml
-//! .cluster/certs/         certificates, if the cluster is encrypted; see `cert`
+//! .cluster/certs/         certificates, if the cluster is encrypted; see `holdfast cert`
 //! ```
 
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use std::path::{Path, PathBuf};
 use holdfast_runtime::tls::Files;
 use serde::Deserialize;
 
-use crate::local::certificates::CLIENT_CERTIFICATES;
-use crate::local::process::Recorded;
+use crate::certificates::CLIENT_CERTIFICATES;
+use crate::process::Recorded;
 
 /// Maximum number of nodes that are looked for in a folder.
 const NODES_MAX: u16 = 64;
@@ -518,7 +518,7 @@ mod tests {
         layout.delete().unwrap();
         let left_by_program = left(files);
         let files = fill();
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/local/delete.sh");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/src/delete.sh");
         let deleted = Command::new("sh").arg(script).arg(dir.path()).output().unwrap();
         assert!(deleted.status.success(), "{deleted:?}");
         assert_eq!(left(files), left_by_program);

@@ -6,6 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
 use holdfast_runtime::tls::{NODE_URI, date};
+use holdfast_terminal::exit::refused;
+use holdfast_terminal::output::word;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SigningKey,
@@ -15,8 +17,6 @@ use rustls_pki_types::DnsName;
 
 use crate::cert::files::{self, ELSEWHERE};
 use crate::cert::issuer::{self, Name};
-use crate::exit::refused;
-use crate::output::word;
 
 /// Seconds of a day.
 pub const DAY_S: u64 = 86_400;

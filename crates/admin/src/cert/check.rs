@@ -8,13 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_runtime::tls::{Certificate, Demands, Files, Keyring, date};
+use holdfast_terminal::exit::{Exit, refused};
+use holdfast_terminal::output::{self, Output, Table, word};
 use serde_json::json;
 
-use crate::args::{Cli, Output};
 use crate::cert::authority::{Authority, CA, CA_KEY, DAY_S, LOCAL_NAMES, now_s};
 use crate::cert::files::{self, Whole, cause};
-use crate::exit::{Exit, refused};
-use crate::output::{self, Table, word};
 
 /// A certificate should be replaced when less than this, or less than a third of its lifetime, is
 /// left.
@@ -48,7 +47,7 @@ impl Finding {
 ///
 /// # Errors
 /// `dir` cannot be read, or holds nothing of interest.
-pub fn run(cli: &Cli, dir: &Path) -> Result<Exit> {
+pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     if dir.is_file() {
         return Err(refused(format!("{} is a file: name its folder", dir.display())));
     }
@@ -59,7 +58,7 @@ pub fn run(cli: &Cli, dir: &Path) -> Result<Exit> {
     if found.is_empty() {
         return Err(refused(format!("{} holds no certificates: {remedy}", dir.display())));
     }
-    if cli.output == Output::Json {
+    if form == Output::Json {
         let document = |one: &Finding| {
             json!({
                 "file": one.path.display().to_string(), "kind": one.kind, "names": one.names,

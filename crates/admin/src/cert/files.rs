@@ -10,14 +10,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use holdfast_runtime::tls::Certificate;
 use holdfast_runtime::tls::pem::sections;
+use holdfast_terminal::exit::refused;
+use holdfast_terminal::output::word;
 use rcgen::KeyPair;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-
-use crate::exit::refused;
-use crate::output::word;
 
 /// Largest file that is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;

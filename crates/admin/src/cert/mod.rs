@@ -19,14 +19,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_runtime::tls::date;
+use holdfast_terminal::exit::{Exit, refused};
+use holdfast_terminal::output::{self, Output, word};
 use serde_json::json;
 
-use crate::args::Cli;
 use crate::cert::args::{Cert, CertArgs};
 use crate::cert::authority::{Authority, CA, CA_KEY};
-use crate::cluster::say;
-use crate::exit::{Exit, refused};
-use crate::output::{self, word};
 
 /// Days for which an authority is valid.
 pub const CA_DAYS: u32 = 3_650;
@@ -41,7 +39,7 @@ const NAME_BYTES_MAX: usize = 64;
 ///
 /// # Errors
 /// Something exists already, is missing or cannot be used. The text names the file and the remedy.
-pub fn run(cli: &Cli, command: &Cert) -> Result<Exit> {
+pub fn run(form: Output, command: &Cert) -> Result<Exit> {
     let (made, end_s) = match command {
         Cert::Ca { keep_old, made } => {
             let is_replaced = !keep_old && made.dir.join(CA).exists();
@@ -62,12 +60,15 @@ pub fn run(cli: &Cli, command: &Cert) -> Result<Exit> {
             let root = ["client.crt", "client.key"].map(|name| made.dir.join(name)).to_vec();
             (if user == ROOT { root } else { vec![made.dir.join(user)] }, end_s)
         }
-        Cert::Check { dir } => return check::run(cli, dir),
+        Cert::Check { dir } => return check::run(form, dir),
     };
     let names: Vec<String> = made.iter().map(|path| path.display().to_string()).collect();
     let until = date(end_s);
-    let document = json!({ "made": names, "until": until });
-    say(cli, &format!("{} made, valid until {until}", names.join(" and ")), &document)
+    output::line(&match form {
+        Output::Json => json!({ "made": names, "until": until }).to_string(),
+        _ => format!("{} made, valid until {until}", names.join(" and ")),
+    })?;
+    Ok(Exit::Done)
 }
 
 /// Makes an authority; returns the last second of its validity, counted from 1970. With `keep_old`

@@ -38,7 +38,7 @@ pub struct LocalArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: Option<u16>,
     /// Folder of the cluster.
-    #[arg(long, default_value = crate::local::FOLDER, value_name = "DIR")]
+    #[arg(long, default_value = holdfast_local::FOLDER, value_name = "DIR")]
     pub dir: PathBuf,
     /// Loopback address of a new cluster [default: 127.0.0.1].
     #[arg(long)]

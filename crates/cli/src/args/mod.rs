@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
+use holdfast_admin::cert::args::Cert;
+use holdfast_bench::args::BenchArgs;
 use holdfast_inspect::InspectArgs;
 use holdfast_model::limits::{REQUEST_DEADLINE_DEFAULT, REQUEST_DEADLINE_MAX};
 use holdfast_runtime::tls::Files;
 use holdfast_transfer::args::{DumpArgs, LoadArgs};
 
 use crate::args::values::{duration, time_limit};
-use crate::bench::args::BenchArgs;
-use crate::cert::args::Cert;
 
 pub use auth::{Auth, AuthKey, AuthRole, AuthUser};
 pub use cluster::Cluster;
@@ -490,7 +490,7 @@ mod tests {
 
     #[test]
     fn the_commands_of_the_readme_are_understood() {
-        let readme = include_str!("../../../README.md");
+        let readme = include_str!("../../../../README.md");
         let lines = readme.lines().filter_map(|line| line.strip_prefix("hf "));
         let lines: Vec<&str> = lines.map(|line| line.split('#').next().unwrap().trim()).collect();
         for line in &lines {

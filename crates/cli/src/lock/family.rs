@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use holdfast_local::{fields_of, has_living_thread};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::local::{fields_of, has_living_thread};
 
 /// The folder in which the kernel shows all processes.
 const PROCESSES: &str = "/proc";

@@ -8,7 +8,7 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 29] = [
+const LAYERS: [(&str, u32); 32] = [
     ("model", 0),
     ("env", 0),
     ("runtime", 1),
@@ -25,7 +25,10 @@ const LAYERS: [(&str, u32); 29] = [
     ("replica", 4),
     ("inspect", 4),
     ("transfer", 4),
+    ("admin", 4),
+    ("local", 5),
     ("gateway", 5),
+    ("bench", 6),
     ("grpc", 6),
     ("cluster", 6),
     ("node", 7),
@@ -41,7 +44,7 @@ const LAYERS: [(&str, u32); 29] = [
 ];
 
 /// Dependencies between own crates that the layers would allow and the table's last column forbids.
-const FORBIDDEN: [(&str, &[&str]); 19] = [
+const FORBIDDEN: [(&str, &[&str]); 22] = [
     ("runtime", &["lsm", "journal"]),
     ("client", &["kv", "lsm", "journal"]),
     ("kv", &["journal", "wire", "runtime"]),
@@ -53,6 +56,9 @@ const FORBIDDEN: [(&str, &[&str]); 19] = [
     ("gateway", &["lsm", "journal", "ring", "placement"]),
     ("inspect", &["client", "runtime", "wire", "access", "replica"]),
     ("transfer", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
+    ("admin", &["access", "kv", "lsm", "journal", "ring", "placement"]),
+    ("local", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
+    ("bench", &["access", "gateway", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("grpc", &["replica", "lsm", "journal", "ring"]),
     ("cluster", &["lsm", "journal"]),
     ("node", &["ring"]),
@@ -82,16 +88,19 @@ const CONFINED: [(&str, &[&str]); 9] = [
         "tonic",
         &[
             "wire", "runtime", "client", "access", "terminal", "gateway", "grpc", "node", "etcd",
-            "console", "cli", "testkit", "tests",
+            "console", "admin", "bench", "cli", "testkit", "tests",
         ],
     ),
     ("tonic-prost-build", &["wire"]),
     ("tonic-reflection", &["grpc"]),
     ("axum", &["console", "etcd", "rest"]),
-    ("clap", &["terminal", "inspect", "transfer", "cli", "server"]),
+    ("clap", &["terminal", "inspect", "transfer", "admin", "bench", "cli", "server"]),
     (
         "anyhow",
-        &["terminal", "inspect", "transfer", "cli", "server", "examples", "tests", "testkit"],
+        &[
+            "terminal", "inspect", "transfer", "admin", "local", "bench", "cli", "server",
+            "examples", "tests", "testkit",
+        ],
     ),
     ("tokio-rustls", &["runtime"]),
     // Servers use `env::lock`, which reports whether a panic left something half changed.

@@ -6,7 +6,9 @@ use crate::none;
 
 /// Crates that wait more than they compute, or serve people at a terminal: `release` is built in
 /// less time because they are optimized less.
-const WAIT: [&str; 15] = [
+const WAIT: [&str; 18] = [
+    "admin",
+    "bench",
     "cli",
     "client",
     "cluster",
@@ -14,6 +16,7 @@ const WAIT: [&str; 15] = [
     "etcd",
     "examples",
     "inspect",
+    "local",
     "placement",
     "rest",
     "ring",

@@ -19,8 +19,10 @@ const LARGE_CRATES: [&str; 1] = ["lsm"];
 const COLUMNS_MAX: usize = 100;
 
 /// Crates that may use the operating system directly.
-const TOUCHES_THE_WORLD: [&str; 8] =
-    ["env", "runtime", "server", "transfer", "cli", "tidy", "tests", "examples"];
+const TOUCHES_THE_WORLD: [&str; 11] = [
+    "env", "runtime", "server", "transfer", "admin", "local", "bench", "cli", "tidy", "tests",
+    "examples",
+];
 
 /// Modules elsewhere that may lift clippy's bans: the adapter between openraft and the runtime,
 /// code that prost generates, and the places where a simulation replaces the operating system.

@@ -1,0 +1,17 @@
+//! Administration of a cluster from outside: its certificates, requests to single nodes, health.
+//!
+//! Owns: `holdfast cert`, the network and the token of the process, requests that go to one named
+//! node instead of through the SDK, the definition of a healthy cluster.
+//! Must never know: other commands, how a server works inside.
+//! Invariants:
+//! * The token and the encrypted network of a process are each set at most once.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub mod cert;
+pub mod health;
+pub mod network;
+mod requests;
+
+pub use requests::{
+    Member, channel, connect, first_of, map, map_of, moves, show, status, with_token, within,
+};

@@ -1,0 +1,279 @@
+//! Starting, bootstrapping, restarting and stopping the nodes of a layout.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
+use holdfast_terminal::exit::{late, refused};
+use holdfast_terminal::output;
+use holdfast_wire::v1;
+use rustix::process::Signal;
+
+use crate::certificates::{self, CLIENT_CERTIFICATES};
+use crate::layout::Layout;
+use crate::ports;
+use crate::process::spawn_detached;
+
+/// Time between SIGTERM and SIGKILL.
+pub const STOP_LIMIT: Duration = Duration::from_secs(15);
+/// Time limit until every range has a leader and is fully replicated.
+const HEALTHY_LIMIT: Duration = Duration::from_secs(60);
+/// Time limit of one answer of a node during the wait for health.
+pub const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Variables that place one node. They cannot be meant for several, but are set, for example, in
+/// the container of a real node: these nodes would open its data, or call its cluster.
+const OF_ONE_NODE: &[&str] = &[
+    "HOLDFAST_NODE__DATA_DIR",
+    "HOLDFAST_LISTEN__CLIENT",
+    "HOLDFAST_LISTEN__PEER",
+    "HOLDFAST_LISTEN__HTTP",
+    "HOLDFAST_ADVERTISE__CLIENT",
+    "HOLDFAST_ADVERTISE__PEER",
+    "HOLDFAST_ADVERTISE__HTTP",
+    "HOLDFAST_CLUSTER__SEEDS",
+    "HOLDFAST_ETCD__LISTEN",
+];
+
+/// Checks that the ports of `nodes` are free.
+///
+/// # Errors
+/// A port is taken; the text names its likely owner.
+pub fn refuse_taken_ports(layout: &Layout, nodes: &[u16]) -> Result<()> {
+    let problems: Vec<String> = nodes
+        .iter()
+        .flat_map(|i| [layout.client(*i), layout.peer(*i), layout.http(*i)])
+        .filter_map(|address| ports::problem(&address))
+        .collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(refused(format!("nothing was started: {}", problems.join("; "))))
+}
+
+/// Starts every node that is down and returns their numbers. If a port is taken, it starts none.
+///
+/// # Errors
+/// A port is taken; the text names its likely owner.
+pub fn launch_missing(layout: &Layout) -> Result<Vec<u16>> {
+    let down: Vec<u16> = layout.numbers().filter(|i| layout.process(*i).is_none()).collect();
+    refuse_taken_ports(layout, &down)?;
+    prepare_all(layout)?;
+    for i in &down {
+        launch(layout, *i)?;
+    }
+    Ok(down)
+}
+
+/// Writes all missing configurations before any node starts: from then on the number of
+/// nodes is that of the folders. Certificates come first, because configurations name them.
+///
+/// # Errors
+/// A file cannot be written.
+pub fn prepare_all(layout: &Layout) -> Result<()> {
+    if layout.is_encrypted {
+        certificates::make(layout)?;
+    }
+    for i in layout.numbers() {
+        layout.prepare(i).with_context(|| layout.folder(i).display().to_string())?;
+    }
+    Ok(())
+}
+
+/// Starts node `i`, whose configuration exists, without waiting for it.
+///
+/// # Errors
+/// The server binary is missing or cannot be started.
+pub fn launch(layout: &Layout, i: u16) -> Result<()> {
+    if !layout.server.exists() {
+        let server = layout.server.display();
+        bail!("{server} is missing; it must be in the folder of this program (`make build`)");
+    }
+    let mut arguments = vec!["--config".to_owned(), layout.config(i).display().to_string()];
+    for setting in layout.settings_of(i) {
+        arguments.extend(["--set".to_owned(), setting]);
+    }
+    let hidden = if layout.nodes > 1 { OF_ONE_NODE } else { &[] };
+    let process = spawn_detached(&layout.server, &arguments, hidden, &layout.log(i))
+        .with_context(|| format!("node {i}; its log is {}", layout.log(i).display()))?;
+    layout.record(i, process)?;
+    Ok(())
+}
+
+/// Stops node `i` and starts it with the settings of `layout`, which are saved once it answers.
+///
+/// # Errors
+/// It does not start.
+pub async fn restart(layout: &Layout, i: u16) -> Result<()> {
+    stop(layout, &[i]);
+    launch(layout, i)?;
+    await_answer(layout, i).await?;
+    layout.keep_settings(i)?;
+    Ok(())
+}
+
+/// Waits until node `i` responds.
+///
+/// # Errors
+/// The node exits, or does not respond within a minute.
+pub async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
+    certificates::use_for(layout)?;
+    let end = Instant::now() + HEALTHY_LIMIT;
+    loop {
+        match admin::status(&layout.client(i), ASK_TIMEOUT).await {
+            Ok(_) => return Ok(()),
+            Err(error) => {
+                if layout.process(i).is_none() {
+                    bail!("node {i} has ended; the last lines of its log:\n{}", tail(layout, i));
+                }
+                if Instant::now() >= end {
+                    return Err(error.context(format!("node {i} does not answer")));
+                }
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+fn tail(layout: &Layout, i: u16) -> String {
+    let text = fs::read(layout.log(i)).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text).into_owned();
+    let lines: Vec<&str> = text.lines().collect();
+    lines.get(lines.len().saturating_sub(8)..).unwrap_or_default().join("\n")
+}
+
+/// Founds the cluster if no node belongs to one, then waits until all nodes belong to it and it is
+/// healthy.
+///
+/// # Errors
+/// The problems that remain after a minute.
+pub async fn found_and_wait(layout: &Layout) -> Result<()> {
+    for i in layout.numbers() {
+        await_answer(layout, i).await?;
+    }
+    let mut founded = false;
+    for i in layout.numbers() {
+        let status = admin::status(&layout.client(i), ASK_TIMEOUT).await?;
+        founded |= status.state != "empty";
+    }
+    if !founded {
+        let first = layout.numbers().next().unwrap_or(1);
+        let mut client = admin::connect(&layout.client(first), HEALTHY_LIMIT).await?;
+        let request = v1::InitRequest {
+            peer_addresses: layout.numbers().map(|i| layout.peer(i)).collect(),
+            replication_factor: 0,
+        };
+        client.init(admin::within(HEALTHY_LIMIT, request)).await.context("founding the cluster")?;
+    }
+    let endpoints: Vec<String> = layout.numbers().map(|i| layout.client(i)).collect();
+    let end = Instant::now() + HEALTHY_LIMIT;
+    loop {
+        let mut health = health(&endpoints, ASK_TIMEOUT).await;
+        let outsider = outsider(layout).await;
+        if health.problems.is_empty() && matches!(outsider, Ok(None)) {
+            let Some(node) = joining(&endpoints).await else { return Ok(()) };
+            health.problems.push(format!("node {node} is still joining"));
+        }
+        if Instant::now() >= end {
+            if let Ok(Some(i)) = outsider {
+                let log = tail(layout, i);
+                bail!("node {i} has not joined after a minute; the last lines of its log:\n{log}");
+            }
+            let problems = health.problems.join("; ");
+            return Err(late(format!("not healthy after a minute: {problems}")));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Returns a running node that belongs to no cluster. It joins that of the others by itself.
+async fn outsider(layout: &Layout) -> Result<Option<u16>> {
+    for i in layout.numbers() {
+        if admin::status(&layout.client(i), ASK_TIMEOUT).await?.state == "empty" {
+            return Ok(Some(i));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the id of a node that may not hold replicas yet. All nodes are asked, since some may not
+/// have heard of it. Nodes of an earlier release do not know, and admit no others.
+async fn joining(endpoints: &[String]) -> Option<u64> {
+    for address in endpoints {
+        let Ok(moves) = admin::moves(address, ASK_TIMEOUT).await else { continue };
+        if let Some(node) = moves.nodes.iter().find(|node| node.state == "joining") {
+            return Some(node.node_id);
+        }
+    }
+    None
+}
+
+/// Encrypts a healthy cluster that is not encrypted, or serves other connections as well.
+///
+/// The nodes are restarted one by one, twice: in between they serve both kinds of connections, so
+/// that none is ever out of reach of the others. If this is interrupted, it can be repeated.
+///
+/// # Errors
+/// A node does not start with its certificate, or the cluster does not become healthy again.
+pub async fn encrypt(layout: &mut Layout) -> Result<()> {
+    certificates::make(layout)?;
+    if !layout.is_encrypted {
+        restart_all(layout, true).await?;
+        layout.is_encrypted = true;
+    }
+    restart_all(layout, false).await
+}
+
+async fn restart_all(layout: &Layout, accept_plain: bool) -> Result<()> {
+    for i in layout.numbers() {
+        let folder = std::path::absolute(layout.node_certificates(i))?;
+        let mut node = layout.clone();
+        node.settings.extend([
+            format!("tls.dir={}", folder.display()),
+            format!("tls.client_certificates={CLIENT_CERTIFICATES}"),
+            format!("tls.accept_plain={accept_plain}"),
+        ]);
+        restart(&node, i).await?;
+        found_and_wait(layout).await?;
+    }
+    Ok(())
+}
+
+/// Stops every node of the layout.
+pub fn stop_all(layout: &Layout) {
+    stop(layout, &layout.numbers().collect::<Vec<_>>());
+}
+
+/// Sends SIGKILL to all nodes of the layout at once; returns when they have ended.
+pub fn kill_all(layout: &Layout) {
+    let running: Vec<_> =
+        layout.numbers().filter_map(|i| layout.process(i).map(|p| (i, p))).collect();
+    for (_, process) in &running {
+        let _ = process.signal(Signal::KILL);
+    }
+    for (i, process) in &running {
+        process.wait_gone(STOP_LIMIT);
+        layout.forget(*i);
+    }
+}
+
+/// Sends SIGTERM to `nodes`, and SIGKILL to those that have not exited after [`STOP_LIMIT`].
+pub fn stop(layout: &Layout, nodes: &[u16]) {
+    let running: Vec<_> =
+        nodes.iter().filter_map(|i| layout.process(*i).map(|p| (*i, p))).collect();
+    for (_, process) in &running {
+        // A paused process cannot react to SIGTERM.
+        let _ = process.signal(Signal::CONT);
+        let _ = process.signal(Signal::TERM);
+    }
+    let end = Instant::now() + STOP_LIMIT;
+    for (i, process) in &running {
+        if !process.wait_gone(end.saturating_duration_since(Instant::now())) {
+            output::note(&format!("node {i} did not stop within 15 s; sending SIGKILL"));
+            let _ = process.signal(Signal::KILL);
+            process.wait_gone(STOP_LIMIT);
+        }
+        layout.forget(*i);
+    }
+}
