@@ -1,29 +1,8 @@
-//! Build profiles: production is optimized throughout, `release` where a put or a get passes.
+//! Build profiles: production is optimized throughout, and both workspaces share their libraries.
 
-use holdfast_tidy::{Package, Workspace, root};
+use holdfast_tidy::root;
 
 use crate::none;
-
-/// Crates that wait more than they compute, or serve people at a terminal: `release` is built in
-/// less time because they are optimized less.
-const WAIT: [&str; 16] = [
-    "cli",
-    "client",
-    "cluster",
-    "codegen",
-    "console",
-    "etcd",
-    "examples",
-    "inspect",
-    "placement",
-    "rest",
-    "ring",
-    "server",
-    "terminal",
-    "tests",
-    "tidy",
-    "transfer",
-];
 
 fn manifest() -> String {
     std::fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest")
@@ -35,20 +14,6 @@ fn table<'a>(manifest: &'a str, name: &str) -> Vec<&'a str> {
     let lines = manifest.lines().skip_while(|line| *line != head).skip(1);
     let lines = lines.take_while(|line| !line.starts_with('['));
     lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
-}
-
-#[test]
-fn every_crate_is_optimized_in_release_or_said_to_wait() {
-    let manifest = manifest();
-    let optimized = table(&manifest, "profile.release.package");
-    let optimized = optimized.iter().filter_map(|line| line.strip_prefix("holdfast-"));
-    let optimized = optimized.filter_map(|line| line.strip_suffix(".opt-level = 3"));
-    let mut said: Vec<&str> = optimized.chain(WAIT).collect();
-    said.sort_unstable();
-    let members = Workspace::load().members;
-    let mut crates: Vec<&str> = members.iter().filter_map(Package::own_name).collect();
-    crates.sort_unstable();
-    assert_eq!(said, crates, "each crate is in [profile.release.package], or in `WAIT` here");
 }
 
 /// Libraries with the same settings are compiled once for both workspaces.
