@@ -12,11 +12,11 @@ use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::draft::{Draft, revision_of};
+use super::transaction::{Transaction, revision_of};
 use super::layout::{Records, VERSION, Versioned};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
 use super::store::at_revision;
-use super::{System, recorded, versions};
+use super::{System, convert, versions};
 
 /// Longest time to take in a node. It asks again if it gets no answer.
 const ADMISSION_MAX: Duration = Duration::from_secs(8);
@@ -85,14 +85,14 @@ impl System {
                 Admission::Known(node) => return answer(&records, node),
                 Admission::New(id, record) => {
                     self.check_address(request).await?;
-                    let mut draft = Draft::new(&records);
-                    draft.cluster.next_node_id = id + 1;
-                    draft.put_node(&records, id, &record);
+                    let mut transaction = Transaction::new(&records);
+                    transaction.cluster.next_node_id = id + 1;
+                    transaction.put_node(&records, id, &record);
                     // Releases up to cluster version 4 finalize an upgrade without a decision.
                     let version = revision_of(records.version.as_ref());
-                    draft.compares.push(at_revision(Bytes::from_static(VERSION), version));
+                    transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.
-                    if self.write_draft(&records, draft, deadline).await? {
+                    if self.commit(&records, transaction, deadline).await? {
                         tracing::info!(node = id, record = ?record.node, "admitted a node");
                     }
                 }
@@ -121,7 +121,7 @@ impl System {
     /// not know it (yet).
     pub(super) fn refusal_of(&self, node: NodeId) -> Option<String> {
         let records = self.records.load();
-        let state = recorded::node_state(&records.nodes.get(&node.0)?.value);
+        let state = convert::node_state(&records.nodes.get(&node.0)?.value);
         (state == NodeState::Removed).then(|| removed(node.0))
     }
 }
@@ -149,7 +149,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     let is_same =
         |(_, known): &(&u64, &Versioned<NodeRecord>)| known.value.store_id == request.store_id;
     if let Some((id, known)) = records.nodes.iter().find(is_same) {
-        return match recorded::node_state(&known.value) {
+        return match convert::node_state(&known.value) {
             NodeState::Joining => Ok(Admission::Known(*id)),
             NodeState::Removed => Err(Refused::for_good(removed(*id))),
             // It has spoken under its id, so that was durable, and what it promised since is lost.
@@ -159,7 +159,7 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
             ))),
         };
     }
-    let present = records.nodes.values().map(|known| recorded::node_state(&known.value));
+    let present = records.nodes.values().map(|known| convert::node_state(&known.value));
     if present.filter(|state| *state != NodeState::Removed).count() >= NODES_MAX {
         return Err(Refused::for_good(format!("the cluster has {NODES_MAX} nodes, the most")));
     }
@@ -210,7 +210,7 @@ mod tests {
     use holdfast_wire::system::v1::{Cluster, ClusterVersion};
 
     use super::*;
-    use crate::draft::tests::apply;
+    use crate::transaction::tests::apply;
 
     const NOW: Duration = Duration::from_secs(1_700_000_000);
 
@@ -234,10 +234,10 @@ mod tests {
         let Ok(Admission::New(id, record)) = admit(records, request, NOW) else {
             panic!("it is known")
         };
-        let mut draft = Draft::new(records);
-        draft.cluster.next_node_id = id + 1;
-        draft.put_node(records, id, &record);
-        apply(records, &draft);
+        let mut transaction = Transaction::new(records);
+        transaction.cluster.next_node_id = id + 1;
+        transaction.put_node(records, id, &record);
+        apply(records, &transaction);
         id
     }
 

@@ -26,7 +26,7 @@ use holdfast_wire::peer::v1::digest_response::State as Answered;
 use holdfast_wire::v1;
 
 use super::deps::Digests;
-use super::divergence::{Baseline, Found};
+use super::divergence::{Baseline, Divergence};
 use super::orders::OLD_VERSION;
 use super::store::ACCESS_TIMEOUT;
 use super::{State, System, VERSION};
@@ -154,8 +154,8 @@ enum Failure {
 impl Failure {
     /// Whether it makes the answers of the other replicas worthless: all are asked again, or no
     /// comparison without this one was ordered.
-    fn ends_comparison(&self, is_ordered: bool) -> bool {
-        !is_ordered || matches!(self, Self::Passed | Self::Busy)
+    fn ends_comparison(&self, is_manual: bool) -> bool {
+        !is_manual || matches!(self, Self::Passed | Self::Busy)
     }
 }
 
@@ -213,10 +213,10 @@ impl System {
         }
         let mut schedule = Schedule::default();
         while stop.or(self.rest(ROUND)).await.is_some() {
-            if self.state() != State::Serving {
+            if self.state() != Phase::Serving {
                 continue;
             }
-            for range in schedule.due(&self.led_ranges(), interval, self.clock.wall()) {
+            for range in schedule.due(&self.leading_ranges(), interval, self.clock.wall()) {
                 let progress = Progress::default();
                 let check = self.check_range(range, false, &progress);
                 let Some(checked) = stop.or(check).await else { return };
@@ -232,7 +232,7 @@ impl System {
         }
     }
 
-    fn led_ranges(&self) -> BTreeSet<RangeId> {
+    fn leading_ranges(&self) -> BTreeSet<RangeId> {
         let hosted = self.registry.hosted();
         hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, _)| *range).collect()
     }
@@ -242,7 +242,7 @@ impl System {
     async fn check_range(
         self: &Arc<Self>,
         range: RangeId,
-        is_ordered: bool,
+        is_manual: bool,
         progress: &Progress,
     ) -> Result<v1::CheckResult, ApiError> {
         for attempt in 0..COMPARISONS_MAX {
@@ -253,7 +253,7 @@ impl System {
             };
             let baseline = Baseline::of(&records, range);
             drop(records);
-            if let Some(result) = self.check_once(range, baseline, is_ordered, progress).await? {
+            if let Some(result) = self.check_once(range, baseline, is_manual, progress).await? {
                 return Ok(result);
             }
         }
@@ -270,7 +270,7 @@ impl System {
         self: &Arc<Self>,
         range: RangeId,
         baseline: Baseline,
-        is_ordered: bool,
+        is_manual: bool,
         progress: &Progress,
     ) -> Result<Option<v1::CheckResult>, ApiError> {
         let hosted = self.registry.hosted().get(&range).cloned();
@@ -283,14 +283,14 @@ impl System {
                 let result = v1::CheckResult { replicas: 1, ..v1::CheckResult::default() };
                 return Ok(self.forget_difference(&baseline).await.ok().map(|()| result));
             }
-            _ => self.compare(&hosted, members, is_ordered, progress).await?,
+            _ => self.compare(&hosted, members, is_manual, progress).await?,
         };
         let result = v1::CheckResult {
             replicas: u32::try_from(compared.contents.len()).unwrap_or(u32::MAX),
             obstacle: compared.absent.join("; "),
             ..v1::CheckResult::default()
         };
-        let (judgement, last_replacement) = self.judgement(&compared, is_ordered).await;
+        let (judgement, last_replacement) = self.judgement(&compared, is_manual).await;
         match judgement {
             Judgement::Equal => {
                 holdfast_env::sometimes!(REPLICAS_COMPARED);
@@ -313,7 +313,7 @@ impl System {
                 let all: BTreeSet<ReplicaId> = compared.contents.keys().copied().collect();
                 let agreeing = &all - &replicas;
                 let found =
-                    Found { range, replicas, agreeing, differences, remedy, last_replacement };
+                    Divergence { range, replicas, agreeing, differences, remedy, last_replacement };
                 let differences = found.differences.clone();
                 let reported = self.report_difference(found, baseline).await.ok();
                 Ok(reported.map(|consequence| v1::CheckResult {
@@ -327,13 +327,13 @@ impl System {
 
     /// Judges a comparison. Without a command, one replica a day may be replaced, so the revision
     /// of the record of the last one is returned, too.
-    async fn judgement(&self, compared: &Compared<'_>, is_ordered: bool) -> (Judgement, u64) {
+    async fn judgement(&self, compared: &Compared<'_>, is_manual: bool) -> (Judgement, u64) {
         let judgement = self.judge_contents(compared, false);
         if !matches!(&judgement, Judgement::Different { remedy: Ok(_), .. }) {
             return (judgement, 0);
         }
         let (is_spent, revision) = self.has_replaced_lately().await;
-        match is_spent && !is_ordered {
+        match is_spent && !is_manual {
             true => (self.judge_contents(compared, true), revision),
             false => (judgement, revision),
         }
@@ -361,23 +361,23 @@ impl System {
         self: &Arc<Self>,
         hosted: &'a Hosted,
         members: BTreeMap<ReplicaId, NodeId>,
-        is_ordered: bool,
+        is_manual: bool,
         progress: &Progress,
     ) -> Result<Compared<'a>, ApiError> {
         let range = hosted.group.range;
-        let mut turns = self.take_turns(range, &members, is_ordered).await?;
+        let mut turns = self.take_turns(range, &members, is_manual).await?;
         let mut ahead = 1;
         for _ in 0..ENTRIES_MAX {
             let absent = obstacles(&members, &turns);
-            if !is_ordered && !absent.is_empty() {
+            if !is_manual && !absent.is_empty() {
                 return Ok(Compared { hosted, members, contents: BTreeMap::new(), absent });
             }
             progress.0.lock().clear();
-            let found = self.compare_at(hosted, &members, ahead, is_ordered, progress).await?;
+            let found = self.compare_at(hosted, &members, ahead, is_manual, progress).await?;
             if found.iter().any(|(_, content)| matches!(content, Err(Failure::Busy))) {
                 // Its turn has ended, or it had none because it did not answer then.
                 drop(turns);
-                turns = self.take_turns(range, &members, is_ordered).await?;
+                turns = self.take_turns(range, &members, is_manual).await?;
                 continue;
             }
             if found.iter().any(|(_, content)| matches!(content, Err(Failure::Passed))) {
@@ -403,14 +403,14 @@ impl System {
         self: &Arc<Self>,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
-        is_ordered: bool,
+        is_manual: bool,
     ) -> Result<AllAnswers, ApiError> {
         let deadline = Deadline::after(TURN_MAX);
         // Two leaders that wait for each other's nodes do not ask again at the same time.
         let mut pause = Duration::from_millis(1_000 + 61 * (range.0 % 32));
         while !deadline.has_passed() {
             let turns = self.ask_all(range, members, LogIndex(0)).await;
-            if !is_worth_waiting(&turns, is_ordered) {
+            if !is_worth_waiting(&turns, is_manual) {
                 return Ok(turns);
             }
             drop(turns);
@@ -443,13 +443,13 @@ impl System {
         hosted: &Hosted,
         members: &BTreeMap<ReplicaId, NodeId>,
         ahead: u64,
-        is_ordered: bool,
+        is_manual: bool,
         progress: &Progress,
     ) -> Result<Contents, ApiError> {
         let last = hosted.replica.status().last_log.map_or(0, |index| index.0);
         let index = LogIndex(last + ahead);
         let asked = self.ask_all(hosted.group.range, members, index).await;
-        let ends = |failure: &Failure| failure.ends_comparison(is_ordered);
+        let ends = |failure: &Failure| failure.ends_comparison(is_manual);
         if asked.values().any(|answers| answers.as_ref().is_err_and(ends)) {
             let failed = asked.into_iter().filter_map(|(id, answers)| Some((id, answers.err()?)));
             return Ok(failed.map(|(id, failure)| (id, Err(failure))).collect());
@@ -462,7 +462,7 @@ impl System {
             };
             (replica, content)
         });
-        Ok(read_together(read.collect(), is_ordered).await)
+        Ok(read_together(read.collect(), is_manual).await)
     }
 
     /// Has a replica wait for the entry at `index`, or for the choice of one if that is 0.
@@ -497,12 +497,12 @@ impl System {
 
 /// Whether nodes that are busy are asked again for their turns. Without a command that is worth it
 /// only if all others can be compared.
-fn is_worth_waiting(turns: &AllAnswers, is_ordered: bool) -> bool {
+fn is_worth_waiting(turns: &AllAnswers, is_manual: bool) -> bool {
     let is_busy = |turn: &Result<Answers, Failure>| matches!(turn, Err(Failure::Busy));
     let is_able = |turn: &Result<Answers, Failure>| {
         is_busy(turn) || turn.as_ref().is_ok_and(|answers| answers.version == VERSION)
     };
-    turns.values().any(is_busy) && (is_ordered || turns.values().all(is_able))
+    turns.values().any(is_busy) && (is_manual || turns.values().all(is_able))
 }
 
 /// Returns a sentence for each member that this node cannot compare.
@@ -549,11 +549,11 @@ async fn next(
 /// and the other nodes stop reading.
 async fn read_together(
     mut reading: FuturesUnordered<impl Future<Output = (ReplicaId, Result<Content, Failure>)>>,
-    is_ordered: bool,
+    is_manual: bool,
 ) -> Contents {
     let mut found = Vec::new();
     while let Some((replica, content)) = reading.next().await {
-        let is_over = content.as_ref().is_err_and(|failure| failure.ends_comparison(is_ordered));
+        let is_over = content.as_ref().is_err_and(|failure| failure.ends_comparison(is_manual));
         found.push((replica, content));
         if is_over {
             break;
@@ -635,10 +635,10 @@ struct Slot {
 impl Schedule {
     /// Returns those of the ranges led here whose turn has come, and takes them for done. A range
     /// that is new here waits for its next turn.
-    fn due(&mut self, led: &BTreeSet<RangeId>, interval: Duration, now: Duration) -> Vec<RangeId> {
-        self.0.retain(|range, _| led.contains(range));
+    fn due(&mut self, leading: &BTreeSet<RangeId>, interval: Duration, now: Duration) -> Vec<RangeId> {
+        self.0.retain(|range, _| leading.contains(range));
         let mut due = Vec::new();
-        for range in led {
+        for range in leading {
             let number = number(*range, interval, now);
             let first = Slot { number, not_before: Duration::ZERO };
             let turn = self.0.entry(*range).or_insert(first);
@@ -676,12 +676,12 @@ mod tests {
 
     #[test]
     fn each_range_is_due_once_a_day_and_they_are_spread_over_it() {
-        let led: BTreeSet<RangeId> = (0..96).map(RangeId).collect();
+        let leading: BTreeSet<RangeId> = (0..96).map(RangeId).collect();
         let (mut schedule, begin) = (Schedule::default(), DAY * 20_000);
-        assert_eq!(schedule.due(&led, DAY, begin), [], "nothing right after a start");
+        assert_eq!(schedule.due(&leading, DAY, begin), [], "nothing right after a start");
         let mut due: BTreeMap<RangeId, usize> = BTreeMap::new();
         for hour in 1..=48u32 {
-            let now = schedule.due(&led, DAY, begin + DAY / 24 * hour);
+            let now = schedule.due(&leading, DAY, begin + DAY / 24 * hour);
             assert!(now.len() < 16, "{} at once", now.len());
             now.into_iter().for_each(|range| *due.entry(range).or_default() += 1);
         }
@@ -691,14 +691,14 @@ mod tests {
     #[test]
     fn a_range_that_could_not_be_compared_comes_again_on_the_same_day() {
         let (range, mut now) = (RangeId(7), DAY * 20_000);
-        let (mut schedule, led) = (Schedule::default(), BTreeSet::from([range]));
-        while schedule.due(&led, DAY, now).is_empty() {
+        let (mut schedule, leading) = (Schedule::default(), BTreeSet::from([range]));
+        while schedule.due(&leading, DAY, now).is_empty() {
             now += DAY / 48;
         }
         schedule.postpone(range, now + RETRY);
-        assert_eq!(schedule.due(&led, DAY, now), []);
-        assert_eq!(schedule.due(&led, DAY, now + RETRY), [range]);
-        assert_eq!(schedule.due(&led, DAY, now + 2 * RETRY), []);
+        assert_eq!(schedule.due(&leading, DAY, now), []);
+        assert_eq!(schedule.due(&leading, DAY, now + RETRY), [range]);
+        assert_eq!(schedule.due(&leading, DAY, now + 2 * RETRY), []);
     }
 
     #[test]
@@ -736,9 +736,9 @@ mod tests {
             Ok(Answers { version: version.to_owned(), later: stream::pending().boxed() })
         };
         let absent = || Err(Failure::Absent("it does not answer".into()));
-        let is_worth = |others: [Result<Answers, Failure>; 2], is_ordered| {
+        let is_worth = |others: [Result<Answers, Failure>; 2], is_manual| {
             let all = others.into_iter().chain([Err(Failure::Busy)]);
-            is_worth_waiting(&(1..).map(ReplicaId).zip(all).collect(), is_ordered)
+            is_worth_waiting(&(1..).map(ReplicaId).zip(all).collect(), is_manual)
         };
         assert!(is_worth([answers(VERSION), Err(Failure::Busy)], false));
         assert!(!is_worth([answers(VERSION), absent()], false));
@@ -750,9 +750,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn no_replica_is_read_on_once_another_one_has_ended_the_comparison() {
-        let ends = |failure: Failure, is_ordered| async move {
+        let ends = |failure: Failure, is_manual| async move {
             let reads = [pending().boxed(), ready((ReplicaId(2), Err(failure))).boxed()];
-            let read = read_together(reads.into_iter().collect(), is_ordered);
+            let read = read_together(reads.into_iter().collect(), is_manual);
             holdfast_runtime::timeout(SILENCE_MAX, read).await.is_ok()
         };
         assert!(ends(Failure::Passed, true).await && ends(Failure::Busy, true).await);

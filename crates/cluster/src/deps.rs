@@ -88,7 +88,7 @@ pub struct Space {
 }
 
 /// The small files of this node: its identity, its copy of the map, its version, the plan of a
-/// founding. Methods that return a [`Result`] block for the disk.
+/// bootstrap. Methods that return a [`Result`] block for the disk.
 pub trait NodeFiles: Send + Sync + 'static {
     /// The cluster and the id of this node; `None` before it belongs to a cluster.
     fn membership(&self) -> Option<(ClusterId, NodeId)>;
@@ -111,22 +111,22 @@ pub trait NodeFiles: Send + Sync + 'static {
     /// A disk operation failed; the old copy is still there.
     fn save_map(&self, map: &MapResponse) -> Result<(), String>;
 
-    /// Reads the plan of a founding that was begun here and is not finished.
+    /// Reads the plan of a bootstrap that was begun here and is not finished.
     ///
     /// # Errors
     /// It cannot be read.
     fn founding(&self) -> Result<Option<FoundingPlan>, String>;
 
-    /// Stores the plan of a founding durably.
+    /// Stores the plan of a bootstrap durably.
     ///
     /// # Errors
     /// A disk operation failed: nothing was begun.
     fn begin_founding(&self, plan: &FoundingPlan) -> Result<(), String>;
 
-    /// Removes the plan of a founding that is finished.
+    /// Removes the plan of a bootstrap that is finished.
     ///
     /// # Errors
-    /// A disk operation failed: the next start finishes the founding again.
+    /// A disk operation failed: the next start finishes the bootstrap again.
     fn end_founding(&self) -> Result<(), String>;
 
     /// Raises this node to the cluster version `version`, durably and for good.
@@ -236,7 +236,7 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Asks the node at `address` for its copy of the map.
     fn read_map(&self, address: &str, request: ReadMapRequest) -> Asked<MapResponse>;
 
-    /// Asks the node at `address` to take part in founding a cluster.
+    /// Asks the node at `address` to take part in bootstrapping a cluster.
     fn found(&self, address: &str, request: FoundRequest) -> Asked<FoundResponse>;
 
     /// Asks the node at `address` to take this empty node in.

@@ -2,7 +2,7 @@
 //! replacement.
 //!
 //! The records outlive the leader that found the difference. Each later leader shows them,
-//! until a comparison finds its replicas equal or the replica is gone. The driver finds in them
+//! until a comparison finds its replicas equal or the replica is gone. The planner finds in them
 //! which replica to replace.
 //!
 //! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
@@ -23,7 +23,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use super::System;
-use super::draft::revision_of;
+use super::transaction::revision_of;
 use super::layout::{self, Records, Versioned};
 use super::store::{ACCESS_TIMEOUT, at_revision, delete_step, exists, not_after, put_step};
 use super::versions::AGREEMENTS;
@@ -68,7 +68,7 @@ impl Baseline {
 
 /// Replicas of a range that were found to differ.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct Divergence {
     pub(super) range: RangeId,
     /// The replicas that differ from most others; all of them if no majority agrees.
     pub(super) replicas: BTreeSet<ReplicaId>,
@@ -81,7 +81,7 @@ pub(super) struct Found {
     pub(super) last_replacement: u64,
 }
 
-impl Found {
+impl Divergence {
     /// Returns the replica that is no longer trusted. It is the one in the `known` record for as
     /// long as that one differs, since its replacement may have to wait.
     fn distrusted(&self, known: &DivergenceRecord) -> Result<ReplicaId, &str> {
@@ -98,7 +98,7 @@ impl Found {
             Ok(replica) => replica,
             Err(why) => return format!("no replica is replaced: {why}"),
         };
-        let difference = self.differences.iter().find(|found| found.replica_id == replica.0);
+        let difference = self.differences.iter().find(|one| one.replica_id == replica.0);
         let node = difference.map_or(0, |difference| difference.node_id);
         format!("the replica on node {node} is being replaced")
     }
@@ -144,36 +144,36 @@ impl System {
     /// Reads the record of the last replacement, with its revision.
     async fn last_replacement(&self) -> Result<(u64, Option<ReplacementRecord>), ApiError> {
         let key = Bytes::from_static(layout::REPLACEMENT);
-        let found = self.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
-        let Some(entry) = found else { return Ok((0, None)) };
+        let stored = self.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
+        let Some(entry) = stored else { return Ok((0, None)) };
         let record = ReplacementRecord::decode(entry.value);
         let record = record.map_err(|error| ApiError::Internal(error.to_string()))?;
         Ok((entry.revision.0, Some(record)))
     }
 
-    /// Records a difference for `cluster status`, and for the driver if a replica is to be
+    /// Records a difference for `cluster status`, and for the planner if a replica is to be
     /// replaced. This goes on if the caller leaves. Returns what happens, in a sentence for people.
     pub(super) async fn report_difference(
         self: &Arc<Self>,
-        found: Found,
+        divergence: Divergence,
         baseline: Baseline,
     ) -> Result<String, Superseded> {
         let system = self.clone();
-        let work = async move { system.record_difference(found, &baseline).await };
+        let work = async move { system.record_difference(divergence, &baseline).await };
         let unknown = |_| Ok("the consequence is unknown: the node is stopping".to_owned());
         holdfast_runtime::spawn(work).await.unwrap_or_else(unknown)
     }
 
     async fn record_difference(
         &self,
-        mut found: Found,
+        mut divergence: Divergence,
         baseline: &Baseline,
     ) -> Result<String, Superseded> {
-        let mut written = self.write_difference(&found, baseline).await;
+        let mut written = self.write_difference(&divergence, baseline).await;
         if matches!(written, Ok(None)) {
             // The leader of another range may have found a difference at the same time.
-            found.remedy = Err(Doubt::Spent.to_string());
-            written = self.write_difference(&found, baseline).await;
+            divergence.remedy = Err(Doubt::Spent.to_string());
+            written = self.write_difference(&divergence, baseline).await;
         }
         let consequence = match written {
             Ok(consequence) => consequence,
@@ -183,8 +183,8 @@ impl System {
             Err(error) => Some(format!("no replica is replaced: {error}")),
         };
         let superseded = "this result is not recorded: the range's records changed meanwhile";
-        let sentence = sentence(&found.differences, consequence.as_deref().unwrap_or(superseded));
-        tracing::error!(range = %found.range, sentence, "replicas of a range differ");
+        let sentence = sentence(&divergence.differences, consequence.as_deref().unwrap_or(superseded));
+        tracing::error!(range = %divergence.range, sentence, "replicas of a range differ");
         consequence.ok_or(Superseded)
     }
 
@@ -192,11 +192,11 @@ impl System {
     /// changed.
     async fn write_difference(
         &self,
-        found: &Found,
+        divergence: &Divergence,
         baseline: &Baseline,
     ) -> Result<Option<String>, ApiError> {
         let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
-        let (compares, steps, consequence) = found.writes(baseline, now_ms);
+        let (compares, steps, consequence) = divergence.writes(baseline, now_ms);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let is_written = self.store()?.transact(compares, steps, deadline).await?;
         Ok(is_written.then_some(consequence))
@@ -232,14 +232,14 @@ impl System {
     pub fn divergent_ranges(&self) -> Vec<String> {
         let records = self.records.load();
         let hosted = self.registry.hosted();
-        let led = records.divergences.iter().filter_map(|(range, record)| {
+        let leading = records.divergences.iter().filter_map(|(range, record)| {
             let hosted = hosted.get(range).filter(|hosted| hosted.leads())?;
             let members = hosted.replica.membership().members;
             let mut differing = record.value.replica_ids.iter().copied().map(ReplicaId);
             let is_there = differing.any(|replica| members.contains_key(&replica));
             is_there.then(|| format!("range {}: {}", range.0, record.value.sentence))
         });
-        led.collect()
+        leading.collect()
     }
 
     /// Keeps the replicas here that are replaced because they differ from leading, from answering
@@ -311,8 +311,8 @@ mod tests {
     }
 
     /// Returns that the replica on a node differs, found after the replacement at revision 7.
-    fn found(node: u64, remedy: Result<u64, &str>) -> Found {
-        Found {
+    fn divergence(node: u64, remedy: Result<u64, &str>) -> Divergence {
+        Divergence {
             range: RangeId(4),
             replicas: [ReplicaId(1_000 + node)].into(),
             agreeing: BTreeSet::new(),
@@ -330,12 +330,12 @@ mod tests {
     #[test]
     fn a_replica_stays_distrusted_until_it_is_found_equal() {
         let new = DivergenceRecord::default();
-        assert_eq!(found(3, Ok(1_003)).distrusted(&new), Ok(ReplicaId(1_003)));
-        assert_eq!(found(3, Err("it moves")).distrusted(&new), Err("it moves"));
+        assert_eq!(divergence(3, Ok(1_003)).distrusted(&new), Ok(ReplicaId(1_003)));
+        assert_eq!(divergence(3, Err("it moves")).distrusted(&new), Err("it moves"));
         let known = DivergenceRecord { distrusted_replica_id: 1_003, ..new };
-        let (_, _, consequence) = found(3, Err("it moves")).writes(&baseline(&known), 0);
+        let (_, _, consequence) = divergence(3, Err("it moves")).writes(&baseline(&known), 0);
         assert_eq!(consequence, "the replica on node 3 is being replaced");
-        let (_, _, consequence) = found(2, Err("it moves")).writes(&baseline(&known), 0);
+        let (_, _, consequence) = divergence(2, Err("it moves")).writes(&baseline(&known), 0);
         assert_eq!(consequence, "no replica is replaced: it moves");
     }
 
@@ -343,9 +343,9 @@ mod tests {
     fn a_replica_is_replaced_only_if_no_other_was_since_the_verdict() {
         let known = DivergenceRecord::default();
         let last = at_revision(Bytes::from_static(layout::REPLACEMENT), 7);
-        let (compares, steps, _) = found(3, Ok(1_003)).writes(&baseline(&known), 0);
+        let (compares, steps, _) = divergence(3, Ok(1_003)).writes(&baseline(&known), 0);
         assert!(compares.contains(&last) && steps.len() == 2, "{compares:?}");
-        let (compares, steps, _) = found(3, Err("it moves")).writes(&baseline(&known), 0);
+        let (compares, steps, _) = divergence(3, Err("it moves")).writes(&baseline(&known), 0);
         assert!(!compares.contains(&last) && steps.len() == 1, "{compares:?}");
     }
 

@@ -1,5 +1,6 @@
-//! The writes of decisions, as data. A draft is made of one copy of range 0 and applies only while
-//! range 0 is as in that copy: without a later decision, and without a change of the same records.
+//! The writes of decisions, as data. A transaction is made of one copy of range 0 and applies only
+//! while range 0 is as in that copy: without a later decision, and without a change of the same
+//! records.
 
 use bytes::Bytes;
 use holdfast_gateway::api::ApiError;
@@ -13,14 +14,15 @@ use prost::Message;
 
 use super::layout::{self, Records, Versioned};
 use super::store::{at_revision, delete_step, put_step};
-use super::{System, recorded};
+use super::{System, convert};
 
-/// Maximum number of compares and steps of a draft. The cluster's own record takes one of each.
+/// Maximum number of compares and steps of a transaction. The cluster's own record takes one of
+/// each.
 const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 
 /// The writes of one or more decisions: all or none.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Draft {
+pub(super) struct Transaction {
     /// The next value of the cluster's own record, which every decision rewrites.
     pub(super) cluster: Cluster,
     /// One comparison for each record that is written or deleted, or must not have changed.
@@ -34,8 +36,8 @@ pub(super) fn revision_of<T>(record: Option<&Versioned<T>>) -> u64 {
     record.map_or(0, |record| record.revision)
 }
 
-impl Draft {
-    /// Returns a draft that changes nothing yet.
+impl Transaction {
+    /// Returns a transaction that changes nothing yet.
     pub(super) fn new(records: &Records) -> Self {
         let cluster = records.cluster.as_ref().map(|cluster| cluster.value.clone());
         Self { cluster: cluster.unwrap_or_default(), ..Self::default() }
@@ -65,9 +67,9 @@ impl Draft {
         replicas: impl Iterator<Item = (ReplicaId, ReplicaRecord)>,
     ) {
         let revision = revision_of(records.moves.get(&range));
-        self.put(layout::move_key(range), revision, &recorded::move_record(planned_move));
+        self.put(layout::move_key(range), revision, &convert::move_record(planned_move));
         for (id, replica) in replicas {
-            self.put(layout::replica_key(id), 0, &recorded::replica_record(&replica));
+            self.put(layout::replica_key(id), 0, &convert::replica_record(&replica));
         }
         let next = planned_move.add.keys().next_back().map_or(0, |last| last.0 + 1);
         self.cluster.next_replica_id = self.cluster.next_replica_id.max(next);
@@ -77,7 +79,7 @@ impl Draft {
     /// nothing, if they do not fit or write a record that this one writes: both have to wait for
     /// the result of the first.
     pub(super) fn append(&mut self, other: Self) -> bool {
-        let operations = |draft: &Self| draft.compares.len() + draft.steps.len();
+        let operations = |transaction: &Self| transaction.compares.len() + transaction.steps.len();
         let is_written = |compare: &Compare| self.compares.iter().any(|own| own.key == compare.key);
         let fits = operations(self) + operations(&other) <= OPERATIONS_MAX;
         if !fits || other.compares.iter().any(is_written) {
@@ -99,39 +101,39 @@ impl Draft {
 }
 
 /// Returns the writes of a decision that was planned on `records`.
-pub(super) fn draft(records: &Records, decision: &Decision) -> Draft {
-    let mut draft = Draft::new(records);
+pub(super) fn transaction_for(records: &Records, decision: &Decision) -> Transaction {
+    let mut transaction = Transaction::new(records);
     match decision {
         Decision::Move { range, planned_move, records: replicas } => {
             let replicas = replicas.iter().map(|(id, replica)| (*id, *replica));
-            draft.put_move(records, *range, planned_move, replicas);
+            transaction.put_move(records, *range, planned_move, replicas);
         }
         Decision::Withdraw { range, .. } => {
             if let Some(known) = records.moves.get(range) {
-                draft.delete(layout::move_key(*range), known.revision);
+                transaction.delete(layout::move_key(*range), known.revision);
             }
         }
         Decision::Forget(replica) => {
             if let Some(known) = records.replicas.get(replica) {
-                draft.delete(layout::replica_key(*replica), known.revision);
+                transaction.delete(layout::replica_key(*replica), known.revision);
             }
         }
     }
-    draft
+    transaction
 }
 
 impl System {
-    /// Writes a draft that was made of `records`. Returns false if range 0 has changed since: plan
-    /// again.
-    pub(super) async fn write_draft(
+    /// Writes a transaction that was made of `records`. Returns false if range 0 has changed since:
+    /// plan again.
+    pub(super) async fn commit(
         &self,
         records: &Records,
-        draft: Draft,
+        transaction: Transaction,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
         let founding = || ApiError::NotReady("the cluster is being founded".into());
         let revision = records.cluster.as_ref().ok_or_else(founding)?.revision;
-        let Draft { cluster, compares, steps } = draft;
+        let Transaction { cluster, compares, steps } = transaction;
         self.store()?.decide((&cluster, revision), compares, steps, deadline).await
     }
 }
@@ -146,13 +148,13 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Applies a draft to the records that it was made of.
-    pub(crate) fn apply(records: &mut Records, draft: &Draft) {
+    /// Applies a transaction to the records that it was made of.
+    pub(crate) fn apply(records: &mut Records, transaction: &Transaction) {
         let revision = records.revision + 1;
         records.revision = revision;
-        let cluster = draft.cluster.encode_to_vec();
+        let cluster = transaction.cluster.encode_to_vec();
         records.set(layout::CLUSTER, Some(&cluster), revision).unwrap();
-        for step in &draft.steps {
+        for step in &transaction.steps {
             match step.operation.as_ref().unwrap() {
                 TxnOperation::Put(put) => records.set(&put.key, Some(&put.value), revision),
                 TxnOperation::Delete(delete) => records.set(&delete.key, None, revision),
@@ -191,27 +193,27 @@ pub(super) mod tests {
     fn a_planned_move_takes_its_ids_and_leaves_the_records_of_its_replicas_behind() {
         let mut records = records();
         let before = records.clone();
-        let draft = draft(&records, &planned_move(7, 1_003, 1_001));
-        apply(&mut records, &draft);
+        let transaction = transaction_for(&records, &planned_move(7, 1_003, 1_001));
+        apply(&mut records, &transaction);
         assert_eq!(records.cluster.as_ref().unwrap().value.next_replica_id, 1_004);
         assert_eq!(records.of_range(RangeId(7)).replicas.len(), 1);
         assert!(records.moves.contains_key(&RangeId(7)));
         let withdrawn = Decision::Withdraw { range: RangeId(7), reason: Reason::NotNeeded };
-        let withdrawal = super::draft(&records, &withdrawn);
+        let withdrawal = super::transaction_for(&records, &withdrawn);
         apply(&mut records, &withdrawal);
         assert!(records.moves.is_empty(), "the range's leader still needs the replica's record");
         assert_eq!(records.replicas.len(), 1);
-        assert!(super::draft(&before, &withdrawn).is_empty());
+        assert!(super::transaction_for(&before, &withdrawn).is_empty());
     }
 
     #[test]
     fn decisions_are_written_together_until_they_meet_or_the_transaction_is_full() {
         let records = records();
-        let mut all = Draft::new(&records);
-        assert!(all.append(draft(&records, &planned_move(1, 1_003, 1_001))));
-        assert!(!all.append(draft(&records, &planned_move(1, 1_004, 1_002))), "the same range");
+        let mut all = Transaction::new(&records);
+        assert!(all.append(transaction_for(&records, &planned_move(1, 1_003, 1_001))));
+        assert!(!all.append(transaction_for(&records, &planned_move(1, 1_004, 1_002))), "the same range");
         let joined = (3..100).take_while(|range| {
-            all.append(draft(&records, &planned_move(*range, 1_001 + range, 900)))
+            all.append(transaction_for(&records, &planned_move(*range, 1_001 + range, 900)))
         });
         let last = joined.last().unwrap();
         assert!((20..50).contains(&last), "{last}");

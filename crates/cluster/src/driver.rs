@@ -1,9 +1,9 @@
-//! The driver: on the node that leads range 0, it decides which replicas come, move and go.
+//! The planner: on the node that leads range 0, it decides which replicas come, move and go.
 //!
 //! Invariants:
 //! * A decision takes ids or changes a node's state. It is planned from one copy of range 0 and
-//!   written by [`SystemStore::decide`], so no two decisions are made on different pictures.
-//! * The driver keeps nothing that the next one would need: everything follows from range 0 and
+//!   written by [`SystemStore::decide`], so no two decisions are made on different views.
+//! * The planner keeps nothing that the next one would need: everything follows from range 0 and
 //!   from what nodes report.
 //!
 //! [`SystemStore::decide`]: super::store::SystemStore::decide
@@ -14,28 +14,28 @@ use std::time::Duration;
 
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{Decision, NodeState, Picture, Plan, plan_moves};
+use holdfast_placement::{Decision, NodeState, ClusterView, Plan, plan_moves};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
-use super::draft::{Draft, draft};
+use super::transaction::{Transaction, transaction_for};
 use super::layout::Records;
-use super::picture::{NodeReports, Sizes, picture};
+use super::cluster_view::{NodeReports, Sizes, cluster_view};
 use super::store::ACCESS_TIMEOUT;
-use super::{State, System, recorded};
+use super::{Phase, System, convert};
 
 /// Pause between two plans.
 const ROUND: Duration = Duration::from_secs(1);
-/// Longest wait of a new driver for the first report of every node that answers. Without them it
+/// Longest wait of a new planner for the first report of every node that answers. Without them it
 /// does not know how large the ranges are.
 const REPORTS_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of joining nodes that become active in one round.
 const ARRIVALS_MAX: usize = 16;
 
-/// The memory of a driver. It starts over with each change of range 0's leader.
+/// The memory of a planner. It starts over with each change of range 0's leader.
 #[derive(Default)]
-struct Term {
-    /// The time at which this node began to drive.
+struct Tenure {
+    /// The time at which this node began to plan.
     since: Option<Duration>,
     heard: NodeReports,
     sizes: Sizes,
@@ -43,15 +43,15 @@ struct Term {
     settled: Option<(Arc<Records>, NodeReports)>,
 }
 
-impl Term {
-    /// Returns for how long this node has driven, with the pause before its first plan. No silence
-    /// counts from before: the last driver may have missed answers through the fault of its own
-    /// connections, and so may this node before it drove.
-    fn drives_for(&mut self, now: Duration) -> Duration {
-        let driven_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
+impl Tenure {
+    /// Returns for how long this node has been the planner, with the pause before its first plan.
+    /// No silence counts from before: the last planner may have missed answers through the fault of
+    /// its own connections, and so may this node before it became the planner.
+    fn plans_for(&mut self, now: Duration) -> Duration {
+        let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
         let silences = self.heard.silences.values_mut();
-        silences.for_each(|silence| *silence = (*silence).min(driven_for));
-        driven_for
+        silences.for_each(|silence| *silence = (*silence).min(planned_for));
+        planned_for
     }
 
     /// Whether a plan on `records` would be the last one again. It never would while a node is
@@ -65,62 +65,62 @@ impl Term {
     }
 }
 
-/// The driver's decisions, with those that only range 0 asks for.
+/// The planner's decisions, with those that only range 0 asks for.
 fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Plan> {
-    let mut picture = picture(records, heard)?;
-    sizes.complete(&mut picture);
-    let mut plan = plan_moves(&picture);
-    plan.decisions.extend(orphans(records, &picture));
+    let mut view = cluster_view(records, heard)?;
+    sizes.complete(&mut view);
+    let mut plan = plan_moves(&view);
+    plan.decisions.extend(orphans(records, &view));
     Some(plan)
 }
 
 impl System {
     /// Plans for all ranges while this node leads range 0.
     pub(super) async fn drive(self: Arc<Self>, stop: Stop) {
-        let mut term = Term::default();
+        let mut tenure = Tenure::default();
         while stop.or(self.rest(ROUND)).await.is_some() {
-            if !self.drives() || !self.records.load().allows_moves() {
-                term = Term::default();
+            if !self.is_planner() || !self.records.load().allows_moves() {
+                tenure = Tenure::default();
                 self.waits.set_planned(BTreeMap::new());
                 self.transport.end_reports();
                 continue;
             }
-            if stop.or(self.plan_once(&mut term)).await.is_none() {
+            if stop.or(self.plan_once(&mut tenure)).await.is_none() {
                 return;
             }
         }
     }
 
     /// Whether this node leads range 0, as far as it knows.
-    fn drives(&self) -> bool {
+    fn is_planner(&self) -> bool {
         let hosted = self.registry.hosted();
-        self.state() == State::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
+        self.state() == Phase::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
 
-    async fn plan_once(&self, term: &mut Term) {
-        self.hear(&self.records.load_full(), &mut term.heard).await;
+    async fn plan_once(&self, tenure: &mut Tenure) {
+        self.gather(&self.records.load_full(), &mut tenure.heard).await;
         // Answers may take a while, and a plan on old members is void.
         let records = self.records.load_full();
-        let driven_for = term.drives_for(self.clock.monotonic());
-        if driven_for < REPORTS_MAX && !has_all_reports(&records, &term.heard) {
+        let planned_for = tenure.plans_for(self.clock.monotonic());
+        if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
             return;
         }
-        if term.is_settled(&records) {
+        if tenure.is_settled(&records) {
             return;
         }
         let known = records.clone();
-        let heard = term.heard.clone();
-        let mut sizes = std::mem::take(&mut term.sizes);
+        let heard = tenure.heard.clone();
+        let mut sizes = std::mem::take(&mut tenure.sizes);
         // It takes a while in a large cluster, and clients are served on this thread.
         let planned = self.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
         let Ok((plan, sizes, heard)) = planned.await else { return };
-        term.sizes = sizes;
+        tenure.sizes = sizes;
         let Some(plan) = plan else { return };
-        if let Err(error) = self.settle(&records, &heard, &plan.decisions).await {
+        if let Err(error) = self.write_decisions(&records, &heard, &plan.decisions).await {
             tracing::debug!(%error, "decisions are not made now");
         }
         let is_settled = is_settled(&records, &heard, &plan);
-        term.settled = is_settled.then_some((records, heard));
+        tenure.settled = is_settled.then_some((records, heard));
         self.waits.set_planned(plan.waiting);
     }
 
@@ -129,25 +129,25 @@ impl System {
     ///
     /// # Errors
     /// Range 0 cannot be written, or it is not known whether it was.
-    async fn settle(
+    async fn write_decisions(
         &self,
         records: &Records,
         heard: &NodeReports,
         decisions: &[Decision],
     ) -> Result<(), ApiError> {
-        let mut all = Draft::new(records);
+        let mut all = Transaction::new(records);
         let mut arrived = arrived(records, heard);
         arrived.truncate(ARRIVALS_MAX);
         for (id, record) in &arrived {
             all.put_node(records, id.0, record);
         }
-        let made = decisions.iter().take_while(|decision| all.append(draft(records, decision)));
+        let made = decisions.iter().take_while(|decision| all.append(transaction_for(records, decision)));
         let made = made.count();
         if all.is_empty() {
             return Ok(());
         }
         holdfast_runtime::stall_point("driver writes its plan").await;
-        if !self.write_draft(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+        if !self.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
             tracing::debug!("range 0 has changed since the plan");
             return Ok(());
         }
@@ -168,7 +168,7 @@ fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
 /// Whether every node that answers and has replicas, or may get some, has reported.
 fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
     let mut nodes = records.nodes.iter().filter(|(_, record)| {
-        matches!(recorded::node_state(&record.value), NodeState::Active | NodeState::Draining)
+        matches!(convert::node_state(&record.value), NodeState::Active | NodeState::Draining)
     });
     nodes.all(|(id, _)| {
         let id = NodeId(*id);
@@ -180,7 +180,7 @@ fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
 fn arrived(records: &Records, heard: &NodeReports) -> Vec<(NodeId, NodeRecord)> {
     let joining = records.nodes.iter().filter(|(id, record)| {
         let id = NodeId(**id);
-        recorded::node_state(&record.value) == NodeState::Joining
+        convert::node_state(&record.value) == NodeState::Joining
             && heard.reports.contains_key(&id)
             && !heard.silences.contains_key(&id)
     });
@@ -193,11 +193,11 @@ fn arrived(records: &Records, heard: &NodeReports) -> Vec<(NodeId, NodeRecord)> 
 
 /// Returns the decisions to forget replicas of dropped ranges that were on nodes which are removed:
 /// no other node deletes that evidence.
-fn orphans(records: &Records, picture: &Picture) -> Vec<Decision> {
+fn orphans(records: &Records, view: &ClusterView) -> Vec<Decision> {
     let is_removed =
-        |node: &NodeId| picture.nodes.get(node).is_some_and(|n| n.state == NodeState::Removed);
+        |node: &NodeId| view.nodes.get(node).is_some_and(|n| n.state == NodeState::Removed);
     let replicas =
-        records.replicas.iter().map(|(id, record)| (id, recorded::replica(&record.value)));
+        records.replicas.iter().map(|(id, record)| (id, convert::replica(&record.value)));
     let orphans = replicas.filter(|(_, replica)| {
         // Until the drop has finished, the record says that the replica may still serve.
         let is_dropped = !records.ranges.contains_key(&replica.range);
@@ -263,8 +263,8 @@ mod tests {
     }
 
     /// Returns the number of moves on two nodes while a keyspace is being created. Node 1 leads
-    /// eight of its ranges, and those on the nodes `unled` have no leader yet.
-    fn moves_in_a_creation(unled: &[u64]) -> usize {
+    /// eight of its ranges, and those on the nodes `leaderless` have no leader yet.
+    fn moves_in_a_creation(leaderless: &[u64]) -> usize {
         let mut records = records(&[node_record::State::Active; 2]);
         for (id, record) in &mut records.nodes {
             record.value.node = Some(v1::Node { id: *id, weight_milli: 1_000, ..<_>::default() });
@@ -273,7 +273,7 @@ mod tests {
             let replicas = vec![v1::Replica { id, node_id: *node_id, voter: true }];
             v1::Range { id, keyspace_id: 1, replicas, ..<_>::default() }
         };
-        let planned: Vec<_> = (1..).zip([1; 8].iter().chain(unled)).map(range).collect();
+        let planned: Vec<_> = (1..).zip([1; 8].iter().chain(leaderless)).map(range).collect();
         let mut set = |key: &[u8], value: &[u8]| records.set(key, Some(value), 1).unwrap();
         let mut report = NodeReport { room_bytes: 1 << 40, ..<_>::default() };
         for range in planned.iter().take(8) {
@@ -302,12 +302,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_driver_counts_no_silence_from_before_its_time() {
-        let mut term = Term::default();
+    fn a_new_planner_counts_no_silence_from_before_its_time() {
+        let mut tenure = Tenure::default();
         let mut silence = |second, silent_for| {
-            term.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
-            term.drives_for(Duration::from_secs(second));
-            term.heard.silences[&NodeId(4)].as_secs()
+            tenure.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
+            tenure.plans_for(Duration::from_secs(second));
+            tenure.heard.silences[&NodeId(4)].as_secs()
         };
         assert_eq!([silence(1_000, 400), silence(1_100, 500), silence(1_200, 7)], [1, 101, 7]);
     }
@@ -320,16 +320,16 @@ mod tests {
         let plan = plan(&records, &heard, &mut Sizes::default()).unwrap();
         assert!(is_settled(&records, &heard, &plan));
         let settled = Some((Arc::new(records.clone()), heard.clone()));
-        let mut term = Term { heard, settled, ..Term::default() };
-        term.heard.now += Duration::from_secs(1);
-        assert!(term.is_settled(&records), "only time has passed");
-        term.heard.silences.insert(NodeId(1), Duration::from_secs(1));
-        assert!(!term.is_settled(&records));
-        term.heard.silences.clear();
+        let mut tenure = Tenure { heard, settled, ..Tenure::default() };
+        tenure.heard.now += Duration::from_secs(1);
+        assert!(tenure.is_settled(&records), "only time has passed");
+        tenure.heard.silences.insert(NodeId(1), Duration::from_secs(1));
+        assert!(!tenure.is_settled(&records));
+        tenure.heard.silences.clear();
         records.revision += 1;
-        assert!(!term.is_settled(&records));
+        assert!(!tenure.is_settled(&records));
         let waiting = [(RangeId(1), Reason::Queued)].into();
-        assert!(!is_settled(&records, &term.heard, &Plan { waiting, ..Plan::default() }));
+        assert!(!is_settled(&records, &tenure.heard, &Plan { waiting, ..Plan::default() }));
     }
 
     #[test]
@@ -340,9 +340,9 @@ mod tests {
             let value = ReplicaRecord { range_id: 7, node_id, state, ..ReplicaRecord::default() };
             records.replicas.insert(ReplicaId(id), Versioned { value, revision: 1 });
         }
-        let picture = picture(&records, &NodeReports::default()).unwrap();
-        assert_eq!(orphans(&records, &picture), [Decision::Forget(ReplicaId(1_001))]);
+        let view = cluster_view(&records, &NodeReports::default()).unwrap();
+        assert_eq!(orphans(&records, &view), [Decision::Forget(ReplicaId(1_001))]);
         records.ranges.insert(RangeId(7), Versioned { value: Default::default(), revision: 1 });
-        assert_eq!(orphans(&records, &picture), [], "the drop waits for the range to close");
+        assert_eq!(orphans(&records, &view), [], "the drop waits for the range to close");
     }
 }

@@ -11,7 +11,7 @@ use holdfast_runtime::Stop;
 use holdfast_wire::system::v1::NodeRecord;
 
 use super::layout::{Records, is_removed};
-use super::{System, recorded};
+use super::{System, convert};
 
 /// Shortest pause between two looks at the memberships of the ranges that are led here.
 const ROUND: Duration = Duration::from_secs(1);
@@ -69,8 +69,8 @@ impl System {
     /// Returns the ranges led here with two sets of voters, each with the entry that began it.
     fn joint_memberships(&self) -> BTreeMap<RangeId, LogIndex> {
         let hosted = self.registry.hosted();
-        let led = hosted.iter().filter(|(_, hosted)| hosted.leads());
-        let joint = led.filter_map(|(range, hosted)| {
+        let leading = hosted.iter().filter(|(_, hosted)| hosted.leads());
+        let joint = leading.filter_map(|(range, hosted)| {
             let membership = hosted.replica.membership();
             let position = membership.position.filter(|_| membership.is_joint())?;
             Some((*range, position.index))
@@ -146,7 +146,7 @@ fn wanted(records: &Records) -> BTreeMap<u64, usize> {
 fn takers(records: &Records) -> usize {
     let has_weight = |record: &NodeRecord| record.node.as_ref().is_some_and(|n| n.weight_milli > 0);
     let takes = |record: &&NodeRecord| {
-        recorded::node_state(record) == NodeState::Active && has_weight(record)
+        convert::node_state(record) == NodeState::Active && has_weight(record)
     };
     records.nodes.values().map(|record| &record.value).filter(takes).count()
 }

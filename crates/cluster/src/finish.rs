@@ -30,9 +30,9 @@ use prost::Message;
 use super::founding::descriptors;
 use super::keyspaces::decode;
 use super::layout::{self, Records, Versioned};
-use super::refound::is_led;
+use super::refound::has_published_leader;
 use super::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
-use super::{State, System, plan};
+use super::{Phase, System, plan};
 
 /// The shortest pause between two passes.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -42,11 +42,11 @@ const STEPS_MAX: usize = 64;
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The next step of an unfinished keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
+enum KeyspaceStep {
     /// Create its ranges and replicas.
     Create,
-    /// See to it that all of its ranges are founded.
-    Found,
+    /// See to it that all of its ranges are bootstrapped.
+    Bootstrap,
     /// Open it for use: all of its ranges have a leader.
     Open,
     /// Close its ranges and free its name.
@@ -54,20 +54,20 @@ enum Step {
 }
 
 /// Returns the steps that a keyspace needs.
-fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<Step> {
+fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
     if record.dropping {
-        return vec![Step::Drop];
+        return vec![KeyspaceStep::Drop];
     }
-    let is_founded = record.planned.iter().all(|range| is_led(records, range));
+    let is_bootstrapped = record.planned.iter().all(|range| has_published_leader(records, range));
     let mut steps = Vec::new();
-    if record.creating && is_founded {
-        steps.push(Step::Open);
+    if record.creating && is_bootstrapped {
+        steps.push(KeyspaceStep::Open);
     }
     if !record.unconfirmed_replicas.is_empty() {
-        steps.push(Step::Create);
+        steps.push(KeyspaceStep::Create);
     }
-    if record.creating && !is_founded {
-        steps.push(Step::Found);
+    if record.creating && !is_bootstrapped {
+        steps.push(KeyspaceStep::Bootstrap);
     }
     steps
 }
@@ -75,7 +75,7 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<Step> {
 /// Returns the steps to begin, in order: first those that a caller waits for, then the late
 /// replicas of keyspaces already in use. The keyspaces start after `last`, so that each gets its
 /// turn however many hang.
-fn due(records: &Records, last: &str) -> Vec<(String, u64, Step)> {
+fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     let behind = (Bound::Excluded(last), Bound::Unbounded);
     let before = (Bound::Unbounded, Bound::Included(last));
     let around = records.keyspaces.range::<str, _>(behind);
@@ -85,7 +85,7 @@ fn due(records: &Records, last: &str) -> Vec<(String, u64, Step)> {
         let id = record.keyspace.as_ref().map_or(0, |keyspace| keyspace.id);
         for step in steps(records, record) {
             // A keyspace in use can wait for its last replicas.
-            due.push((step == Step::Create && !record.creating, (name.clone(), id, step)));
+            due.push((step == KeyspaceStep::Create && !record.creating, (name.clone(), id, step)));
         }
     }
     due.sort_by_key(|(can_wait, _)| *can_wait);
@@ -97,7 +97,7 @@ impl System {
     pub(super) async fn look_after_keyspaces(self: Arc<Self>, stop: Stop) {
         let mut changes = self.map.watch();
         let mut rounds = self.rounds.follow();
-        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, Step)>> = FuturesUnordered::new();
+        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut last = String::new();
         while !stop.is_wanted() {
@@ -118,7 +118,7 @@ impl System {
                 }
             }
             let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if !leads || self.state() != State::Serving {
+            if !leads || self.state() != Phase::Serving {
                 under_way.clear();
                 busy.clear();
                 self.unfounded.clear();
@@ -131,7 +131,7 @@ impl System {
                 if of_kind >= STEPS_MAX || !busy.insert((id, step)) {
                     continue;
                 }
-                if step == Step::Create {
+                if step == KeyspaceStep::Create {
                     last.clone_from(&name);
                 }
                 let taken = self.take_step(records.clone(), name, step);
@@ -147,19 +147,19 @@ impl System {
         }
     }
 
-    async fn take_step(&self, records: Arc<Records>, name: String, step: Step) {
+    async fn take_step(&self, records: Arc<Records>, name: String, step: KeyspaceStep) {
         let Some(record) = records.keyspaces.get(&name) else { return };
-        if matches!(step, Step::Open | Step::Drop) {
+        if matches!(step, KeyspaceStep::Open | KeyspaceStep::Drop) {
             self.unfounded.forget(record.value.keyspace.as_ref().map_or(0, |k| k.id));
         }
         let taken = match step {
-            Step::Create => self.finish_creation(&records, record).await,
-            Step::Found => {
-                self.found_elsewhere(&records, &record.value).await;
+            KeyspaceStep::Create => self.finish_creation(&records, record).await,
+            KeyspaceStep::Bootstrap => {
+                self.bootstrap_elsewhere(&records, &record.value).await;
                 Ok(())
             }
-            Step::Open => self.update(record, |next| next.creating = false).await,
-            Step::Drop => self.finish_drop(&records, record).await,
+            KeyspaceStep::Open => self.update(record, |next| next.creating = false).await,
+            KeyspaceStep::Drop => self.finish_drop(&records, record).await,
         };
         if let Err(error) = taken {
             tracing::debug!(keyspace = name, ?step, %error, "keyspace is not finished now");
@@ -219,8 +219,8 @@ impl System {
                 compares.push(at_revision(key.clone(), 0));
                 let replicas = layout::replica_records(range).into_iter();
                 steps.extend(replicas.map(|(key, value)| put_step(key, value.to_vec())));
-                let unled = v1::Range { leader_node_id: 0, ..range.clone() };
-                let record = RangeRecord { range: Some(unled) };
+                let leaderless = v1::Range { leader_node_id: 0, ..range.clone() };
+                let record = RangeRecord { range: Some(leaderless) };
                 steps.push(put_step(key, record.encode_to_vec()));
             }
             if !store.transact(compares, steps, Deadline::after(ACCESS_TIMEOUT)).await? {
@@ -243,9 +243,9 @@ impl System {
             let mut wanted = descriptors(&cluster, &keyspaces, &record.planned, node);
             wanted.retain(|d| missing.contains(&d.replica_id));
             for replica in &mut wanted {
-                // Another replica has founded the range meanwhile, and a second founder would
+                // Another replica has bootstrapped the range meanwhile, and a second founder would
                 // depose its leader.
-                replica.founder &= !replica.range.as_ref().is_some_and(|r| is_led(records, r));
+                replica.founder &= !replica.range.as_ref().is_some_and(|r| has_published_leader(records, r));
             }
             async move {
                 if wanted.is_empty() {
@@ -381,9 +381,9 @@ mod tests {
     use holdfast_placement::{self as placement, Decision, Reason};
 
     use super::*;
-    use crate::draft::tests::{apply, planned_move};
-    use crate::draft::{Draft, draft};
-    use crate::{led, recorded};
+    use crate::transaction::tests::{apply, planned_move};
+    use crate::transaction::{Transaction, transaction_for};
+    use crate::{led, convert};
 
     fn records(led: &[u64]) -> Records {
         let mut records = Records::default();
@@ -404,14 +404,14 @@ mod tests {
             unconfirmed_replicas: vec![1_000],
             ..Default::default()
         };
-        assert_eq!(steps(&records(&[7]), &record), [Step::Create, Step::Found]);
-        assert_eq!(steps(&records(&[7, 8]), &record), [Step::Open, Step::Create]);
+        assert_eq!(steps(&records(&[7]), &record), [KeyspaceStep::Create, KeyspaceStep::Bootstrap]);
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Open, KeyspaceStep::Create]);
         record.creating = false;
-        assert_eq!(steps(&records(&[7, 8]), &record), [Step::Create]);
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Create]);
         record.unconfirmed_replicas.clear();
         assert_eq!(steps(&records(&[7, 8]), &record), []);
         record.dropping = true;
-        assert_eq!(steps(&records(&[7, 8]), &record), [Step::Drop]);
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Drop]);
     }
 
     #[test]
@@ -422,21 +422,21 @@ mod tests {
         records.keyspaces.insert("a".into(), Versioned { value, revision: 2 });
         let founder =
             placement::ReplicaRecord { range, node: NodeId(1), planned_on: None, removed_at: None };
-        let value = recorded::replica_record(&founder);
+        let value = convert::replica_record(&founder);
         records.replicas.insert(late, Versioned { value, revision: 2 });
         let is_asked_for = |records: &Records| !due(records, "").is_empty();
 
-        let wanted = draft(&records, &planned_move(range.0, 1_003, late.0));
+        let wanted = transaction_for(&records, &planned_move(range.0, 1_003, late.0));
         apply(&mut records, &wanted);
         assert!(is_asked_for(&records), "it still votes");
         let mut withdrawn = records.clone();
         let withdrawal = Decision::Withdraw { range, reason: Reason::NotNeeded };
-        apply(&mut withdrawn, &draft(&records, &withdrawal));
+        apply(&mut withdrawn, &transaction_for(&records, &withdrawal));
         assert!(withdrawn.moves.is_empty() && is_asked_for(&withdrawn), "it votes for good");
 
         let (compares, steps) = led::evidence(&records, late, LogIndex(9)).unwrap();
         assert!(compares.contains(&at_revision(layout::keyspace_key("a"), 2)));
-        let condemned = Draft { steps, ..Draft::new(&records) };
+        let condemned = Transaction { steps, ..Transaction::new(&records) };
         apply(&mut records, &condemned);
         assert!(!is_asked_for(&records));
     }
@@ -453,7 +453,7 @@ mod tests {
         for removed_at in [None, Some(LogIndex(9))] {
             let node = NodeId(1);
             let record = placement::ReplicaRecord { range, node, planned_on: None, removed_at };
-            let value = recorded::replica_record(&record);
+            let value = convert::replica_record(&record);
             records.replicas.insert(late, Versioned { value, revision: 2 });
             assert_eq!(check_not_removed(&records, &wanted).is_ok(), removed_at.is_none());
         }
@@ -480,7 +480,7 @@ mod tests {
         }
         let order = |last| {
             let due = due(&records, last).into_iter();
-            let created = due.filter(|(.., step)| *step == Step::Create);
+            let created = due.filter(|(.., step)| *step == KeyspaceStep::Create);
             created.map(|(name, ..)| name).collect::<String>()
         };
         assert_eq!(order(""), "cdab");

@@ -82,8 +82,8 @@ impl System {
         Ok(())
     }
 
-    /// Replaces this node's copy with `records`, unless the copy is newer. The map of the founding
-    /// stays until range 0 says that the cluster is founded.
+    /// Replaces this node's copy with `records`, unless the copy is newer. The map of the bootstrap
+    /// stays until range 0 says that the cluster is bootstrapped.
     pub(super) fn publish(&self, records: &Records) {
         let _one_at_a_time = self.publishing.lock();
         let known = self.records.load();

@@ -1,8 +1,8 @@
-//! Founding of a cluster: one explicit, repeatable act that a wiped node cannot perform again.
+//! Bootstrap of a cluster: one explicit, repeatable act that a wiped node cannot perform again.
 //!
 //! The founder probes every named node, stores its plan (`FOUNDING` on its disk), sends it to the
 //! others, joins the cluster itself, and finally writes range 0. After a crash at any point, the
-//! next start or a repeated call finishes the founding: every step is idempotent or refuses.
+//! next start or a repeated call finishes the bootstrap: every step is idempotent or refuses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,11 +29,11 @@ use crate::versions::{AnnouncedVersions, OLDEST};
 use bytes::Bytes;
 use holdfast_kv::command::Condition;
 
-/// Maximum number of nodes a cluster can be founded with.
-const FOUNDING_NODES_MAX: usize = 64;
-/// Time to carry out a plan. A founding that takes longer is finished by the next start or a
+/// Maximum number of nodes a cluster can be bootstrapped with.
+const BOOTSTRAP_NODES_MAX: usize = 64;
+/// Time to carry out a plan. A bootstrap that takes longer is finished by the next start or a
 /// repeated call.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Wait between attempts to write range 0.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -42,10 +42,11 @@ fn refused(text: impl Into<String>) -> ApiError {
 }
 
 impl System {
-    /// Founds a cluster of the nodes at the given addresses (none: this node alone), or finishes or
-    /// confirms a founding that began with the same addresses.
+    /// Bootstraps a cluster of the nodes at the given addresses (none: this node alone), or
+    /// finishes or confirms a bootstrap that began with the same addresses.
     ///
-    /// In a box, so that it is not compiled again for a node that founds a cluster at its start.
+    /// In a box, so that it is not compiled again for a node that bootstraps a cluster at its
+    /// start.
     pub(super) fn found<'a>(
         self: &'a Arc<Self>,
         request: v1::InitRequest,
@@ -59,7 +60,7 @@ impl System {
         request: v1::InitRequest,
         deadline: Deadline,
     ) -> Result<v1::InitResponse, ApiError> {
-        // One founding at a time: two could decide on different plans.
+        // One bootstrap at a time: two could decide on different plans.
         let Ok(guard) = self.founding.clone().try_lock_owned() else {
             return Err(refused("this node is being founded or taken into a cluster"));
         };
@@ -87,7 +88,7 @@ impl System {
         let system = self.clone();
         let work = holdfast_runtime::spawn(async move {
             let _guard = guard;
-            system.carry_out(&plan, Deadline::after(FOUNDING_TIMEOUT)).await
+            system.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
         });
         let unfinished = |reason: &str| ApiError::OutcomeUnknown {
             reason: format!("{reason}; founding goes on, repeat the call to see its end"),
@@ -98,11 +99,11 @@ impl System {
         Ok(answer)
     }
 
-    /// Founds a cluster of this node alone.
+    /// Bootstraps a cluster of this node alone.
     ///
     /// # Errors
     /// As `Cluster.Init`.
-    pub async fn found_alone(self: &Arc<Self>, deadline: Deadline) -> Result<(), ApiError> {
+    pub async fn init_alone(self: &Arc<Self>, deadline: Deadline) -> Result<(), ApiError> {
         self.found(v1::InitRequest::default(), deadline).await.map(drop)
     }
 
@@ -112,9 +113,9 @@ impl System {
         if addresses.is_empty() {
             addresses.push(own.clone());
         }
-        if addresses.len() > FOUNDING_NODES_MAX {
+        if addresses.len() > BOOTSTRAP_NODES_MAX {
             let given = addresses.len();
-            return Err(ApiError::too_large("founding nodes", FOUNDING_NODES_MAX, given));
+            return Err(ApiError::too_large("founding nodes", BOOTSTRAP_NODES_MAX, given));
         }
         let mut sorted = addresses.clone();
         sorted.sort_unstable();
@@ -126,7 +127,7 @@ impl System {
     }
 
     /// Returns the answer of a node that already belongs to a cluster; `None` if it belongs to none
-    /// or still has to finish the founding.
+    /// or still has to finish the bootstrap.
     fn already(
         &self,
         addresses: &[String],
@@ -223,7 +224,7 @@ impl System {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        if !self.is_founded(plan, deadline).await? || defect!(FOUNDING_RESUMED_LATE) {
+        if !self.is_bootstrapped(plan, deadline).await? || defect!(FOUNDING_RESUMED_LATE) {
             self.take_steps(plan, deadline).await?;
         }
         let files = self.files.clone();
@@ -233,8 +234,8 @@ impl System {
     }
 
     /// Whether range 0 was written. Its ranges may have moved since then: to carry out the plan
-    /// once more would create replicas that were removed, and found their ranges a second time.
-    async fn is_founded(&self, plan: &FoundingPlan, deadline: Deadline) -> Result<bool, ApiError> {
+    /// once more would create replicas that were removed, and bootstrap their ranges a second time.
+    async fn is_bootstrapped(&self, plan: &FoundingPlan, deadline: Deadline) -> Result<bool, ApiError> {
         let cluster = self.files.membership().map(|(cluster, _)| cluster.to_bytes());
         if cluster.is_none_or(|cluster| plan.cluster_id != cluster.as_slice()) {
             // The founder joins before it writes range 0.
@@ -310,7 +311,7 @@ impl System {
     }
 
     /// Serves [`FoundRequest`] of another node.
-    pub(super) async fn on_found(&self, request: FoundRequest) -> FoundResponse {
+    pub(super) async fn on_bootstrap_request(&self, request: FoundRequest) -> FoundResponse {
         let result = self.take_part(request).await;
         if let Err(problem) = &result {
             tracing::warn!(problem, "refused to take part in founding a cluster");
@@ -394,14 +395,14 @@ impl System {
         store.write(vec![put(cluster_key, cluster, absent())], deadline).await
     }
 
-    /// Reads the plan of a founding that was begun here and is not finished.
+    /// Reads the plan of a bootstrap that was begun here and is not finished.
     pub(super) async fn load_plan(&self) -> Result<Option<FoundingPlan>, ApiError> {
         let files = self.files.clone();
         self.blocking(move || files.founding()).await
     }
 
-    /// Finishes a founding that was interrupted after this node had joined the cluster.
-    pub(super) async fn resume_founding(self: &Arc<Self>) {
+    /// Finishes a bootstrap that was interrupted after this node had joined the cluster.
+    pub(super) async fn resume(self: &Arc<Self>) {
         if self.files.membership().is_none() {
             return;
         }
@@ -415,7 +416,7 @@ impl System {
         };
         let _guard = self.founding.clone().lock_owned().await;
         tracing::info!("resuming the interrupted founding of the cluster");
-        if let Err(error) = self.carry_out(&plan, Deadline::after(FOUNDING_TIMEOUT)).await {
+        if let Err(error) = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await {
             tracing::error!(%error, "cannot finish founding; repeat `holdfast cluster init`");
         }
     }
@@ -429,7 +430,7 @@ impl System {
     }
 }
 
-/// Returns the peer addresses of the nodes with which the cluster was founded.
+/// Returns the peer addresses of the nodes with which the cluster was bootstrapped.
 fn founders(records: &Records) -> Vec<String> {
     let founders = records.nodes.values().filter(|record| record.value.joined_at_ms == 0);
     let described = founders.filter_map(|record| record.value.node.as_ref());
@@ -476,7 +477,7 @@ fn cluster_record(plan: &FoundingPlan) -> Cluster {
     }
 }
 
-/// Returns the founding request for `node`.
+/// Returns the bootstrap request for `node`.
 fn request_for(plan: &FoundingPlan, node: u64) -> FoundRequest {
     let map = v1::MapResponse {
         cluster_id: plan.cluster_id.clone(),

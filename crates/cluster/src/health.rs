@@ -8,7 +8,7 @@ use holdfast_model::RangeId;
 use holdfast_replica::Hosted;
 
 use super::members::votes;
-use super::{State, System};
+use super::{Phase, System};
 
 /// Longest wait after a start for all replicas to be open and have a leader; then the node counts
 /// as settled.
@@ -31,7 +31,7 @@ impl System {
     /// the most important first.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
         let state = match self.state() {
-            State::Serving => Ok(()),
+            Phase::Serving => Ok(()),
             state => Err(format!("the node is {}", state.name())),
         };
         let map = match self.map.peek().revision.0 {

@@ -83,7 +83,7 @@ impl System {
     }
 }
 
-/// Returns the reason why a node on which a founding was begun does not join `cluster`.
+/// Returns the reason why a node on which a bootstrap was begun does not join `cluster`.
 fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
     let reason = if plan.cluster_id == cluster.to_bytes().as_slice() {
         "founding this cluster was begun here and is not finished: repeat `holdfast cluster init`"

@@ -12,17 +12,17 @@ use futures_util::future::join_all;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::History;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
-use holdfast_placement::{Picture, homes};
+use holdfast_placement::{ClusterView, homes};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::draft::Draft;
+use super::transaction::Transaction;
 use super::dropping::still_dropping;
 use super::layout::{self, CLUSTER, Records, Versioned};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
-use super::picture::{NodeReports, picture};
+use super::cluster_view::{NodeReports, cluster_view};
 use super::plan::{self, NextIds};
 use super::store::{SystemStore, at_revision, put_step};
 use super::{System, leaders};
@@ -76,7 +76,7 @@ impl System {
         let store = self.store()?;
         let mut heard = NodeReports::default();
         if self.records.load().allows_moves() {
-            self.hear(&self.records.load_full(), &mut heard).await;
+            self.gather(&self.records.load_full(), &mut heard).await;
         }
         for attempt in 0..ATTEMPTS_MAX {
             let key = layout::keyspace_key(&request.name);
@@ -90,10 +90,10 @@ impl System {
                 });
             }
             let records = self.current_records(attempt > 0, deadline).await?;
-            let mut draft = Draft::new(&records);
-            let record = self.plan_keyspace(request, &records, &heard, &mut draft.cluster)?;
-            draft.put(key, 0, &record);
-            if self.write_draft(&records, draft, deadline).await? {
+            let mut transaction = Transaction::new(&records);
+            let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
+            transaction.put(key, 0, &record);
+            if self.commit(&records, transaction, deadline).await? {
                 return Ok(record.keyspace.unwrap_or_default());
             }
         }
@@ -157,8 +157,8 @@ impl System {
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();
-        let planned = match picture(records, heard).filter(|_| allows_moves) {
-            Some(picture) => self.place(&keyspace, factor, &picture, &mut next)?,
+        let planned = match cluster_view(records, heard).filter(|_| allows_moves) {
+            Some(view) => self.place(&keyspace, factor, &view, &mut next)?,
             None => self.place_for_good(&keyspace, &mut next)?,
         };
         cluster.next_keyspace_id += 1;
@@ -179,12 +179,12 @@ impl System {
         &self,
         keyspace: &v1::Keyspace,
         factor: u32,
-        picture: &Picture,
+        view: &ClusterView,
         next: &mut NextIds,
     ) -> Result<Vec<v1::Range>, ApiError> {
         let ids = plan::next_ranges(keyspace, *next);
         let wanted: Vec<_> = ids.iter().map(|id| (*id, factor.max(1) as usize)).collect();
-        let homes = homes(picture, &wanted);
+        let homes = homes(view, &wanted);
         if homes.len() < ids.len() {
             let text = "no node takes replicas: each has node.weight 0, is leaving, does not \
                         answer or has no room";
@@ -327,7 +327,7 @@ async fn read_keyspace(
     Ok(Versioned { value, revision: entry.revision.0 })
 }
 
-/// Reads the cluster's own record. A founding writes it last, so this waits until it exists.
+/// Reads the cluster's own record. A bootstrap writes it last, so this waits until it exists.
 pub(super) async fn read_cluster(
     store: &SystemStore,
     deadline: Deadline,

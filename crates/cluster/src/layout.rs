@@ -34,12 +34,12 @@ use holdfast_wire::system::v1::{
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::recorded;
+use super::convert;
 use super::user_records::{ROLES, USERS, UserRecords};
 
 /// Prefix of every key of the layout.
 pub(super) const PREFIX: &[u8] = b"sys/";
-/// The record that says that the cluster is founded.
+/// The record that says that the cluster is bootstrapped.
 pub(super) const CLUSTER: &[u8] = b"sys/cluster";
 /// The record that says which version the cluster is at.
 pub(super) const VERSION: &[u8] = b"sys/version";
@@ -251,7 +251,7 @@ impl Records {
         let mut map = ClusterMap::new(cluster, Revision(self.revision));
         map.has_users = self.auth.as_ref().is_some_and(|auth| auth.value.enabled);
         for record in self.nodes.values().map(|record| &record.value) {
-            if recorded::node_state(record) == NodeState::Removed {
+            if convert::node_state(record) == NodeState::Removed {
                 continue;
             }
             let node = NodeDescriptor::try_from(record.node.clone().unwrap_or_default())
@@ -329,7 +329,7 @@ pub(super) fn replica_records(range: &v1::Range) -> Vec<(Bytes, Bytes)> {
             planned_on: None,
             removed_at: None,
         };
-        let record = recorded::replica_record(&founder);
+        let record = convert::replica_record(&founder);
         (replica_key(ReplicaId(replica.id)), record.encode_to_vec().into())
     };
     range.replicas.iter().map(record).collect()

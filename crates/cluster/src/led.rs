@@ -1,4 +1,4 @@
-//! A range that is led here, as the mover sees it: its Raft group, the nodes that are to host
+//! A range that is led here, as the executor sees it: its Raft group, the nodes that are to host
 //! replicas, its records in range 0.
 //!
 //! A write to range 0 compares everything that it was decided on. A leader's memory of its range
@@ -14,7 +14,7 @@ use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::LogPosition;
 use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Membership, Peer, Reason, Records, ReplicaRecord, Step, room_needed};
+use holdfast_placement::{Membership, Peer, Reason, RangeRecords, ReplicaRecord, MoveStep, room_needed};
 use holdfast_replica::{Hosted, Role};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::{CreateReplicaRequest, NodeReport};
@@ -22,12 +22,12 @@ use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::mover::{Change, LedRange, View};
-use super::picture::ROOM_UNKNOWN;
-use super::rounds::{CALM, LOOK, Progress, progress};
+use super::mover::{Change, MovingRange, LeaderView};
+use super::cluster_view::ROOM_UNKNOWN;
+use super::rounds::{CALM, LOOK, ReplicaProgress, progress};
 use super::steward::is_older;
 use super::store::{ACCESS_TIMEOUT, at_revision, put_step};
-use super::{System, finish, layout, recorded};
+use super::{System, finish, layout, convert};
 
 /// Time a node has to create a replica, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -43,11 +43,11 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = CALM.saturating_sub(LOOK);
 
 /// A transaction on range 0: the comparisons that must hold, and its writes.
-type Transaction = (Vec<Compare>, Vec<TxnStep>);
+type Writes = (Vec<Compare>, Vec<TxnStep>);
 
 /// The memory of a leader about its range. Nothing depends on it after a change of leaders.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct MoveMemory {
     /// The reason why the range waits.
     reason: Mutex<Option<Reason>>,
     /// The problem of the last step, if it failed, and the time at which operators are told.
@@ -63,24 +63,24 @@ pub(super) struct Memory {
 #[derive(Debug)]
 struct Pause {
     /// The records and the progress of the range when its last turn began.
-    copy: Records,
-    progress: Progress,
+    copy: RangeRecords,
+    progress: ReplicaProgress,
     /// The end if the range has made progress since.
     least: Deadline,
     /// The end if it has not.
     most: Deadline,
 }
 
-impl Memory {
+impl MoveMemory {
     /// Begins the pause of a range that had nothing to do with these records and this progress.
-    fn pause(&self, copy: Records, progress: Progress) {
+    fn pause(&self, copy: RangeRecords, progress: ReplicaProgress) {
         let least = Deadline::after(PAUSE_MIN);
         let most = Deadline::after(PAUSE_MAX);
         *self.pause.lock() = Some(Pause { copy, progress, least, most });
     }
 
     /// Whether a range with these records and this progress needs no turn now.
-    pub(super) fn rests(&self, copy: &Records, progress: Progress) -> bool {
+    pub(super) fn rests(&self, copy: &RangeRecords, progress: ReplicaProgress) -> bool {
         self.pause.lock().as_ref().is_some_and(|pause| {
             let end = if pause.progress == progress { pause.most } else { pause.least };
             pause.copy == *copy && !end.has_passed()
@@ -108,7 +108,7 @@ impl Memory {
     }
 
     /// Forgets the replicas that `copy` does not add; returns the others that exist.
-    fn created(&self, copy: &Records) -> BTreeSet<ReplicaId> {
+    fn created(&self, copy: &RangeRecords) -> BTreeSet<ReplicaId> {
         let mut created = self.created.lock();
         created.retain(|id| {
             copy.planned_move.iter().any(|planned_move| planned_move.add.contains_key(id))
@@ -134,29 +134,29 @@ impl Commits {
 }
 
 /// A range that is led here, for one step.
-pub(super) struct Led<'a> {
+pub(super) struct LocalRange<'a> {
     system: &'a System,
     hosted: Arc<Hosted>,
     /// This node's copy of range 0 ...
     known: Arc<layout::Records>,
     /// ... and what it says of the range.
-    copy: Records,
+    copy: RangeRecords,
     /// The range's progress before the step.
-    progress: Progress,
-    memory: Arc<Memory>,
+    progress: ReplicaProgress,
+    memory: Arc<MoveMemory>,
     /// The answers of the nodes that get a replica next; `None` for a silent one.
     reports: BTreeMap<NodeId, Option<NodeReport>>,
     /// Range 0 as it was read for this step.
     present: OnceLock<layout::Records>,
 }
 
-impl<'a> Led<'a> {
+impl<'a> LocalRange<'a> {
     pub(super) fn new(
         system: &'a System,
         hosted: Arc<Hosted>,
         known: Arc<layout::Records>,
-        copy: Records,
-        memory: Arc<Memory>,
+        copy: RangeRecords,
+        memory: Arc<MoveMemory>,
     ) -> Self {
         let (reports, present) = (BTreeMap::new(), OnceLock::new());
         let progress = progress(&hosted);
@@ -169,15 +169,15 @@ impl<'a> Led<'a> {
     }
 
     /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
-    pub(super) fn remember(&self, stepped: &Result<Option<Step>, ApiError>) {
+    pub(super) fn remember(&self, stepped: &Result<Option<MoveStep>, ApiError>) {
         match stepped {
-            Ok(None | Some(Step::Rest)) => self.memory.pause(self.copy.clone(), self.progress),
+            Ok(None | Some(MoveStep::Rest)) => self.memory.pause(self.copy.clone(), self.progress),
             _ => *self.memory.pause.lock() = None,
         }
         *self.memory.reason.lock() = match stepped {
             // The first members of a range are not committed at once, and no move waits for that.
-            Ok(Some(Step::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => None,
-            Ok(Some(Step::Wait(reason))) => Some(*reason),
+            Ok(Some(MoveStep::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => None,
+            Ok(Some(MoveStep::Wait(reason))) => Some(*reason),
             _ => None,
         };
         if let Some(problem) = self.memory.note(stepped.as_ref().err().map(ToString::to_string)) {
@@ -224,7 +224,7 @@ impl<'a> Led<'a> {
     }
 
     /// Runs a transaction on range 0.
-    async fn transact(&self, transaction: Option<Transaction>) -> Result<(), ApiError> {
+    async fn transact(&self, transaction: Option<Writes>) -> Result<(), ApiError> {
         let changed = || ApiError::FailedPrecondition("the range's records have changed".into());
         let (compares, steps) = transaction.ok_or_else(changed)?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
@@ -255,8 +255,8 @@ impl<'a> Led<'a> {
     }
 }
 
-impl LedRange for Led<'_> {
-    fn view(&self) -> Option<View> {
+impl MovingRange for LocalRange<'_> {
+    fn view(&self) -> Option<LeaderView> {
         let status = self.hosted.replica.status();
         let position = status.membership.position.filter(|_| status.role == Role::Leader)?;
         let arriving = self.copy.planned_move.iter().flat_map(|planned_move| &planned_move.add);
@@ -270,7 +270,7 @@ impl LedRange for Led<'_> {
         let peers = others.map(peer).collect();
         let committed = status.committed.map_or(LogIndex(0), |position| position.index);
         let now = self.system.clock.monotonic();
-        Some(View {
+        Some(LeaderView {
             replica: self.hosted.group.replica,
             position,
             is_committed: status.membership.committed,
@@ -286,7 +286,7 @@ impl LedRange for Led<'_> {
         })
     }
 
-    fn read(&self) -> BoxFuture<'_, Result<Records, ApiError>> {
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
         Box::pin(async move {
             let store = self.system.store()?;
             let deadline = Deadline::after(ACCESS_TIMEOUT);
@@ -404,9 +404,9 @@ pub(super) fn evidence(
     read: &layout::Records,
     replica: ReplicaId,
     removed_at: LogIndex,
-) -> Option<Transaction> {
+) -> Option<Writes> {
     let record = read.replicas.get(&replica)?;
-    let known = recorded::replica(&record.value);
+    let known = convert::replica(&record.value);
     let planned_move = read.moves.get(&known.range).map_or(0, |planned_move| planned_move.revision);
     let key = layout::replica_key(replica);
     let mut compares = vec![
@@ -414,7 +414,7 @@ pub(super) fn evidence(
         at_revision(layout::move_key(known.range), planned_move),
     ];
     let removed = ReplicaRecord { removed_at: Some(removed_at), ..known };
-    let mut steps = vec![put_step(key, recorded::replica_record(&removed).encode_to_vec())];
+    let mut steps = vec![put_step(key, convert::replica_record(&removed).encode_to_vec())];
     let mut keyspaces = read.keyspaces.iter();
     let asks = keyspaces.find(|(_, known)| known.value.unconfirmed_replicas.contains(&replica.0));
     if let Some((name, keyspace)) = asks {
@@ -430,7 +430,7 @@ pub(super) fn evidence(
 
 /// Publishes `range` and deletes its planned move, if both records are still as in `known`. `None`
 /// if one is missing, or if a later leader has published newer members.
-fn end(known: &layout::Records, range: v1::Range) -> Option<Transaction> {
+fn end(known: &layout::Records, range: v1::Range) -> Option<Writes> {
     let id = RangeId(range.id);
     let planned_move = known.moves.get(&id)?;
     let published = known.ranges.get(&id)?;
@@ -476,7 +476,7 @@ mod tests {
             planned_on: Some(LogIndex(12)),
             removed_at: None,
         };
-        let planned = Versioned { value: recorded::replica_record(&planned), revision: 22 };
+        let planned = Versioned { value: convert::replica_record(&planned), revision: 22 };
         records.replicas.insert(NEWCOMER, planned);
         records
     }
@@ -504,7 +504,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_range_with_nothing_to_do_takes_a_turn_once_something_changes_or_after_a_while() {
-        let (memory, copy) = (Memory::default(), Records::default());
+        let (memory, copy) = (MoveMemory::default(), RangeRecords::default());
         let progress = |applied| (LeaderInfo::default(), LogIndex(applied));
         assert!(!memory.rests(&copy, progress(5)), "it has taken none yet");
         memory.pause(copy.clone(), progress(5));
@@ -519,7 +519,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_problem_is_told_once_steps_have_failed_for_a_while() {
-        let (memory, problem) = (Memory::default(), || Some("the disk is full".to_owned()));
+        let (memory, problem) = (MoveMemory::default(), || Some("the disk is full".to_owned()));
         assert_eq!([memory.note(problem()), memory.note(problem())], [problem(), None]);
         holdfast_runtime::sleep(TOLD_AFTER / 2).await;
         memory.note(Some("the disk hangs".into()));

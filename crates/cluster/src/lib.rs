@@ -1,11 +1,11 @@
-//! Range 0 and the loops that carry out what it says: founding, keyspaces, leaders, replicas that
+//! Range 0 and the loops that carry out what it says: bootstrap, keyspaces, leaders, replicas that
 //! move, quotas, upgrades, users.
 //!
 //! Owns: the records under `sys/`, who writes them and when; the node's part in keeping ranges as
 //! range 0 wants them, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
 //! Must never know: how a client's request is served, sockets, disks.
 //! Invariants:
-//! * A cluster is founded by one explicit act; an empty node never does it by itself.
+//! * A cluster is bootstrapped by one explicit act; an empty node never does it by itself.
 //! * A range's own replicated configuration is authoritative; `sys/ranges` is a copy that its
 //!   leader publishes.
 //! * A replica is destroyed only after `sys/replicas` was read linearizably and says `removed`.
@@ -17,7 +17,7 @@ mod check;
 mod deps;
 mod digest;
 mod divergence;
-mod draft;
+mod transaction;
 mod driver;
 mod dropping;
 mod figures;
@@ -38,7 +38,7 @@ mod members;
 mod mover;
 mod moves;
 mod orders;
-mod picture;
+mod cluster_view;
 mod plan;
 mod quota;
 mod reach;
@@ -97,7 +97,7 @@ pub use skew::ClockSkew;
 /// The phases of a node's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum State {
+pub enum Phase {
     /// Opening its data.
     Starting = 0,
     /// Belongs to no cluster.
@@ -108,7 +108,7 @@ pub enum State {
     Stopping = 3,
 }
 
-impl State {
+impl Phase {
     /// Its name in status answers, where the last phase is called draining.
     pub fn name(self) -> &'static str {
         match self {
@@ -198,7 +198,7 @@ pub struct System {
     catching_up: tokio::sync::Mutex<()>,
     /// The last logged reason why a node has not created its replicas of a keyspace.
     uncreated: holdfast_env::lock::Mutex<BTreeMap<(NodeId, String), String>>,
-    unfounded: refound::Unfounded,
+    unfounded: refound::Leaderless,
     checks: check::Checks,
     rounds: rounds::Rounds,
     /// The broken links between nodes. Locked because the transport asks from any reactor.
@@ -229,7 +229,7 @@ impl System {
             lease_max: deps.lease_max,
             seeds: deps.seeds,
             started,
-            state: AtomicU8::new(State::Starting as u8),
+            state: AtomicU8::new(Phase::Starting as u8),
             has_settled: AtomicBool::new(false),
             is_following: AtomicBool::new(false),
             kv: OnceLock::new(),
@@ -240,7 +240,7 @@ impl System {
             publishing: holdfast_env::lock::Mutex::default(),
             catching_up: tokio::sync::Mutex::default(),
             uncreated: holdfast_env::lock::Mutex::default(),
-            unfounded: refound::Unfounded::default(),
+            unfounded: refound::Leaderless::default(),
             checks: check::Checks::new(deps.checks),
             rounds: rounds::Rounds::default(),
             links: holdfast_env::lock::Mutex::default(),
@@ -257,9 +257,9 @@ impl System {
     pub fn start(self: &Arc<Self>, kv: &Arc<dyn Kv>, tasks: &Tasks) {
         assert!(self.kv.set(Arc::downgrade(kv)).is_ok(), "the system part is started once");
         self.connect();
-        self.set_state(State::Serving);
+        self.set_state(Phase::Serving);
         let system = self.clone();
-        tasks.spawn_until_stop(async move { system.resume_founding().await });
+        tasks.spawn_until_stop(async move { system.resume().await });
         tasks.spawn(self.clone().time_rounds(tasks.stop_signal()));
         tasks.spawn(self.clone().follow(tasks.stop_signal()));
         tasks.spawn(self.clone().confirm_users(tasks.stop_signal()));
@@ -295,17 +295,17 @@ impl System {
     }
 
     /// Returns the phase the node is in.
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> Phase {
         match self.state.load(Ordering::Acquire) {
-            0 => State::Starting,
-            3 => State::Stopping,
-            _ if self.files.membership().is_none() => State::Empty,
-            _ => State::Serving,
+            0 => Phase::Starting,
+            3 => Phase::Stopping,
+            _ if self.files.membership().is_none() => Phase::Empty,
+            _ => Phase::Serving,
         }
     }
 
-    /// Sets the phase. [`State::Empty`] need not be set: it follows from the missing membership.
-    pub fn set_state(&self, state: State) {
+    /// Sets the phase. [`Phase::Empty`] need not be set: it follows from the missing membership.
+    pub fn set_state(&self, state: Phase) {
         self.state.store(state as u8, Ordering::Release);
     }
 
@@ -323,7 +323,7 @@ impl System {
 impl SystemHandler for Arc<System> {
     fn found(&self, request: wire::FoundRequest) -> BoxFuture<'static, wire::FoundResponse> {
         let system = self.clone();
-        Box::pin(async move { system.on_found(request).await })
+        Box::pin(async move { system.on_bootstrap_request(request).await })
     }
 
     fn join(&self, request: wire::JoinRequest) -> BoxFuture<'static, wire::JoinResponse> {
@@ -364,7 +364,7 @@ impl SystemHandler for Arc<System> {
     }
 
     fn can_lead_more(&self) -> bool {
-        self.state() != State::Stopping
+        self.state() != Phase::Stopping
             && !self.registry.space().is_disk_silent
             && !self.repels_leaderships()
     }

@@ -14,7 +14,7 @@ use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::ReadMapRequest;
 
-use super::{State, System};
+use super::{Phase, System};
 
 /// Interval between two looks at the own map. One that follows range 0 is never behind for longer.
 const LOOK: Duration = Duration::from_secs(2);
@@ -31,7 +31,7 @@ impl System {
             let revision = self.map.peek().revision;
             let stands_still = last.replace(revision) == Some(revision);
             if stands_still
-                && self.state() == State::Serving
+                && self.state() == Phase::Serving
                 && let Some(Err(problem)) = stop.or(self.take_newer_map()).await
             {
                 tracing::debug!(problem, "no map from another node");

@@ -11,8 +11,8 @@ pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
     others(&hosted.replica.membership(), hosted.group.replica)
 }
 
-/// Whether a replica has a vote and keeps it. One that was created to found its range counts as a
-/// voter before it has heard of the founding; a newcomer waits for its turn and has none.
+/// Whether a replica has a vote and keeps it. One that was created to bootstrap its range counts as
+/// a voter before it has heard of the bootstrap; a newcomer waits for its turn and has none.
 pub(super) fn votes(hosted: &Hosted) -> bool {
     let own = hosted.group.replica;
     let created = hosted.range.replicas.iter().find(|replica| replica.id == own);

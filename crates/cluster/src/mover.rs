@@ -1,7 +1,7 @@
 //! The mover: takes the steps by which a range that is led here gets and loses replicas.
 //!
 //! [`holdfast_placement::step()`] says what comes next. This module carries it out through
-//! [`LedRange`], so that tests can put anything in the place of Raft, network and range 0. The
+//! [`MovingRange`], so that tests can put anything in the place of Raft, network and range 0. The
 //! progress of a move is not stored: a step that fails is simply chosen again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,20 +15,20 @@ use futures_util::{FutureExt, StreamExt};
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Leading, Membership, Peer, Records, Step, step};
+use holdfast_placement::{Leading, Membership, Peer, RangeRecords, MoveStep, step};
 use holdfast_replica::Hosted;
 use holdfast_runtime::Stop;
 
-use super::led::{Led, Memory};
+use super::led::{LocalRange, MoveMemory};
 use super::rounds::{LOOK, progress};
-use super::{State, System, layout};
+use super::{Phase, System, layout};
 
 /// Pause of a range whose last step has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A led range at one moment, with everything that its next step depends on.
 #[derive(Clone, Debug)]
-pub(super) struct View {
+pub(super) struct LeaderView {
     /// The replica that leads.
     pub(super) replica: ReplicaId,
     /// The entry that set the members; every change is planned on it.
@@ -38,7 +38,7 @@ pub(super) struct View {
     /// Whether that entry is committed.
     pub(super) is_committed: bool,
     /// The range's records in this node's copy of range 0.
-    pub(super) copy: Records,
+    pub(super) copy: RangeRecords,
     /// The other replicas, those to add included.
     pub(super) peers: BTreeMap<ReplicaId, Peer>,
     /// The last entry that was committed a second ago.
@@ -47,8 +47,8 @@ pub(super) struct View {
     pub(super) has_slot: bool,
 }
 
-impl View {
-    fn next(&self, present: Option<&Records>) -> Step {
+impl LeaderView {
+    fn next(&self, present: Option<&RangeRecords>) -> MoveStep {
         step(&Leading {
             replica: self.replica,
             membership: &self.membership,
@@ -76,12 +76,12 @@ pub(super) enum Change {
 }
 
 /// A range that is led here. Errors mean that the step is to be chosen again.
-pub(super) trait LedRange: Send + Sync {
+pub(super) trait MovingRange: Send + Sync {
     /// Returns the current state; `None` if the range is not led here any more.
-    fn view(&self) -> Option<View>;
+    fn view(&self) -> Option<LeaderView>;
 
     /// Reads the range's records from range 0, linearizably.
-    fn read(&self) -> BoxFuture<'_, Result<Records, ApiError>>;
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>>;
 
     /// Changes the members, if the last ones are still those that `planned_on` set.
     fn change(
@@ -112,35 +112,35 @@ pub(super) trait LedRange: Send + Sync {
 ///
 /// # Errors
 /// The step was not taken, or its outcome is unknown: call again.
-pub(super) async fn advance(range: &dyn LedRange) -> Result<Option<Step>, ApiError> {
+pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>, ApiError> {
     let Some(view) = range.view() else { return Ok(None) };
     let next = match view.next(None) {
         // Every change compares the position, so the view may be older than the records.
-        Step::Read => {
+        MoveStep::Read => {
             holdfast_runtime::stall_point("mover reads the records").await;
             view.next(Some(&range.read().await?))
         }
         next => next,
     };
-    if !matches!(next, Step::Rest | Step::Wait(_) | Step::Read) {
+    if !matches!(next, MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read) {
         holdfast_runtime::stall_point("mover takes a step").await;
     }
     let change = |change| range.change(change, view.position);
     match next.clone() {
-        Step::Rest | Step::Wait(_) | Step::Read => {}
-        Step::Finish(_) => change(Change::Finish).await?,
-        Step::Fence(voters) | Step::ChangeVoters(voters) => change(Change::Voters(voters)).await?,
-        Step::AddLearners(learners) => change(Change::AddLearners(learners)).await?,
-        Step::RemoveLearner(learner) => change(Change::RemoveLearner(learner)).await?,
-        Step::HandOver(to) => range.hand_over(to).await?,
-        Step::Create(replicas) => range.create(replicas).await?,
-        Step::Condemn(replica) => range.condemn(replica, view.position.index).await?,
-        Step::EndMove => range.end_move().await?,
+        MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => {}
+        MoveStep::Finish(_) => change(Change::Finish).await?,
+        MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => change(Change::Voters(voters)).await?,
+        MoveStep::AddLearners(learners) => change(Change::AddLearners(learners)).await?,
+        MoveStep::RemoveLearner(learner) => change(Change::RemoveLearner(learner)).await?,
+        MoveStep::HandOver(to) => range.hand_over(to).await?,
+        MoveStep::Create(replicas) => range.create(replicas).await?,
+        MoveStep::Condemn(replica) => range.condemn(replica, view.position.index).await?,
+        MoveStep::EndMove => range.end_move().await?,
     }
     match next {
-        Step::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
-        Step::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),
-        Step::HandOver(_) => holdfast_env::sometimes!(LEADER_LEFT),
+        MoveStep::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
+        MoveStep::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),
+        MoveStep::HandOver(_) => holdfast_env::sometimes!(LEADER_LEFT),
         _ => {}
     }
     Ok(Some(next))
@@ -156,10 +156,10 @@ impl System {
         let mut rounds = self.rounds.follow();
         let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
-        let mut memories: BTreeMap<RangeId, Arc<Memory>> = BTreeMap::new();
+        let mut memories: BTreeMap<RangeId, Arc<MoveMemory>> = BTreeMap::new();
         let mut known = self.records.load_full();
         let mut copies = known.by_range();
-        let unknown = Records::default();
+        let unknown = RangeRecords::default();
         while !stop.is_wanted() {
             // A range that has taken a turn may have more to do.
             let had_turns = !busy.is_empty();
@@ -189,14 +189,14 @@ impl System {
                 copies = records.by_range();
                 known = records;
             }
-            let led = self.movable(&known);
-            memories.retain(|range, _| led.contains_key(range));
+            let leading = self.movable(&known);
+            memories.retain(|range, _| leading.contains_key(range));
             let reasons = memories.iter().filter_map(|(id, memory)| Some((*id, memory.reason()?)));
             self.waits.set_moving(reasons.collect());
             let lasting = memories.iter();
             let lasting = lasting.filter_map(|(id, memory)| Some((*id, memory.lasting_problem()?)));
             self.waits.set_failing(lasting.collect());
-            for (range, hosted) in led {
+            for (range, hosted) in leading {
                 let memory = memories.entry(range).or_default();
                 let copy = copies.get(&range).unwrap_or(&unknown);
                 if busy.contains(&range) || memory.rests(copy, progress(&hosted)) {
@@ -205,7 +205,7 @@ impl System {
                 busy.insert(range);
                 let copy = copy.clone();
                 let memory = memory.clone();
-                let turn = take_turn(Led::new(system, hosted, known.clone(), copy, memory));
+                let turn = take_turn(LocalRange::new(system, hosted, known.clone(), copy, memory));
                 turns.push(Box::pin(turn.map(move |rests| (range, rests))));
             }
         }
@@ -214,27 +214,27 @@ impl System {
     /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
     /// content differs from that of the others is about to hand over, and adds no replica before.
     fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
-        if self.state() != State::Serving || !records.allows_moves() {
+        if self.state() != Phase::Serving || !records.allows_moves() {
             return BTreeMap::new();
         }
         let hosted = self.registry.hosted();
         let is_trusted =
             |hosted: &Hosted| records.distrusted(hosted.group.range) != Some(hosted.group.replica);
-        let led = hosted.iter().filter(|(_, hosted)| hosted.leads() && is_trusted(hosted));
-        led.map(|(range, hosted)| (*range, hosted.clone())).collect()
+        let leading = hosted.iter().filter(|(_, hosted)| hosted.leads() && is_trusted(hosted));
+        leading.map(|(range, hosted)| (*range, hosted.clone())).collect()
     }
 }
 
 /// Takes the next step of a range. Returns whether it leaves nothing for another pass.
-async fn take_turn(mut led: Led<'_>) -> bool {
-    led.ask_hosts().await;
-    let stepped = advance(&led).await;
+async fn take_turn(mut leading: LocalRange<'_>) -> bool {
+    leading.ask_hosts().await;
+    let stepped = advance(&leading).await;
     // Only the next pass tells operators that the range no longer waits.
-    let was_held_up = led.is_held_up();
-    led.remember(&stepped);
-    drop(led);
+    let was_held_up = leading.is_held_up();
+    leading.remember(&stepped);
+    drop(leading);
     if stepped.is_err() {
         holdfast_runtime::sleep(RETRY).await;
     }
-    matches!(stepped, Ok(Some(Step::Rest))) && !was_held_up
+    matches!(stepped, Ok(Some(MoveStep::Rest))) && !was_held_up
 }

@@ -9,7 +9,7 @@ use holdfast_wire::system::v1::{NodeRecord, ReplicaRecord};
 use holdfast_wire::v1;
 
 use super::layout::{Records, Versioned, is_removed};
-use super::{System, recorded};
+use super::{System, convert};
 
 impl System {
     /// Returns the planned moves, and the state of all nodes.
@@ -45,10 +45,10 @@ fn filling(
 
 fn moves(records: &Records) -> v1::MovesResponse {
     let planned =
-        records.moves.iter().map(|(range, record)| (*range, recorded::planned_move(&record.value)));
+        records.moves.iter().map(|(range, record)| (*range, convert::planned_move(&record.value)));
     let standing = |(id, record): (&u64, &Versioned<NodeRecord>)| v1::NodeStanding {
         node_id: *id,
-        state: state_name(recorded::node_state(&record.value)).into(),
+        state: state_name(convert::node_state(&record.value)).into(),
         maintained_until_ms: record.value.maintained_until_ms,
         replicas: replicas_of(records, NodeId(*id)),
     };
@@ -194,7 +194,7 @@ mod tests {
             cause: Cause::Drain,
             since: Duration::from_millis(5),
         };
-        records.moves.insert(RangeId(4), versioned(recorded::move_record(&planned_move)));
+        records.moves.insert(RangeId(4), versioned(convert::move_record(&planned_move)));
         let v1::MovesResponse { moves, nodes } = moves(&records);
         let [moved] = &moves[..] else { panic!("{moves:?}") };
         assert_eq!((moved.keyspace.as_str(), moved.cause.as_str()), ("orders", "drain"));

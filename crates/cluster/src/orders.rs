@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{self as placement, Decision, NodeState, Picture, can_drain, can_remove};
+use holdfast_placement::{self as placement, Decision, NodeState, ClusterView, can_drain, can_remove};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::draft::{Draft, draft};
+use super::transaction::{Transaction, transaction_for};
 use super::keyspaces::read_cluster;
 use super::layout::Records;
-use super::picture::{NodeReports, picture};
-use super::{System, moves, recorded};
+use super::cluster_view::{NodeReports, cluster_view};
+use super::{System, moves, convert};
 
 /// Attempts to make a decision while others make theirs.
 pub(super) const ATTEMPTS_MAX: usize = 16;
@@ -43,13 +43,13 @@ impl System {
         let range = RangeId(request.range_id);
         let from = NodeId(request.from_node_id);
         let to = (request.to_node_id != 0).then_some(NodeId(request.to_node_id));
-        self.decide_on(deadline, |records, picture| {
-            let decision = placement::order(picture, range, from, to).map_err(refused)?;
+        self.decide_on(deadline, |records, view| {
+            let decision = placement::manual_move(view, range, from, to).map_err(refused)?;
             let told = match &decision {
                 Decision::Move { planned_move, .. } => moves::told(records, range, planned_move),
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
-            Ok((draft(records, &decision), told))
+            Ok((transaction_for(records, &decision), told))
         })
         .await
     }
@@ -64,10 +64,10 @@ impl System {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         let node = NodeId(request.node_id);
-        self.decide_on(deadline, |records, picture| {
+        self.decide_on(deadline, |records, view| {
             let next = match request.cancel {
                 true => stay(records, node)?,
-                false => leave(records, picture, node)?,
+                false => leave(records, view, node)?,
             };
             Ok((with_node(records, node, next), ()))
         })
@@ -84,8 +84,8 @@ impl System {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         let node = NodeId(request.node_id);
-        self.decide_on(deadline, |records, picture| {
-            Ok((with_node(records, node, dismiss(records, picture, node)?), ()))
+        self.decide_on(deadline, |records, view| {
+            Ok((with_node(records, node, dismiss(records, view, node)?), ()))
         })
         .await
     }
@@ -116,28 +116,28 @@ impl System {
     }
 
     /// Makes the decision that `plan` returns, with its answer, for one copy of range 0 and the
-    /// picture of it. An empty draft decides nothing.
+    /// view of it. An empty transaction decides nothing.
     ///
     /// # Errors
     /// Those of `plan`, and those of range 0. If the outcome is unknown, the order can be repeated.
     async fn decide_on<T>(
         &self,
         deadline: Deadline,
-        plan: impl Fn(&Records, &Picture) -> Result<(Draft, T), ApiError>,
+        plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
     ) -> Result<T, ApiError> {
         let known = self.current_records(false, deadline).await?;
         if !known.allows_moves() {
             return Err(refused(format!("the cluster cannot change its nodes yet: {OLD_VERSION}")));
         }
         let mut heard = NodeReports::default();
-        self.hear(&known, &mut heard).await;
+        self.gather(&known, &mut heard).await;
         for _ in 0..ATTEMPTS_MAX {
             // All of it: a move that is planned on old members ends at once.
             let records = self.current_records(true, deadline).await?;
             let founding = || ApiError::NotReady("the cluster is being founded".into());
-            let picture = picture(&records, &heard).ok_or_else(founding)?;
-            let (draft, answer) = plan(&records, &picture)?;
-            if draft.is_empty() || self.write_draft(&records, draft, deadline).await? {
+            let view = cluster_view(&records, &heard).ok_or_else(founding)?;
+            let (transaction, answer) = plan(&records, &view)?;
+            if transaction.is_empty() || self.commit(&records, transaction, deadline).await? {
                 return Ok(answer);
             }
         }
@@ -167,39 +167,39 @@ impl System {
 fn member(records: &Records, node: NodeId) -> Result<&NodeRecord, ApiError> {
     let known = records.nodes.get(&node.0).map(|known| &known.value);
     let known = known.ok_or_else(|| refused(format!("the cluster has no node {}", node.0)))?;
-    match recorded::node_state(known) {
+    match convert::node_state(known) {
         NodeState::Removed => Err(refused(format!("node {} was removed for good", node.0))),
         _ => Ok(known),
     }
 }
 
-/// Returns the draft that gives a node its `next` record; an empty one if there is none.
-fn with_node(records: &Records, node: NodeId, next: Option<NodeRecord>) -> Draft {
-    let mut draft = Draft::new(records);
+/// Returns the transaction that gives a node its `next` record; an empty one if there is none.
+fn with_node(records: &Records, node: NodeId, next: Option<NodeRecord>) -> Transaction {
+    let mut transaction = Transaction::new(records);
     if let Some(next) = next {
-        draft.put_node(records, node.0, &next);
+        transaction.put_node(records, node.0, &next);
     }
-    draft
+    transaction
 }
 
 /// Returns the next record of a node to drain; `None` if it is being drained.
 fn leave(
     records: &Records,
-    picture: &Picture,
+    view: &ClusterView,
     node: NodeId,
 ) -> Result<Option<NodeRecord>, ApiError> {
     let known = member(records, node)?;
-    if recorded::node_state(known) == NodeState::Draining {
+    if convert::node_state(known) == NodeState::Draining {
         return Ok(None);
     }
-    can_drain(picture, node).map_err(refused)?;
+    can_drain(view, node).map_err(refused)?;
     Ok(Some(NodeRecord { state: node_record::State::Draining.into(), ..known.clone() }))
 }
 
 /// Returns the next record of a node that is not to be drained any more; `None` if it is not.
 fn stay(records: &Records, node: NodeId) -> Result<Option<NodeRecord>, ApiError> {
     let known = member(records, node)?;
-    let is_draining = recorded::node_state(known) == NodeState::Draining;
+    let is_draining = convert::node_state(known) == NodeState::Draining;
     let state = node_record::State::Active.into();
     Ok(is_draining.then(|| NodeRecord { state, ..known.clone() }))
 }
@@ -207,10 +207,10 @@ fn stay(records: &Records, node: NodeId) -> Result<Option<NodeRecord>, ApiError>
 /// Returns the last record of a node: what is needed to refuse it forever. `None` if it has that.
 fn dismiss(
     records: &Records,
-    picture: &Picture,
+    view: &ClusterView,
     node: NodeId,
 ) -> Result<Option<NodeRecord>, ApiError> {
-    let state = records.nodes.get(&node.0).map(|known| recorded::node_state(&known.value));
+    let state = records.nodes.get(&node.0).map(|known| convert::node_state(&known.value));
     if state == Some(NodeState::Removed) {
         return Ok(None);
     }
@@ -219,7 +219,7 @@ fn dismiss(
         let remedy = format!("`holdfast cluster drain {}` first", node.0);
         return Err(refused(format!("node {} is not drained: {remedy}", node.0)));
     }
-    if !can_remove(picture, node) || is_named(records, node) {
+    if !can_remove(view, node) || is_named(records, node) {
         let text = "still holds replicas: wait until its drain has ended";
         return Err(refused(format!("node {} {text}", node.0)));
     }
@@ -233,10 +233,10 @@ fn dismiss(
     }))
 }
 
-/// Whether an active record names the node, even for ranges that are not in the picture: those that
+/// Whether an active record names the node, even for ranges that are not in the view: those that
 /// are being created or dropped.
 fn is_named(records: &Records, node: NodeId) -> bool {
-    let mut replicas = records.replicas.values().map(|record| recorded::replica(&record.value));
+    let mut replicas = records.replicas.values().map(|record| convert::replica(&record.value));
     replicas.any(|replica| replica.is_active() && replica.node == node)
         || moves::unwritten(records, node) > 0
 }
@@ -249,7 +249,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::draft::tests::apply;
+    use crate::transaction::tests::apply;
     use crate::layout::{self, Versioned};
 
     const LAST: NodeId = NodeId(4);
@@ -266,13 +266,13 @@ mod tests {
         records
     }
 
-    fn seen(records: &Records) -> Picture {
-        picture(records, &NodeReports::default()).unwrap()
+    fn seen(records: &Records) -> ClusterView {
+        cluster_view(records, &NodeReports::default()).unwrap()
     }
 
     fn write(records: &mut Records, next: Option<NodeRecord>) {
-        let draft = with_node(records, LAST, next);
-        apply(records, &draft);
+        let transaction = with_node(records, LAST, next);
+        apply(records, &transaction);
     }
 
     #[test]
@@ -324,7 +324,7 @@ mod tests {
             let removed_at = removed_at.map(holdfast_model::LogIndex);
             let record =
                 ReplicaRecord { range: RangeId(9), node: LAST, planned_on: None, removed_at };
-            let value = recorded::replica_record(&record).encode_to_vec();
+            let value = convert::replica_record(&record).encode_to_vec();
             records.set(&layout::replica_key(ReplicaId(1_000)), Some(&value), 2).unwrap();
             assert_eq!(dismiss(&records, &seen(&records), LAST).is_ok(), may_go);
         }

@@ -1,16 +1,16 @@
-//! The picture on which the driver decides: one copy of range 0, and the reports of the nodes.
+//! The view on which the planner decides: one copy of range 0, and the reports of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
-use holdfast_placement::{DEAD_AFTER_DEFAULT, Membership, Node, NodeState, Picture, Range};
+use holdfast_placement::{DEAD_AFTER_DEFAULT, Membership, Node, NodeState, ClusterView, Range};
 use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::NodeRecord;
 
 use super::layout::Records;
-use super::recorded;
-use super::refound::is_led;
+use super::convert;
+use super::refound::has_published_leader;
 
 /// Room of a node that has not reported any: enough. The leader of a range asks it before it sends.
 pub(super) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
@@ -43,7 +43,7 @@ impl NodeReports {
     /// Drops the reports of nodes that were removed. Their silence is not counted, so the last
     /// report of such a node would vouch for others forever.
     pub(super) fn forget_removed(&mut self, records: &Records) {
-        let is_member = |record: &NodeRecord| recorded::node_state(record) != NodeState::Removed;
+        let is_member = |record: &NodeRecord| convert::node_state(record) != NodeState::Removed;
         self.reports.retain(|node, _| {
             records.nodes.get(&node.0).is_some_and(|record| is_member(&record.value))
         });
@@ -60,10 +60,10 @@ impl NodeReports {
     fn leaders(&self) -> BTreeMap<RangeId, (NodeId, &LedRange)> {
         let mut leaders: BTreeMap<RangeId, (NodeId, &LedRange)> = BTreeMap::new();
         for (node, report) in &self.reports {
-            for led in &report.led {
-                let known = leaders.entry(RangeId(led.range_id)).or_insert((*node, led));
-                if led.term > known.1.term {
-                    *known = (*node, led);
+            for leading in &report.led {
+                let known = leaders.entry(RangeId(leading.range_id)).or_insert((*node, leading));
+                if leading.term > known.1.term {
+                    *known = (*node, leading);
                 }
             }
         }
@@ -75,7 +75,7 @@ impl NodeReports {
         let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
         Node {
-            state: recorded::node_state(record),
+            state: convert::node_state(record),
             has_joined: record.joined_at_ms != 0,
             zone: described.zone,
             weight_milli: described.weight_milli,
@@ -95,25 +95,25 @@ impl NodeReports {
 pub(super) struct Sizes(BTreeMap<RangeId, u64>);
 
 impl Sizes {
-    /// Adds the sizes that `picture` lacks, and keeps those that it has.
-    pub(super) fn complete(&mut self, picture: &mut Picture) {
-        for (id, range) in &mut picture.ranges {
+    /// Adds the sizes that `view` lacks, and keeps those that it has.
+    pub(super) fn complete(&mut self, view: &mut ClusterView) {
+        for (id, range) in &mut view.ranges {
             range.bytes = range.bytes.or_else(|| self.0.get(id).copied());
         }
-        let ranges = picture.ranges.iter();
+        let ranges = view.ranges.iter();
         self.0 = ranges.filter_map(|(id, range)| Some((*id, range.bytes?))).collect();
     }
 }
 
-/// Returns the picture of `records` and of what was `heard`; `None` before the cluster is founded.
-/// A decision on it is written only if `sys/cluster` is still as in `records`.
-pub(super) fn picture(records: &Records, heard: &NodeReports) -> Option<Picture> {
+/// Returns the view of `records` and of what was `heard`; `None` before the cluster is
+/// bootstrapped. A decision on it is written only if `sys/cluster` is still as in `records`.
+pub(super) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
     let cluster = &records.cluster.as_ref()?.value;
     let nodes = records.nodes.iter().map(|(id, record)| {
         let id = NodeId(*id);
         (id, heard.node(id, &record.value))
     });
-    Some(Picture {
+    Some(ClusterView {
         nodes: nodes.collect(),
         ranges: ranges(records, heard),
         unfounded: unfounded(records),
@@ -127,8 +127,8 @@ pub(super) fn picture(records: &Records, heard: &NodeReports) -> Option<Picture>
 fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
     let keyspaces = records.keyspaces.values().map(|record| &record.value);
     let creating = keyspaces.filter(|record| record.creating && !record.dropping);
-    let unled = creating.flat_map(|record| &record.planned).filter(|range| !is_led(records, range));
-    unled.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
+    let leaderless = creating.flat_map(|record| &record.planned).filter(|range| !has_published_leader(records, range));
+    leaderless.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
 }
 
 /// Returns the ranges that have been published by a leader and are not being dropped.
@@ -152,10 +152,10 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let published = record.value.range.as_ref().filter(|range| range.leader_node_id != 0);
         let Some(published) = published else { continue };
         let Some(replicas_wanted) = replicas_wanted.get(&published.keyspace_id) else { continue };
-        let copy = recorded::membership(published);
-        let led = leaders.get(id);
+        let copy = convert::membership(published);
+        let leading = leaders.get(id);
         let caught_up =
-            led.map(|(_, led)| led.caught_up_replica_ids.as_slice()).unwrap_or_default();
+            leading.map(|(_, leading)| leading.caught_up_replica_ids.as_slice()).unwrap_or_default();
         let of_range = by_range.remove(id).unwrap_or_default();
         // Newcomers have a record before they are members.
         let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
@@ -172,8 +172,8 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let (wrong, is_doubtful) = differing(records, *id, &copy);
         let range = Range {
             replicas_wanted: *replicas_wanted as usize,
-            leader: led.map(|(node, _)| *node).filter(|node| !heard.silences.contains_key(node)),
-            bytes: led.map(|(_, led)| led.bytes),
+            leader: leading.map(|(node, _)| *node).filter(|node| !heard.silences.contains_key(node)),
+            bytes: leading.map(|(_, leading)| leading.bytes),
             retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
             wrong,
             unreadable: copy.members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
     use crate::layout;
 
-    /// A cluster of `nodes` founded by an earlier release, with one range on the first three.
+    /// A cluster of `nodes` bootstrapped by an earlier release, with one range on the first three.
     fn records(nodes: u64) -> Records {
         let mut records = Records::default();
         let mut set = |key: &[u8], value: Vec<u8>| records.set(key, Some(&value), 5).unwrap();
@@ -255,26 +255,26 @@ mod tests {
     /// All nodes answer, and the first leads the range.
     fn heard(nodes: u64) -> NodeReports {
         let report = |id| {
-            let led = LedRange { range_id: 4, term: 2, bytes: 10, ..<_>::default() };
-            let led = if id == 1 { vec![led] } else { Vec::new() };
+            let leading = LedRange { range_id: 4, term: 2, bytes: 10, ..<_>::default() };
+            let leading = if id == 1 { vec![leading] } else { Vec::new() };
             let connected_node_ids = (1..=nodes).filter(|other| *other != id).collect();
             let room_bytes = 1 << 40;
-            (NodeId(id), NodeReport { room_bytes, connected_node_ids, led, ..<_>::default() })
+            (NodeId(id), NodeReport { room_bytes, connected_node_ids, led: leading, ..<_>::default() })
         };
         NodeReports { reports: (1..=nodes).map(report).collect(), ..NodeReports::default() }
     }
 
     #[test]
     fn a_cluster_of_an_earlier_release_is_complete_and_calm() {
-        let picture = picture(&records(3), &heard(3)).unwrap();
-        assert!(picture.nodes.values().all(|node| node.state == NodeState::Active));
-        let range = &picture.ranges[&RangeId(4)];
+        let view = cluster_view(&records(3), &heard(3)).unwrap();
+        assert!(view.nodes.values().all(|node| node.state == NodeState::Active));
+        let range = &view.ranges[&RangeId(4)];
         assert_eq!(
             (range.replicas_wanted, range.bytes, range.leader),
             (3, Some(10), Some(NodeId(1)))
         );
         assert_eq!((range.copy.position, range.records.replicas.len()), (LogIndex(1), 3));
-        let plan = plan_moves(&picture);
+        let plan = plan_moves(&view);
         assert!(plan.decisions.is_empty() && plan.waiting.is_empty(), "{plan:?}");
     }
 
@@ -282,24 +282,24 @@ mod tests {
     fn a_range_without_a_leader_is_as_large_as_before() {
         let (records, mut heard, mut sizes) = (records(3), heard(3), Sizes::default());
         let size = |heard: &NodeReports, sizes: &mut Sizes| {
-            let mut picture = picture(&records, heard).unwrap();
-            sizes.complete(&mut picture);
-            picture.ranges[&RangeId(4)].bytes
+            let mut view = cluster_view(&records, heard).unwrap();
+            sizes.complete(&mut view);
+            view.ranges[&RangeId(4)].bytes
         };
         assert_eq!(size(&heard, &mut sizes), Some(10));
         // The leader's node has restarted, and no other node leads yet.
         heard.reports.get_mut(&NodeId(1)).unwrap().led.clear();
         assert_eq!(size(&heard, &mut sizes), Some(10));
         assert_eq!(size(&heard, &mut sizes), Some(10), "for as long as it takes");
-        assert_eq!(size(&heard, &mut Sizes::default()), None, "a new driver does not know it");
+        assert_eq!(size(&heard, &mut Sizes::default()), None, "a new planner does not know it");
     }
 
     #[test]
-    fn a_node_is_silent_for_the_driver_and_may_still_be_heard_by_others() {
+    fn a_node_is_silent_for_the_planner_and_may_still_be_heard_by_others() {
         let mut heard = heard(4);
         heard.silences.insert(NodeId(4), Duration::from_secs(400));
         let node =
-            |heard: &NodeReports| picture(&records(4), heard).unwrap().nodes[&NodeId(4)].clone();
+            |heard: &NodeReports| cluster_view(&records(4), heard).unwrap().nodes[&NodeId(4)].clone();
         assert!(node(&heard).is_heard_by_others);
         for report in heard.reports.values_mut() {
             report.connected_node_ids.retain(|id| *id != 4);
@@ -316,7 +316,7 @@ mod tests {
             report.connected_node_ids.retain(|id| *id != 1 || *node == NodeId(4));
         }
         let is_heard = |heard: &NodeReports, records: &Records| {
-            picture(records, heard).unwrap().nodes[&NodeId(1)].is_heard_by_others
+            cluster_view(records, heard).unwrap().nodes[&NodeId(1)].is_heard_by_others
         };
         heard.forget_removed(&records);
         assert!(is_heard(&heard, &records), "node 4 answers");
@@ -333,7 +333,7 @@ mod tests {
             report.connected_node_ids.retain(|id| *id != 3);
         }
         let decisions =
-            |heard: &NodeReports| plan_moves(&picture(&records, heard).unwrap()).decisions;
+            |heard: &NodeReports| plan_moves(&cluster_view(&records, heard).unwrap()).decisions;
         assert_eq!(decisions(&heard), []);
         heard.dead_after = Duration::from_secs(15);
         let decisions = decisions(&heard);
@@ -353,9 +353,9 @@ mod tests {
         let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() }.encode_to_vec();
         records.set(&layout::divergence_key(RangeId(4)), Some(&record), 6).unwrap();
         heard.silences.insert(NodeId(3), Duration::from_secs(1));
-        assert_eq!(plan_moves(&picture(&records, &heard).unwrap()).decisions, []);
+        assert_eq!(plan_moves(&cluster_view(&records, &heard).unwrap()).decisions, []);
         heard.silences.clear();
-        let plan = plan_moves(&picture(&records, &heard).unwrap());
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
         let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
             panic!("{plan:?}")
         };
@@ -364,7 +364,7 @@ mod tests {
             (Cause::Damaged, [ReplicaId(1_001)].into())
         );
         records.set(&layout::divergence_key(RangeId(4)), None, 7).unwrap();
-        let plan = plan_moves(&picture(&records, &heard).unwrap());
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
         assert_eq!(plan.decisions, [], "it was found equal");
     }
 
@@ -376,7 +376,7 @@ mod tests {
             let record = DivergenceRecord { replica_ids, distrusted_replica_id, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let range = picture(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            let range = cluster_view(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
             (range.wrong, range.is_doubtful)
         };
         assert_eq!(differing(&[1_001], 1_001), ([ReplicaId(1_001)].into(), false));
@@ -401,7 +401,7 @@ mod tests {
             let record = DivergenceRecord { replica_ids, agreeing_replica_ids, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let plan = plan_moves(&picture(&records, &heard).unwrap());
+            let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
             assert_eq!(!plan.decisions.is_empty(), is_given_up, "{record:?}: {plan:?}");
         }
     }
@@ -416,7 +416,7 @@ mod tests {
             let report = heard.reports.get_mut(&NodeId(2)).unwrap();
             report.damaged_replica_ids = damaged.to_vec();
             report.unreadable_replica_ids = unreadable.to_vec();
-            let range = picture(&records, &heard).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            let range = cluster_view(&records, &heard).unwrap().ranges.remove(&RangeId(4)).unwrap();
             range.retired.iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(unfit(1_000, &[1_002], &[]), [1_002]);
@@ -430,7 +430,7 @@ mod tests {
     fn a_damaged_replica_is_replaced_on_a_free_node_and_planned_or_dropped_ranges_are_left_out() {
         let (mut records, mut heard) = (records(4), heard(4));
         heard.reports.get_mut(&NodeId(2)).unwrap().damaged_replica_ids = vec![1_001, 77];
-        let plan = plan_moves(&picture(&records, &heard).unwrap());
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
         let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
             panic!("{plan:?}")
         };
@@ -438,8 +438,8 @@ mod tests {
         assert_eq!(planned_move.add, [(ReplicaId(1_003), NodeId(4))].into());
         let draining = node_record::State::Draining.into();
         records.nodes.get_mut(&4).unwrap().value.state = draining;
-        assert_eq!(picture(&records, &heard).unwrap().nodes[&NodeId(4)].state, NodeState::Draining);
+        assert_eq!(cluster_view(&records, &heard).unwrap().nodes[&NodeId(4)].state, NodeState::Draining);
         records.keyspaces.get_mut("default").unwrap().value.dropping = true;
-        assert!(picture(&records, &heard).unwrap().ranges.is_empty());
+        assert!(cluster_view(&records, &heard).unwrap().ranges.is_empty());
     }
 }

@@ -9,7 +9,7 @@ use holdfast_model::{
     DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span,
     limits::RANGES_PER_KEYSPACE_DEFAULT,
 };
-use holdfast_placement::{Node, NodeState, Picture, homes};
+use holdfast_placement::{Node, NodeState, ClusterView, homes};
 use holdfast_ring::{Placement, Ring, RingNode};
 use holdfast_wire::v1;
 
@@ -186,8 +186,8 @@ pub(super) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Beginni
     (Beginning { keyspaces, ranges: all }, next)
 }
 
-/// Returns the picture of a cluster of `nodes`, which all answer, without ranges.
-fn empty(nodes: &[v1::Node]) -> Picture {
+/// Returns the view of a cluster of `nodes`, which all answer, without ranges.
+fn empty(nodes: &[v1::Node]) -> ClusterView {
     let node = |node: &v1::Node| Node {
         state: NodeState::Active,
         has_joined: false,
@@ -200,7 +200,7 @@ fn empty(nodes: &[v1::Node]) -> Picture {
         stalled_for: Duration::ZERO,
         room_bytes: u64::MAX,
     };
-    Picture {
+    ClusterView {
         nodes: nodes.iter().map(|described| (NodeId(described.id), node(described))).collect(),
         ranges: BTreeMap::new(),
         unfounded: Vec::new(),

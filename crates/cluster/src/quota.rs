@@ -96,19 +96,19 @@ impl System {
         let map = self.map.load();
         let hosted = self.registry.hosted();
         let told = self.transport.sizes();
-        let mut led = Vec::new();
+        let mut leading = Vec::new();
         let mut size_of = |range: RangeId| {
             let told = || told.get(&range).copied();
             let Some(hosted) = hosted.get(&range) else { return told().unwrap_or_default() };
             let size = size_here(hosted, told);
             if hosted.leads() {
                 let LiveData { keys, bytes } = size;
-                led.push(RangeSize { range_id: range.0, bytes, keys });
+                leading.push(RangeSize { range_id: range.0, bytes, keys });
             }
             size
         };
         let usages = usages(&map, &mut size_of);
-        self.transport.tell_sizes(led);
+        self.transport.tell_sizes(leading);
         usages
     }
 

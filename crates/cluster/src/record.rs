@@ -39,7 +39,7 @@ impl System {
         let store = self.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let key = layout::node_key(self.node().0);
-        // A founding that goes on has not written it yet.
+        // A bootstrap that goes on has not written it yet.
         let Some(entry) = store.get(key.clone(), deadline).await? else { return Ok(false) };
         let known: NodeRecord = decode(&entry.value)?;
         let recorded = known.node.clone().unwrap_or_default();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Cause, Membership, NodeState, PlannedMove, Records, ReplicaRecord};
+use holdfast_placement::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
 use holdfast_wire::system::v1::{self as system, move_record, node_record, replica_record};
 use holdfast_wire::v1;
 
@@ -103,17 +103,17 @@ pub(super) fn membership(range: &v1::Range) -> Membership {
 
 impl layout::Records {
     /// Returns the records of one range. Cost: a look at the records of all replicas.
-    pub(super) fn of_range(&self, range: RangeId) -> Records {
+    pub(super) fn of_range(&self, range: RangeId) -> RangeRecords {
         let replicas = self.replicas.iter().map(|(id, record)| (*id, replica(&record.value)));
-        Records {
+        RangeRecords {
             planned_move: self.moves.get(&range).map(|record| planned_move(&record.value)),
             replicas: replicas.filter(|(_, record)| record.range == range).collect(),
         }
     }
 
     /// Returns the records of all ranges that have any.
-    pub(super) fn by_range(&self) -> BTreeMap<RangeId, Records> {
-        let mut ranges: BTreeMap<RangeId, Records> = BTreeMap::new();
+    pub(super) fn by_range(&self) -> BTreeMap<RangeId, RangeRecords> {
+        let mut ranges: BTreeMap<RangeId, RangeRecords> = BTreeMap::new();
         for (id, record) in &self.replicas {
             let record = replica(&record.value);
             ranges.entry(record.range).or_default().replicas.insert(*id, record);

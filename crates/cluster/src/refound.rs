@@ -1,7 +1,7 @@
-//! Founds planned ranges through another replica if their founder does not do it.
+//! Bootstraps planned ranges through another replica if their founder does not do it.
 //!
 //! The founder may have lost its disk before the others heard of it, or its disk may hang. Several
-//! replicas may found the same range: all of them begin with the same members, and nothing is
+//! replicas may bootstrap the same range: all of them begin with the same members, and nothing is
 //! committed before a majority has elected one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +19,12 @@ use super::System;
 use super::founding::descriptors;
 use super::layout::Records;
 
-/// Time that each founder has before the next replica founds the range as well.
+/// Time that each founder has before the next replica bootstraps the range as well.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The keyspaces that wait for the leaders of their ranges.
 #[derive(Debug, Default)]
-pub(super) struct Unfounded(Mutex<BTreeMap<u64, Waiting>>);
+pub(super) struct Leaderless(Mutex<BTreeMap<u64, Waiting>>);
 
 #[derive(Debug)]
 struct Waiting {
@@ -33,7 +33,7 @@ struct Waiting {
     given_up: u32,
 }
 
-impl Unfounded {
+impl Leaderless {
     /// Returns how many founders of `keyspace` have been given up, each time that it is one more.
     fn given_up(&self, keyspace: u64, now: Duration) -> Option<u32> {
         let mut all = self.0.lock();
@@ -55,7 +55,7 @@ impl Unfounded {
 }
 
 /// Whether a leader of a planned range has published itself.
-pub(super) fn is_led(records: &Records, planned: &v1::Range) -> bool {
+pub(super) fn has_published_leader(records: &Records, planned: &v1::Range) -> bool {
     let published = records.ranges.get(&RangeId(planned.id));
     let published = published.and_then(|record| record.value.range.as_ref());
     // The plan is written without leaders; a leader adds itself when it publishes its range.
@@ -65,7 +65,7 @@ pub(super) fn is_led(records: &Records, planned: &v1::Range) -> bool {
 /// Whether a planned range has no leader although it is written. A replica that is created before
 /// its record would outlive a drop of the keyspace, which removes replicas by their records.
 fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
-    records.ranges.contains_key(&RangeId(planned.id)) && !is_led(records, planned)
+    records.ranges.contains_key(&RangeId(planned.id)) && !has_published_leader(records, planned)
 }
 
 /// Returns a planned range whose founder is the one after `given_up` others.
@@ -77,14 +77,14 @@ fn with_next_founder(planned: &v1::Range, given_up: u32) -> v1::Range {
 }
 
 impl System {
-    /// Has other replicas found those ranges of a new keyspace that have been without a leader for
-    /// long.
-    pub(super) async fn found_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
+    /// Has other replicas bootstrap those ranges of a new keyspace that have been without a leader
+    /// for long.
+    pub(super) async fn bootstrap_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
         let Some(keyspace) = &record.keyspace else { return };
         let now = self.clock.monotonic();
         let Some(given_up) = self.unfounded.given_up(keyspace.id, now) else { return };
-        let unled = record.planned.iter().filter(|range| needs_founder(records, range));
-        let ranges: Vec<_> = unled.map(|range| with_next_founder(range, given_up)).collect();
+        let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
+        let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, given_up)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
         let (cluster, _) = self.files.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
@@ -135,7 +135,7 @@ mod tests {
         let replica = |node_id| v1::Replica { id: 1_000 + node_id, node_id, voter: true };
         let replicas = vec![replica(4), replica(7), replica(9)];
         let planned = v1::Range { replicas, leader_node_id: 7, ..v1::Range::default() };
-        let unfounded = Unfounded::default();
+        let unfounded = Leaderless::default();
         let founder = |seconds| {
             let given_up = unfounded.given_up(3, Duration::from_secs(seconds))?;
             Some(with_next_founder(&planned, given_up).leader_node_id)

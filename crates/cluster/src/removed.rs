@@ -23,7 +23,7 @@ use super::deps::LocalReplicas;
 use super::keyspaces::decode;
 use super::layout::{self, Records};
 use super::store::{ACCESS_TIMEOUT, delete_if};
-use super::{System, recorded};
+use super::{System, convert};
 
 /// Pause before a node retries replicas that it failed to destroy.
 const LOOK_FOR_REMOVED: Duration = Duration::from_secs(5);
@@ -93,7 +93,7 @@ impl System {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let entry = self.store()?.get(layout::replica_key(group.replica), deadline).await?;
         let Some(entry) = entry else { return Ok((Verdict::Keep, 0)) };
-        let record = recorded::replica(&decode::<ReplicaRecord>(&entry.value)?);
+        let record = convert::replica(&decode::<ReplicaRecord>(&entry.value)?);
         if record.range != group.range {
             return Ok((Verdict::Keep, 0));
         }

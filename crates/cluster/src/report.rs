@@ -11,7 +11,7 @@ use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest};
 use super::System;
 use super::deps::Slots;
 use super::layout::Records;
-use super::picture::{NodeReports, ROOM_UNKNOWN};
+use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
 
 /// Longest wait for the report of a node.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ impl System {
     pub(super) fn own_report(&self) -> NodeReport {
         let connected: BTreeSet<NodeId> = self.transport.connected().into_iter().collect();
         let hosted = self.registry.hosted();
-        let led = hosted.values().filter(|hosted| hosted.leads());
+        let leading = hosted.values().filter(|hosted| hosted.leads());
         let Slots { incoming, outgoing } = self.transport.free_slots();
         let space = self.registry.space();
         // One that needed its bad sector to apply an entry has stopped, and no longer votes.
@@ -36,7 +36,7 @@ impl System {
             stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
-            led: led.map(|hosted| led_range(hosted, &connected)).collect(),
+            led: leading.map(|hosted| led_range(hosted, &connected)).collect(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
@@ -58,7 +58,7 @@ impl System {
 
     /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old
     /// report stays if no new one arrives.
-    pub(super) async fn hear(&self, records: &Records, heard: &mut NodeReports) {
+    pub(super) async fn gather(&self, records: &Records, heard: &mut NodeReports) {
         let nodes: Vec<NodeId> = records.nodes.keys().copied().map(NodeId).collect();
         let asked = nodes.iter().copied();
         let asked = asked.map(|node| async move { Some((node, self.report_of(node).await?)) });

@@ -11,7 +11,7 @@ use holdfast_wire::peer::v1::Room;
 
 use super::layout::Records;
 use super::leaders;
-use super::{System, other_voters, recorded};
+use super::{System, other_voters, convert};
 
 /// Maximum number of leaderships that a node without room hands over at once.
 const LEAVING_AT_ONCE: usize = 8;
@@ -208,7 +208,7 @@ impl System {
 /// planned yet.
 fn going(records: &Records, range: RangeId) -> BTreeSet<ReplicaId> {
     let planned_move =
-        records.moves.get(&range).map(|record| recorded::planned_move(&record.value));
+        records.moves.get(&range).map(|record| convert::planned_move(&record.value));
     let removed = planned_move.into_iter().flat_map(|planned_move| planned_move.remove);
     removed.chain(records.distrusted(range)).collect()
 }

@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use super::leaders::SETTLED;
 use super::room::Strain;
-use super::{State, System};
+use super::{Phase, System};
 
 /// Interval between two looks. Loops of this crate and the keepers of replicas wake up at multiples
 /// of it, so that an idle node wakes up once for all of them.
@@ -37,10 +37,10 @@ const _: () = assert!(RESTLESS.as_secs() > SETTLED.as_secs());
 
 /// The progress of a replica. Its members, its settings and its leader change only with an entry or
 /// a term, so nothing about the range has changed while this is the same.
-pub(super) type Progress = (LeaderInfo, LogIndex);
+pub(super) type ReplicaProgress = (LeaderInfo, LogIndex);
 
 /// Returns the progress of a replica. Cost: two short reads in memory.
-pub(super) fn progress(hosted: &Hosted) -> Progress {
+pub(super) fn progress(hosted: &Hosted) -> ReplicaProgress {
     (hosted.replica.leader(), hosted.replica.reader().point().index)
 }
 
@@ -56,7 +56,7 @@ struct Standing {
 }
 
 impl Standing {
-    fn of(hosted: &Hosted, (leader, applied): Progress, map: &ClusterMap) -> Self {
+    fn of(hosted: &Hosted, (leader, applied): ReplicaProgress, map: &ClusterMap) -> Self {
         let keyspace = map.keyspace_with_id(hosted.range.keyspace);
         Self {
             leader,
@@ -69,15 +69,15 @@ impl Standing {
 
 /// The replicas of the node at the last look, in the order of their ranges.
 #[derive(Debug, Default)]
-struct Standings(Vec<(GroupId, Progress, Standing)>);
+struct Standings(Vec<(GroupId, ReplicaProgress, Standing)>);
 
 impl Standings {
     /// Notes the progress of all replicas, and has `read` return the standing of those that have
     /// made any. Returns whether a standing has changed, or a replica has come or gone.
     fn update<R>(
         &mut self,
-        replicas: impl ExactSizeIterator<Item = (GroupId, Progress, R)>,
-        read: impl Fn(R, Progress) -> Standing,
+        replicas: impl ExactSizeIterator<Item = (GroupId, ReplicaProgress, R)>,
+        read: impl Fn(R, ReplicaProgress) -> Standing,
     ) -> bool {
         let mut has_changed = self.0.len() != replicas.len();
         self.0.truncate(replicas.len());
@@ -99,7 +99,7 @@ impl Standings {
 /// Everything else on which a round depends, but for the time and what other nodes have yet to do.
 #[derive(Debug, PartialEq, Eq)]
 struct Sight {
-    state: State,
+    state: Phase,
     /// The revision of this node's copy of range 0.
     revision: u64,
     /// The revision of its map, which may come from another node.
@@ -243,7 +243,7 @@ mod tests {
     /// Returns the sight of a node whose copy of range 0 has this revision.
     fn sight(revision: u64) -> Sight {
         Sight {
-            state: State::Serving,
+            state: Phase::Serving,
             revision,
             map: Revision(7),
             apply_version: 2,

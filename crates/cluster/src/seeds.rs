@@ -1,9 +1,9 @@
 //! Looks for the cluster that the seeds of an empty node belong to.
 //!
 //! A node whose directory was wiped looks like one that never belonged to a cluster, but its peers
-//! know better. So an empty node asks the peers named in its configuration before it founds a
-//! cluster or takes part in founding one. If they have a cluster, it asks them to take it in, as a
-//! new node. Seeds that do not answer prove nothing.
+//! know better. So an empty node asks the peers named in its configuration before it bootstraps a
+//! cluster or takes part in bootstrapping one. If they have a cluster, it asks them to take it in,
+//! as a new node. Seeds that do not answer prove nothing.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::join::Refusal;
 
 /// Seeds asked at once.
 const ASKED_AT_ONCE: usize = 64;
-/// Pause between two rounds of questions. During a founding the other nodes may belong to the
+/// Pause between two rounds of questions. During a bootstrap the other nodes may belong to the
 /// cluster a moment before this one; two rounds that both find a cluster rule that out.
 const ROUND: Duration = Duration::from_secs(2);
 /// Pause after an answer that stays the same until an operator acts.
@@ -76,8 +76,8 @@ impl Search {
 
     /// Records why the node was not taken in; returns whether that is news.
     ///
-    /// It is none for a member: a cluster that is founded with this node, while this node asks to
-    /// join it, answers that the node belongs to it and must have lost its data.
+    /// It is none for a member: a cluster that is bootstrapped with this node, while this node asks
+    /// to join it, answers that the node belongs to it and must have lost its data.
     fn note(&mut self, refusal: &Refusal, is_member: bool) -> bool {
         self.refusal.replace(refusal.clone()).as_ref() != Some(refusal) && !is_member
     }
@@ -99,7 +99,7 @@ impl System {
     }
 
     /// Refuses to join a second cluster beside the one the seeds belong to; `wanted` is the cluster
-    /// being founded, if it has an id yet.
+    /// being bootstrapped, if it has an id yet.
     pub(super) async fn refuse_second_cluster(
         &self,
         wanted: Option<ClusterId>,
@@ -142,7 +142,7 @@ impl System {
         }
         let found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
         let Some(seed) = search.choose(&found, is_any_silent) else { return };
-        // A node that is being founded is not taken in as well.
+        // A node that is being bootstrapped is not taken in as well.
         let Ok(_turn) = self.founding.try_lock() else {
             search.found_in_a_row = 0;
             return;

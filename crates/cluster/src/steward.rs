@@ -24,7 +24,7 @@ use prost::Message;
 use super::layout::{self, Records};
 use super::leaders::Targets;
 use super::store::{ACCESS_TIMEOUT, put};
-use super::{State, System, recorded};
+use super::{Phase, System, convert};
 
 /// The shortest pause between two rounds, even if many changes arrive.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -50,7 +50,7 @@ impl System {
             if stop.or(woken).await.is_none() {
                 return;
             }
-            if self.state() != State::Serving {
+            if self.state() != Phase::Serving {
                 continue;
             }
             self.note_leaders(&mut leaders);
@@ -86,8 +86,8 @@ impl System {
             return;
         }
         let hosted = self.registry.hosted();
-        let led = hosted.values().filter(|h| h.leads());
-        join_all(led.map(|hosted| self.configure(hosted, &records))).await;
+        let leading = hosted.values().filter(|h| h.leads());
+        join_all(leading.map(|hosted| self.configure(hosted, &records))).await;
         if let Err(error) = self.publish_copies(&records).await {
             tracing::debug!(%error, "copies are not published now");
         }
@@ -271,7 +271,7 @@ fn is_changing(records: &Records, range: RangeId, membership: &MembershipInfo) -
 }
 
 fn is_draining(records: &Records, node: NodeId) -> bool {
-    let record = records.nodes.get(&node.0).map(|record| recorded::node_state(&record.value));
+    let record = records.nodes.get(&node.0).map(|record| convert::node_state(&record.value));
     record == Some(NodeState::Draining)
 }
 

@@ -21,7 +21,7 @@ use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::ClusterVersion;
 use holdfast_wire::v1;
 
-use super::draft::{Draft, revision_of};
+use super::transaction::{Transaction, revision_of};
 use super::layout::VERSION;
 use super::orders::{ATTEMPTS_MAX, BUSY};
 use super::{Records, System};
@@ -132,10 +132,10 @@ impl System {
             if records.cluster.is_some() && version <= records.cluster_version() {
                 return Ok(records.cluster_version());
             }
-            let mut draft = Draft::new(&records);
+            let mut transaction = Transaction::new(&records);
             let known = revision_of(records.version.as_ref());
-            draft.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
-            if self.write_draft(&records, draft, deadline).await? {
+            transaction.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
+            if self.commit(&records, transaction, deadline).await? {
                 return Ok(version);
             }
         }

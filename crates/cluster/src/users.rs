@@ -14,7 +14,7 @@ use holdfast_runtime::{Deadline, Stop};
 use prost::Message;
 
 use super::System;
-use super::draft::revision_of;
+use super::transaction::revision_of;
 use super::keyspaces::{LOOK, OTHERS_MAX};
 use super::layout::{AUTH, Records};
 use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};

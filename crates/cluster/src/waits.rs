@@ -12,7 +12,7 @@ use super::figures::Joint;
 /// The reasons that this node knows. Each loop replaces its own.
 #[derive(Debug, Default)]
 pub(super) struct Waits {
-    /// Reasons of the driver; empty on other nodes.
+    /// Reasons of the planner; empty on other nodes.
     planned: Mutex<BTreeMap<RangeId, Reason>>,
     /// Reasons of the ranges led here whose move is planned.
     moving: Mutex<BTreeMap<RangeId, Reason>>,
@@ -27,7 +27,7 @@ impl Waits {
         *self.planned.lock() = reasons;
     }
 
-    /// Returns the reasons of the driver; none on other nodes.
+    /// Returns the reasons of the planner; none on other nodes.
     pub(super) fn planned(&self) -> BTreeMap<RangeId, Reason> {
         self.planned.lock().clone()
     }
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_of_a_ranges_leader_takes_the_place_of_the_drivers() {
+    fn the_reason_of_a_ranges_leader_takes_the_place_of_the_planners() {
         let waits = Waits::default();
         let both = [(RangeId(4), Reason::Queued), (RangeId(5), Reason::Queued)];
         waits.set_planned(both.into());

@@ -1,4 +1,4 @@
-//! Processor time of one plan of the driver for 50 nodes and 2,000 ranges, and what it takes until
+//! Processor time of one plan of the planner for 50 nodes and 2,000 ranges, and what it takes until
 //! a lost node is replaced, a new one filled, and one with twice the weight has its share.
 //!
 //! `make bench-plan`. Fails if a plan takes longer than [`PLAN_MAX`], or if anything moves once all
@@ -15,7 +15,9 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use holdfast_model::NodeId;
-use holdfast_placement::{DEAD_AFTER_DEFAULT, NodeState, Picture, Plan, WEIGHTS_PAUSE, plan_moves};
+use holdfast_placement::{
+    ClusterView, DEAD_AFTER_DEFAULT, NodeState, Plan, WEIGHTS_PAUSE, plan_moves,
+};
 use rustix::time::{ClockId, clock_gettime};
 
 use cluster::GIB;
@@ -23,7 +25,7 @@ use fleet::{Fleet, NODES, RANGES};
 
 /// The longest time that a plan may take.
 const PLAN_MAX: Duration = Duration::from_millis(50);
-/// Plans for a picture that does not change.
+/// Plans for a view that does not change.
 const PLANS: usize = 50;
 /// Rounds that a move of 1 GiB takes: a node sends two replicas at once, and 64 MiB/s.
 const ROUNDS_PER_MOVE: u32 = 32;
@@ -41,9 +43,9 @@ fn computed() -> Duration {
 struct Times(Vec<Duration>);
 
 impl Times {
-    fn plan(&mut self, picture: &Picture) -> Plan {
+    fn plan(&mut self, view: &ClusterView) -> Plan {
         let start = computed();
-        let plan = plan_moves(black_box(picture));
+        let plan = plan_moves(black_box(view));
         self.0.push(computed() - start);
         plan
     }
@@ -64,14 +66,14 @@ fn measure(name: &str, change: impl Fn(&mut Fleet)) {
     let mut fleet = Fleet::new(ROUNDS_PER_MOVE);
     change(&mut fleet);
     let mut times = Times::default();
-    let plans = (0..PLANS).map(|_| times.plan(&fleet.cluster.picture).decisions.len());
+    let plans = (0..PLANS).map(|_| times.plan(&fleet.cluster.view).decisions.len());
     let decisions = plans.last().unwrap_or_default();
     times.print(name, &format!("{decisions} decisions"));
 }
 
 /// Silences the nodes whose zones are in `zones`.
 fn silence(fleet: &mut Fleet, zones: &[&str]) {
-    for node in fleet.cluster.picture.nodes.values_mut() {
+    for node in fleet.cluster.view.nodes.values_mut() {
         if zones.contains(&node.zone.as_str()) {
             node.silent_for = DEAD_AFTER_DEFAULT;
         }
@@ -81,7 +83,7 @@ fn silence(fleet: &mut Fleet, zones: &[&str]) {
 fn measure_all() {
     measure("calm", |_| {});
     measure("sizes differ", |fleet| {
-        let ranges = fleet.cluster.picture.ranges.iter_mut();
+        let ranges = fleet.cluster.view.ranges.iter_mut();
         ranges.for_each(|(id, range)| range.bytes = Some((id.0 % 10) * GIB));
     });
     measure("50 more nodes join", |fleet| (NODES + 1..=NODES * 2).for_each(|id| fleet.join(id)));
@@ -103,11 +105,11 @@ fn measure_all() {
 /// Plays rounds until nothing is left to do, and then ten minutes more.
 fn play(fleet: &mut Fleet, name: &str) {
     let mut times = Times::default();
-    let effort = fleet.settle(&mut |picture| times.plan(picture));
+    let effort = fleet.settle(&mut |view| times.plan(view));
     times.print(name, &format!("{} rounds, {} moves", effort.rounds, effort.moves));
     let mut times = Times::default();
     for _ in 0..QUIET_ROUNDS {
-        assert!(!fleet.round(&mut |picture| times.plan(picture)), "something moves again");
+        assert!(!fleet.round(&mut |view| times.plan(view)), "something moves again");
     }
     times.print("  ten minutes later", "nothing has moved");
 }
@@ -124,6 +126,6 @@ fn main() {
     let share = held as f64 * NODES as f64 / (RANGES * 3) as f64;
     println!("The new node holds {held} replicas, {share:.2} of its share.");
     fleet.cluster.weigh(8, 2_000);
-    fleet.cluster.picture.now += WEIGHTS_PAUSE;
+    fleet.cluster.view.now += WEIGHTS_PAUSE;
     play(&mut fleet, "a weight is doubled");
 }

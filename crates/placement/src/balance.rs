@@ -81,14 +81,14 @@ impl Planner<'_> {
     /// While the weights of more nodes may change, the range that would move first gets the reason
     /// to wait.
     pub fn balance(&mut self, calm: &[RangeId]) {
-        let picture = self.picture;
-        let may_be_led = |range: &Range| range.retired.is_empty() && picture.has_majority(range);
+        let view = self.view;
+        let may_be_led = |range: &Range| range.retired.is_empty() && view.has_majority(range);
         let is_awaited = |range: &Range| range.bytes.is_none() && may_be_led(range);
-        if picture.ranges.values().any(is_awaited) {
+        if view.ranges.values().any(is_awaited) {
             return;
         }
         let mut movable = Movable::default();
-        for (id, range) in calm.iter().filter_map(|id| picture.ranges.get_key_value(id)) {
+        for (id, range) in calm.iter().filter_map(|id| view.ranges.get_key_value(id)) {
             for replica in range.voters() {
                 if let Some(node) = range.copy.members.get(replica) {
                     movable.by_node.entry(*node).or_default().push((*id, range, *replica));
@@ -99,7 +99,7 @@ impl Planner<'_> {
         for _ in 0..self.loads.nodes.len() * SNAPSHOTS_MAX {
             let next = next_move(&self.loads, &mut movable);
             let Some(((id, range, replica), to)) = next else { return };
-            if let Some(left) = picture.weights_pause() {
+            if let Some(left) = view.weights_pause() {
                 self.put_off(id, Reason::WeightsMayChange(left));
                 return;
             }

@@ -8,7 +8,7 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
 use crate::need::surplus;
-use crate::{NodeState, Picture, Range, Reason};
+use crate::{ClusterView, NodeState, Range, Reason};
 
 /// The reason why a node cannot leave. Its text names the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,8 +45,8 @@ impl fmt::Display for CannotLeave {
 ///
 /// # Errors
 /// [`CannotLeave`], with what has to change before the node can be drained.
-pub fn can_drain(picture: &Picture, node: NodeId) -> Result<(), CannotLeave> {
-    let mut after = picture.clone();
+pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
+    let mut after = view.clone();
     let Some(leaving) = after.nodes.get_mut(&node) else {
         return Err(CannotLeave::Unknown(node));
     };
@@ -96,10 +96,9 @@ fn find_place(
 
 /// Whether `node`, which is being drained, can be removed for good: no active record and no
 /// published copy names it. A copy alone would not do, since it may lack a replica that votes.
-pub fn can_remove(picture: &Picture, node: NodeId) -> bool {
-    let is_draining =
-        picture.nodes.get(&node).is_some_and(|node| node.state == NodeState::Draining);
-    let holds_something = picture.ranges.values().any(|range| {
+pub fn can_remove(view: &ClusterView, node: NodeId) -> bool {
+    let is_draining = view.nodes.get(&node).is_some_and(|node| node.state == NodeState::Draining);
+    let holds_something = view.ranges.values().any(|range| {
         let mut records = range.records.replicas.values();
         range.copy.members.values().any(|host| *host == node)
             || records.any(|record| record.is_active() && record.node == node)

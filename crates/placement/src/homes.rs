@@ -8,7 +8,7 @@ use holdfast_model::{NodeId, RangeId};
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
 use crate::vote::majority;
-use crate::{Node, Picture, Range};
+use crate::{ClusterView, Node, Range};
 
 /// Returns the nodes of the first voters of new, empty ranges, each given with its number of
 /// replicas. A silent node gets replicas if the range can begin without it, and one that is full or
@@ -18,12 +18,12 @@ use crate::{Node, Picture, Range};
 /// two disks. It stands still while either node is away.
 ///
 /// A range without any node is left out.
-pub fn homes(picture: &Picture, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
-    let mut usual = Loads::new(picture);
+pub fn homes(view: &ClusterView, ranges: &[(RangeId, usize)]) -> BTreeMap<RangeId, Vec<NodeId>> {
+    let mut usual = Loads::new(view);
     let only = |takes: fn(&Node) -> bool| {
         let mut loads = usual.clone();
         for load in &mut loads.nodes {
-            load.takes_replicas = picture.nodes.get(&load.id).is_some_and(takes);
+            load.takes_replicas = view.nodes.get(&load.id).is_some_and(takes);
         }
         loads
     };

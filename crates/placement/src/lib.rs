@@ -1,17 +1,17 @@
 //! Decisions about replicas that come, move and go: functions from records, observations and the
 //! time to the next step.
 //!
-//! The leader of range 0, the *driver*, plans moves; the leader of a range takes the steps; a node
+//! The leader of range 0, the *planner*, plans moves; the leader of a range takes the steps; a node
 //! destroys only its own replicas. The progress of a move is not stored: the next step follows from
 //! the records and from the range's committed membership, so any leader can go on after any crash.
 //! The *position* of a membership is the index of its log entry. Positions are ordered, and that is
 //! what keeps an old leader with an old copy of range 0 from doing harm.
 //!
-//! Owns: the steps of a range's leader ([`step()`]), the moves that the driver plans
+//! Owns: the steps of a range's leader ([`step()`]), the moves that the planner plans
 //! ([`plan_moves()`]), the evidence for destroying a replica ([`destroy()`], [`may_create`]), the
-//! first nodes of new ranges ([`homes()`]), moves by hand ([`order()`]), which nodes can leave
-//! ([`can_drain`], [`can_remove`]), the verdict on replicas whose contents differ ([`judge()`]),
-//! and the reasons why something has to wait ([`Reason`]).
+//! first nodes of new ranges ([`homes()`]), moves by hand ([`manual_move()`]), which nodes can
+//! leave ([`can_drain`], [`can_remove`]), the verdict on replicas whose contents differ
+//! ([`judge()`]), and the reasons why something has to wait ([`Reason`]).
 //! Must never know: async, files, sockets, openraft, protobuf; it reads no clock.
 //! Invariants:
 //! * A replica enters memberships once, on the position it was planned on; evidence against it is
@@ -32,9 +32,8 @@ mod drain;
 mod explorer;
 mod homes;
 mod loads;
+mod manual;
 mod need;
-mod order;
-mod picture;
 mod plan;
 mod reason;
 mod records;
@@ -42,6 +41,7 @@ mod review;
 mod rule;
 mod silence;
 mod step;
+mod view;
 mod vote;
 
 pub use destroy::{Refusal, Verdict, destroy, may_create};
@@ -49,9 +49,9 @@ pub use divergence::{Comparison, Content, Doubt, Judgement, judge};
 pub use drain::{CannotLeave, can_drain, can_remove};
 pub use homes::homes;
 pub use loads::room_needed;
-pub use order::{CannotMove, order};
-pub use picture::{DEAD_AFTER_DEFAULT, Node, Picture, Range, WEIGHTS_PAUSE};
+pub use manual::{CannotMove, manual_move};
 pub use plan::{Decision, Plan, plan_moves};
 pub use reason::Reason;
-pub use records::{Cause, Membership, NodeState, PlannedMove, Records, ReplicaRecord};
-pub use step::{Leading, Peer, Step, step};
+pub use records::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
+pub use step::{Leading, MoveStep, Peer, step};
+pub use view::{ClusterView, DEAD_AFTER_DEFAULT, Node, Range, WEIGHTS_PAUSE};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_ring::{REPLICA, Zone, zone_shares};
 
-use crate::{Picture, Range};
+use crate::{ClusterView, Range};
 
 /// Snapshots that a node may receive at once, and that it may send.
 pub(crate) const SNAPSHOTS_MAX: usize = 2;
@@ -48,14 +48,14 @@ pub(crate) struct Loads {
 pub(crate) type Amounts = [f64; 2];
 
 impl Loads {
-    pub fn new(picture: &Picture) -> Self {
-        let mut names: Vec<&str> = picture.nodes.values().map(|node| node.zone.as_str()).collect();
+    pub fn new(view: &ClusterView) -> Self {
+        let mut names: Vec<&str> = view.nodes.values().map(|node| node.zone.as_str()).collect();
         names.sort_unstable();
         names.dedup();
-        let takes = |node: &crate::Node| node.takes_replicas(picture.dead_after);
+        let takes = |node: &crate::Node| node.takes_replicas(view.dead_after);
         let weight = |node: &crate::Node| f64::from(node.weight_milli) * f64::from(takes(node));
-        let weights: f64 = picture.nodes.values().map(weight).sum();
-        let parts = zone_parts(picture);
+        let weights: f64 = view.nodes.values().map(weight).sum();
+        let parts = zone_parts(view);
         let part = |node: &crate::Node| parts.get(node.zone.as_str()).copied().unwrap_or(1.0);
         let load = |(id, node): (&NodeId, &crate::Node)| Load {
             id: *id,
@@ -70,15 +70,15 @@ impl Loads {
             incoming: 0,
             outgoing: 0,
         };
-        let nodes: Vec<Load> = picture.nodes.iter().map(load).collect();
+        let nodes: Vec<Load> = view.nodes.iter().map(load).collect();
         let zones = parts.len();
-        let sizes = || picture.ranges.values().map(|range| amounts(range)[1]);
+        let sizes = || view.ranges.values().map(|range| amounts(range)[1]);
         let squares: f64 = sizes().map(|size| size * size).sum();
         let usual_replica = [1.0, squares / sizes().sum::<f64>().max(1.0)];
         let mut loads = Self { nodes, zones, total: [0.0; 2], usual_replica };
-        picture.ranges.values().for_each(|range| loads.count(picture, range));
+        view.ranges.values().for_each(|range| loads.count(view, range));
         let empty = amounts(&Range::default());
-        for node in picture.unfounded.iter().flatten() {
+        for node in view.unfounded.iter().flatten() {
             loads.total = sum(loads.total, empty);
             loads.carry(*node, empty);
         }
@@ -91,9 +91,9 @@ impl Loads {
     /// Adds the replicas that a range will have after its planned move. A range that has lost its
     /// majority sends no snapshot, and a lost node receives none: they would take the slots of
     /// others for as long.
-    fn count(&mut self, picture: &Picture, range: &Range) {
+    fn count(&mut self, view: &ClusterView, range: &Range) {
         let planned_move = range.records.planned_move.as_ref();
-        let is_led = planned_move.is_some() && picture.has_majority(range);
+        let is_led = planned_move.is_some() && view.has_majority(range);
         let stays = |id: &ReplicaId| {
             planned_move.is_none_or(|planned_move| !planned_move.remove.contains(id))
         };
@@ -106,7 +106,7 @@ impl Loads {
                 self.total = sum(self.total, amounts(range));
                 self.carry(*node, amounts(range));
             }
-            let is_sent = is_led && !picture.is_dead(*node);
+            let is_sent = is_led && !view.is_dead(*node);
             if is_sent && !range.copy.is_voter(*id) && !range.caught_up.contains(id) {
                 self.occupy(*node, range.leader);
             }
@@ -193,9 +193,9 @@ impl Loads {
 ///
 /// The nodes of small zones hold more instead. Their shares do not grow by it, or a node that joins
 /// a small zone would copy far more than others do.
-fn zone_parts(picture: &Picture) -> BTreeMap<&str, f64> {
+fn zone_parts(view: &ClusterView) -> BTreeMap<&str, f64> {
     let mut zones: BTreeMap<&str, Zone> = BTreeMap::new();
-    for node in picture.nodes.values().filter(|node| node.takes_replicas(picture.dead_after)) {
+    for node in view.nodes.values().filter(|node| node.takes_replicas(view.dead_after)) {
         let zone = zones.entry(&node.zone).or_default();
         zone.weight += u64::from(node.weight_milli);
         zone.nodes += 1;
@@ -205,8 +205,8 @@ fn zone_parts(picture: &Picture) -> BTreeMap<&str, f64> {
     }
     let nodes: u64 = zones.values().map(|zone| zone.nodes).sum();
     let weights: u64 = zones.values().map(|zone| zone.weight).sum();
-    let wanted = picture.ranges.iter().map(|(id, range)| picture.voters_wanted(*id, range));
-    let wanted = wanted.chain(picture.unfounded.iter().map(Vec::len));
+    let wanted = view.ranges.iter().map(|(id, range)| view.voters_wanted(*id, range));
+    let wanted = wanted.chain(view.unfounded.iter().map(Vec::len));
     let wanted: Vec<u64> = wanted.map(|voters| nodes.min(voters as u64)).collect();
     let total = (wanted.iter().sum::<u64>() * REPLICA) as f64;
     let by_weight = |zone: &Zone| total * zone.weight as f64 / weights as f64;

@@ -31,7 +31,7 @@ impl Planner<'_> {
     /// Returns the most urgent need of `range`, as if no move were planned.
     pub fn need(&self, id: RangeId, range: &Range) -> Option<Need> {
         let voters = range.voters().len();
-        let wanted = self.picture.voters_wanted(id, range);
+        let wanted = self.view.voters_wanted(id, range);
         let surplus = surplus(voters, wanted);
         let worst = self.worst(range);
         if surplus > 0 {
@@ -59,7 +59,7 @@ impl Planner<'_> {
 
     /// Whether the replicas of `host` are replaced because its logs stand still.
     pub fn is_stuck(&self, host: NodeId) -> bool {
-        self.picture.nodes.get(&host).is_some_and(|node| silence::is_stuck(self.picture, node))
+        self.view.nodes.get(&host).is_some_and(|node| silence::is_stuck(self.view, node))
     }
 
     fn trouble(&self, range: &Range, replica: ReplicaId) -> Option<Cause> {
@@ -70,7 +70,7 @@ impl Planner<'_> {
         if self.replaced.contains(host) || self.is_stuck(*host) {
             return Some(Cause::Lost);
         }
-        let is_leaving = self.picture.nodes.get(host).is_none_or(crate::Node::is_leaving);
+        let is_leaving = self.view.nodes.get(host).is_none_or(crate::Node::is_leaving);
         is_leaving.then_some(Cause::Drain)
     }
 
@@ -81,7 +81,7 @@ impl Planner<'_> {
         let [replica] = remove else { return false };
         let is_drained = self.trouble(range, *replica) == Some(Cause::Drain);
         let is_sound = |id: &ReplicaId| {
-            let node = self.picture.node_of(range, *id);
+            let node = self.view.node_of(range, *id);
             node.is_some_and(|node| node.silent_for.is_zero()) && !range.retired.contains(id)
         };
         let staying = range.nodes_without(remove);
@@ -108,7 +108,7 @@ impl Planner<'_> {
             let key = |id: &ReplicaId| {
                 let with: Vec<_> = chosen.iter().copied().chain([*id]).collect();
                 let trouble = self.trouble(range, *id);
-                let silence = self.picture.node_of(range, *id).map(|node| node.silent_for);
+                let silence = self.view.node_of(range, *id).map(|node| node.silent_for);
                 let rank = (trouble.is_none(), trouble, Reverse(silence), Reverse(zones(&with)));
                 // A lost replica does not answer: those that stay have to be a majority.
                 let is_there = trouble != Some(Cause::Lost);

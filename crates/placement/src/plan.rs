@@ -1,4 +1,4 @@
-//! The moves that the driver plans for all ranges, most urgent first.
+//! The moves that the planner plans for all ranges, most urgent first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use crate::choice::choose;
 use crate::loads::{Loads, SNAPSHOTS_MAX};
 use crate::need::Need;
 use crate::review::Review;
-use crate::{Cause, NodeState, Picture, PlannedMove, Range, Reason, ReplicaRecord, silence};
+use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, silence};
 
 /// A change of the records of range 0. It is written only if the records that it changes or deletes
-/// are still as in the picture, a planned move only if `sys/cluster` is as well.
+/// are still as in the view, a planned move only if `sys/cluster` is as well.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Write the planned move, in place of the current one if there is one, and the records, all in
@@ -36,7 +36,7 @@ pub enum Decision {
     Forget(ReplicaId),
 }
 
-/// The driver's decisions, and the reasons why other ranges have to wait.
+/// The planner's decisions, and the reasons why other ranges have to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The decisions, most urgent first. The caller may carry out the first few and plan again.
@@ -45,12 +45,12 @@ pub struct Plan {
     pub waiting: BTreeMap<RangeId, Reason>,
 }
 
-/// Returns what the driver decides on `picture`. Cost: proportional to ranges times nodes.
-pub fn plan_moves(picture: &Picture) -> Plan {
-    let mut planner = Planner::new(picture);
+/// Returns what the planner decides on `view`. Cost: proportional to ranges times nodes.
+pub fn plan_moves(view: &ClusterView) -> Plan {
+    let mut planner = Planner::new(view);
     let mut needs: Vec<(RangeId, &Range, Need)> = Vec::new();
     let mut calm = Vec::new();
-    for (id, range) in &picture.ranges {
+    for (id, range) in &view.ranges {
         if let Some(planned_move) = &range.records.planned_move {
             planner.revise(*id, range, planned_move);
         } else if let Some(need) = planner.need(*id, range) {
@@ -75,9 +75,9 @@ pub fn plan_moves(picture: &Picture) -> Plan {
 
 /// A plan under way, with the loads as they will be.
 pub(crate) struct Planner<'a> {
-    pub picture: &'a Picture,
+    pub view: &'a ClusterView,
     pub loads: Loads,
-    /// Whether the driver hears a majority of the nodes.
+    /// Whether the planner hears a majority of the nodes.
     most_answer: bool,
     /// Silent nodes whose replicas are replaced now.
     pub replaced: BTreeSet<NodeId>,
@@ -86,20 +86,20 @@ pub(crate) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub fn new(picture: &'a Picture) -> Self {
-        let loads = Loads::new(picture);
-        let most_answer = silence::most_answer(picture);
-        let replaced = silence::replaced(picture, &loads, most_answer);
-        let next_replica = picture.next_replica;
-        Self { picture, loads, most_answer, replaced, next_replica, plan: Plan::default() }
+    pub fn new(view: &'a ClusterView) -> Self {
+        let loads = Loads::new(view);
+        let most_answer = silence::most_answer(view);
+        let replaced = silence::replaced(view, &loads, most_answer);
+        let next_replica = view.next_replica;
+        Self { view, loads, most_answer, replaced, next_replica, plan: Plan::default() }
     }
 
     /// Deletes what names nodes that never come back.
     fn forget(&mut self) {
         let is_removed = |node: &NodeId| {
-            self.picture.nodes.get(node).is_some_and(|node| node.state == NodeState::Removed)
+            self.view.nodes.get(node).is_some_and(|node| node.state == NodeState::Removed)
         };
-        let records = self.picture.ranges.values().flat_map(|range| &range.records.replicas);
+        let records = self.view.ranges.values().flat_map(|range| &range.records.replicas);
         let gone = records.filter(|(_, record)| !record.is_active() && is_removed(&record.node));
         self.plan.decisions.extend(gone.map(|(id, _)| Decision::Forget(*id)));
     }
@@ -118,7 +118,7 @@ impl<'a> Planner<'a> {
                 let mut planned_move = planned_move.clone();
                 planned_move.add.insert(self.take_id(), node);
                 planned_move.planned_on = range.copy.position;
-                planned_move.since = self.picture.now;
+                planned_move.since = self.view.now;
                 self.loads.add(node, range);
                 self.decide(id, range, planned_move);
             }
@@ -128,7 +128,7 @@ impl<'a> Planner<'a> {
     /// Returns why a range with a silent voter is left as it is.
     fn waits_for_a_node(&self, range: &Range) -> Option<Reason> {
         let mut hosts = range.copy.members.values();
-        hosts.find_map(|node| silence::reason_to_wait(self.picture, *node, self.most_answer))
+        hosts.find_map(|node| silence::reason_to_wait(self.view, *node, self.most_answer))
     }
 
     /// Plans the move that the range needs.
@@ -140,9 +140,9 @@ impl<'a> Planner<'a> {
         if is_given_up && self.is_in_doubt(range) {
             return Err(Reason::ReplicasDiffer);
         }
-        if !self.picture.has_majority(range) {
+        if !self.view.has_majority(range) {
             let mut hosts = range.nodes_without(&[]).into_iter();
-            let stalled = hosts.find(|host| self.picture.is_stalled(*host));
+            let stalled = hosts.find(|host| self.view.is_stalled(*host));
             return Err(stalled.map_or(Reason::NoMajority, Reason::Stalled));
         }
         let add = match self.newcomers(id, range, need) {
@@ -165,8 +165,8 @@ impl<'a> Planner<'a> {
     /// wrong once all of them are lost: they can never be compared again.
     fn is_in_doubt(&self, range: &Range) -> bool {
         let is_lost = |id: &ReplicaId| {
-            let node = self.picture.node_of(range, *id);
-            self.most_answer && node.is_some_and(|node| silence::is_lost(self.picture, node))
+            let node = self.view.node_of(range, *id);
+            self.most_answer && node.is_some_and(|node| silence::is_lost(self.view, node))
         };
         range.is_doubtful && (range.wrong.is_empty() || !range.wrong.iter().all(is_lost))
     }
@@ -224,7 +224,7 @@ impl<'a> Planner<'a> {
             remove: remove.iter().copied().collect(),
             planned_on: range.copy.position,
             cause,
-            since: self.picture.now,
+            since: self.view.now,
         };
         self.decide(id, range, planned_move);
     }

@@ -67,7 +67,7 @@ pub enum Reason {
     MostNodesAreSilent,
     /// Another silent node or zone is replaced first.
     AnotherIsReplacedFirst,
-    /// The node is silent for this driver, and others still reach it.
+    /// The node is silent for this planner, and others still reach it.
     OthersReach(NodeId),
     /// The node is under maintenance.
     Maintained(NodeId),

@@ -114,14 +114,14 @@ pub struct PlannedMove {
 
 /// The records of one range, all from one copy of range 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Records {
+pub struct RangeRecords {
     /// The planned move, if there is one.
     pub planned_move: Option<PlannedMove>,
     /// The range's replicas, those with evidence against them included.
     pub replicas: BTreeMap<ReplicaId, ReplicaRecord>,
 }
 
-impl Records {
+impl RangeRecords {
     /// Whether the planned move adds `replica`.
     pub(crate) fn adds(&self, replica: ReplicaId) -> bool {
         self.planned_move

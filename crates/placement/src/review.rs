@@ -45,12 +45,11 @@ impl Planner<'_> {
         // A range that grows does so first: it loses nothing by it. But it cannot while too few of
         // its voters answer for the larger set.
         let voters = range.voters().len();
-        let can_grow =
-            self.picture.living_voters(range) >= majority(voters + planned_move.add.len());
+        let can_grow = self.view.living_voters(range) >= majority(voters + planned_move.add.len());
         let grows = (planned_move.remove.is_empty() && voters > 1 && can_grow)
             || planned_move.add.len() > 1;
         // A newcomer whose node is away replaces no member.
-        let is_away = planned_move.add.values().any(|host| self.picture.is_dead(*host));
+        let is_away = planned_move.add.values().any(|host| self.view.is_dead(*host));
         let is_free = !grows && !is_away;
         if let Some((cause, replica)) =
             worst.filter(|(cause, _)| is_free && (*cause < planned_move.cause || !has_reason))
@@ -59,7 +58,7 @@ impl Planner<'_> {
                 return Review::Withdraw(Reason::LessUrgent);
             }
             let remove = [replica].into();
-            let since = self.picture.now;
+            let since = self.view.now;
             return Review::Replace(PlannedMove { remove, cause, since, ..planned_move.clone() });
         }
         if !has_reason {
@@ -74,7 +73,7 @@ impl Planner<'_> {
     }
 
     fn age(&self, planned_move: &PlannedMove) -> Duration {
-        self.picture.now.saturating_sub(planned_move.since)
+        self.view.now.saturating_sub(planned_move.since)
     }
 
     /// Returns why a newcomer will not become a voter.
@@ -89,14 +88,14 @@ impl Planner<'_> {
         if range.retired.contains(&newcomer) {
             return Some(Reason::NewcomerIsLost(host));
         }
-        let node = self.picture.nodes.get(&host).filter(|node| !node.is_leaving());
+        let node = self.view.nodes.get(&host).filter(|node| !node.is_leaving());
         let Some(node) = node else { return Some(Reason::NewcomerLeaves(host)) };
-        if node.is_dead(self.picture.dead_after) {
+        if node.is_dead(self.view.dead_after) {
             let is_needed = self.is_needed(id, range, planned_move, newcomer);
             return (!is_needed).then_some(Reason::NewcomerIsLost(host));
         }
-        // The clock of the driver that planned the move may have been far ahead.
-        let is_new = self.picture.now.abs_diff(planned_move.since) < BEGUN_AFTER;
+        // The clock of the planner that planned the move may have been far ahead.
+        let is_new = self.view.now.abs_diff(planned_move.since) < BEGUN_AFTER;
         // What has arrived takes up room itself.
         let may_arrive = range.copy.is_learner(newcomer) || is_new;
         let needed = if may_arrive { 0 } else { room_needed(range.bytes.unwrap_or_default()) };
@@ -136,7 +135,7 @@ impl Planner<'_> {
         if !is_alone || !range.copy.is_learner(newcomer) {
             return false;
         }
-        let is_better = |(other, host): (&ReplicaId, &NodeId)| match self.picture.is_dead(*host) {
+        let is_better = |(other, host): (&ReplicaId, &NodeId)| match self.view.is_dead(*host) {
             true => *other < newcomer && range.copy.is_learner(*other),
             false => range.caught_up.contains(other),
         };
@@ -148,12 +147,12 @@ impl Planner<'_> {
     /// Whether the reason for the move still holds. A repair whose newcomer is a learner already is
     /// finished in any case, and so are moves for zones and balance.
     fn has_reason(&self, id: RangeId, range: &Range, planned_move: &PlannedMove) -> bool {
-        let wanted = self.picture.voters_wanted(id, range);
+        let wanted = self.view.voters_wanted(id, range);
         let of_removed = || planned_move.remove.iter().filter_map(|id| range.copy.members.get(id));
         match planned_move.cause {
             Cause::Lost => {
-                let nodes = &self.picture.nodes;
-                let is_lost = |node: &crate::Node| silence::is_lost(self.picture, node);
+                let nodes = &self.view.nodes;
+                let is_lost = |node: &crate::Node| silence::is_lost(self.view, node);
                 planned_move.add.keys().any(|id| range.copy.is_learner(*id))
                     || of_removed()
                         .any(|id| nodes.get(id).is_none_or(is_lost) || self.is_stuck(*id))
@@ -161,7 +160,7 @@ impl Planner<'_> {
             }
             Cause::Drain => {
                 let is_leaving =
-                    |node| self.picture.nodes.get(node).is_none_or(crate::Node::is_leaving);
+                    |node| self.view.nodes.get(node).is_none_or(crate::Node::is_leaving);
                 of_removed().any(is_leaving) || of_removed().next().is_none()
             }
             Cause::Missing => range.voters().len() < wanted,
@@ -190,7 +189,7 @@ impl Planner<'_> {
     /// Returns the node that lets a voter and its learner become three voters.
     fn third_node(&self, id: RangeId, range: &Range) -> Option<NodeId> {
         let hosts: Vec<NodeId> = range.copy.members.values().copied().collect();
-        let is_wanted = self.picture.voters_wanted(id, range) > 1;
+        let is_wanted = self.view.voters_wanted(id, range) > 1;
         choose(&self.loads, id, range, &hosts).ok().filter(|_| is_wanted)
     }
 }

@@ -8,63 +8,63 @@ use holdfast_model::NodeId;
 
 use crate::choice::candidates;
 use crate::loads::Loads;
-use crate::{Node, NodeState, Picture, Reason};
+use crate::{ClusterView, Node, NodeState, Reason};
 
 /// Returns the silent nodes whose replicas are replaced now: one node, or the nodes of one zone.
 /// There are none unless [`most_answer`].
-pub(crate) fn replaced(picture: &Picture, loads: &Loads, most_answer: bool) -> BTreeSet<NodeId> {
+pub(crate) fn replaced(view: &ClusterView, loads: &Loads, most_answer: bool) -> BTreeSet<NodeId> {
     if !most_answer {
         return BTreeSet::new();
     }
     let mut groups: BTreeMap<(&str, Option<NodeId>), BTreeSet<NodeId>> = BTreeMap::new();
-    for (id, node) in &picture.nodes {
-        if is_lost(picture, node) {
+    for (id, node) in &view.nodes {
+        if is_lost(view, node) {
             // Nodes without a zone have nothing in common.
             let alone = node.zone.is_empty().then_some(*id);
             groups.entry((&node.zone, alone)).or_default().insert(*id);
         }
     }
     let silence = |nodes: &BTreeSet<NodeId>| -> Duration {
-        let of_node = |id| picture.nodes.get(id).map_or(Duration::ZERO, |node| node.silent_for);
+        let of_node = |id| view.nodes.get(id).map_or(Duration::ZERO, |node| node.silent_for);
         nodes.iter().map(of_node).max().unwrap_or_default()
     };
     let mut groups: Vec<BTreeSet<NodeId>> = groups.into_values().collect();
     groups.sort_by_key(|nodes| Reverse(silence(nodes)));
     // A group that cannot be replaced does not hold up the others.
-    let helped = groups.iter().find(|nodes| holds_ranges(picture, loads, nodes, true));
-    let stuck = || groups.iter().find(|nodes| holds_ranges(picture, loads, nodes, false));
+    let helped = groups.iter().find(|nodes| holds_ranges(view, loads, nodes, true));
+    let stuck = || groups.iter().find(|nodes| holds_ranges(view, loads, nodes, false));
     helped.or_else(stuck).cloned().unwrap_or_default()
 }
 
 /// Whether some range has a voter on `nodes`; with `replaceable`, one that another node could
 /// replace, or that is being replaced. None can be in a range that has lost its majority.
 fn holds_ranges(
-    picture: &Picture,
+    view: &ClusterView,
     loads: &Loads,
     nodes: &BTreeSet<NodeId>,
     replaceable: bool,
 ) -> bool {
-    picture.ranges.values().any(|range| {
+    view.ranges.values().any(|range| {
         let hosts = range.nodes_without(&[]);
         let staying: Vec<_> = hosts.iter().copied().filter(|node| !nodes.contains(node)).collect();
         let is_moving = range.records.planned_move.is_some();
         let has_place = || is_moving || candidates(loads, range, &staying).is_ok();
-        let can_move = || picture.has_majority(range) && has_place();
+        let can_move = || view.has_majority(range) && has_place();
         staying.len() < hosts.len() && (!replaceable || can_move())
     })
 }
 
-/// Whether the driver hears a majority of the nodes that work, those that are leaving included.
+/// Whether the planner hears a majority of the nodes that work, those that are leaving included.
 /// Silent ones without replicas do not count: a node leaves one behind each time it is wiped.
 /// Cost: a look at all ranges for each silent node, so a plan asks once.
-pub(crate) fn most_answer(picture: &Picture) -> bool {
+pub(crate) fn most_answer(view: &ClusterView) -> bool {
     let works = |node: &Node| matches!(node.state, NodeState::Active | NodeState::Draining);
     let has_replicas = |id: &NodeId| {
-        let mut ranges = picture.ranges.values();
+        let mut ranges = view.ranges.values();
         ranges.any(|range| range.copy.members.values().any(|host| host == id))
     };
     let (mut answering, mut silent) = (0, 0);
-    for (id, node) in picture.nodes.iter().filter(|(_, node)| works(node)) {
+    for (id, node) in view.nodes.iter().filter(|(_, node)| works(node)) {
         if node.silent_for.is_zero() {
             answering += 1;
         } else if has_replicas(id) {
@@ -75,13 +75,13 @@ pub(crate) fn most_answer(picture: &Picture) -> bool {
 }
 
 /// Whether `node` is dead, and not only under maintenance.
-pub(crate) fn is_lost(picture: &Picture, node: &Node) -> bool {
-    node.is_dead(picture.dead_after) && !is_maintained(node, picture.now)
+pub(crate) fn is_lost(view: &ClusterView, node: &Node) -> bool {
+    node.is_dead(view.dead_after) && !is_maintained(node, view.now)
 }
 
 /// Whether the replicas of `node` are replaced because its logs stand still.
-pub(crate) fn is_stuck(picture: &Picture, node: &Node) -> bool {
-    node.is_stalled(picture.dead_after) && !is_maintained(node, picture.now)
+pub(crate) fn is_stuck(view: &ClusterView, node: &Node) -> bool {
+    node.is_stalled(view.dead_after) && !is_maintained(node, view.now)
 }
 
 fn is_maintained(node: &Node, now: Duration) -> bool {
@@ -89,14 +89,14 @@ fn is_maintained(node: &Node, now: Duration) -> bool {
 }
 
 /// Returns why `id`, silent for long enough, is not replaced now; `None` if it is not silent.
-pub(crate) fn reason_to_wait(picture: &Picture, id: NodeId, most_answer: bool) -> Option<Reason> {
-    let node = picture.nodes.get(&id)?;
-    if node.silent_for.is_zero() || node.silent_for < picture.dead_after {
+pub(crate) fn reason_to_wait(view: &ClusterView, id: NodeId, most_answer: bool) -> Option<Reason> {
+    let node = view.nodes.get(&id)?;
+    if node.silent_for.is_zero() || node.silent_for < view.dead_after {
         return None;
     }
     Some(if node.is_heard_by_others {
         Reason::OthersReach(id)
-    } else if is_maintained(node, picture.now) {
+    } else if is_maintained(node, view.now) {
         Reason::Maintained(id)
     } else if !most_answer {
         Reason::MostNodesAreSilent

@@ -27,7 +27,7 @@ use holdfast_env::defect;
 use holdfast_model::{LogIndex, NodeId, ReplicaId};
 
 use crate::rule::{Rule, holds};
-use crate::{Membership, PlannedMove, Reason, Records, ReplicaRecord, vote};
+use crate::{Membership, PlannedMove, RangeRecords, Reason, ReplicaRecord, vote};
 
 /// The leader's knowledge of another replica, or of one to add.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,9 +54,9 @@ pub struct Leading<'a> {
     /// Whether that is committed.
     pub is_committed: bool,
     /// The range's records in this node's copy of range 0, which may be old.
-    pub copy: &'a Records,
-    /// The same, read linearizably for this call. `None` until a call returns [`Step::Read`].
-    pub present: Option<&'a Records>,
+    pub copy: &'a RangeRecords,
+    /// The same, read linearizably for this call. `None` until a call returns [`MoveStep::Read`].
+    pub present: Option<&'a RangeRecords>,
     /// The other replicas, those to add included.
     pub peers: &'a BTreeMap<ReplicaId, Peer>,
     /// The last entry that was committed a second ago.
@@ -70,7 +70,7 @@ pub struct Leading<'a> {
 /// Each proposal carries the position of the leader's membership as its precondition. Each write to
 /// range 0 compares the revision of the record that it changes or deletes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MoveStep {
     /// Nothing is to be done.
     Rest,
     /// Something is to be done, but not now.
@@ -99,9 +99,9 @@ pub enum Step {
 
 /// Returns what the leader of a range does next. Call it again after each step, and each time
 /// anything that it looks at may have changed.
-pub fn step(leading: &Leading<'_>) -> Step {
+pub fn step(leading: &Leading<'_>) -> MoveStep {
     if !leading.is_committed {
-        return Step::Wait(Reason::Uncommitted);
+        return MoveStep::Wait(Reason::Uncommitted);
     }
     if leading.membership.is_joint() {
         return leave_joint(leading);
@@ -113,23 +113,23 @@ pub fn step(leading: &Leading<'_>) -> Step {
         .copy
         .planned_move
         .as_ref()
-        .map_or(Step::Rest, |planned_move| serve(leading, planned_move))
+        .map_or(MoveStep::Rest, |planned_move| serve(leading, planned_move))
 }
 
 /// Rows 1 and 2.
 ///
 /// A leader outside the new set must not finish it: an only voter campaigns at once, whatever lease
 /// it has granted, and the old leader would go on answering reads.
-fn leave_joint(leading: &Leading<'_>) -> Step {
+fn leave_joint(leading: &Leading<'_>) -> MoveStep {
     let new = leading.membership.last_voters();
     if new.contains(&leading.replica) || !holds(Rule::HandOver) {
-        return Step::Finish(new.clone());
+        return MoveStep::Finish(new.clone());
     }
     vote::hand_over(leading, new)
 }
 
 /// Rows 3 to 5: everything that no planned move adds.
-fn clean_up(leading: &Leading<'_>) -> Option<Step> {
+fn clean_up(leading: &Leading<'_>) -> Option<MoveStep> {
     let membership = leading.membership;
     let is_named = |replica: ReplicaId| {
         leading.copy.adds(replica) || leading.present.is_some_and(|records| records.adds(replica))
@@ -144,16 +144,16 @@ fn clean_up(leading: &Leading<'_>) -> Option<Step> {
         return None;
     }
     if leading.present.is_none() {
-        return Some(Step::Read);
+        return Some(MoveStep::Read);
     }
     if let Some(learner) = learner {
-        return Some(Step::RemoveLearner(learner));
+        return Some(MoveStep::RemoveLearner(learner));
     }
     let (replica, record) = stray?;
     if record.planned_on == Some(membership.position) && holds(Rule::Fence) {
-        return Some(Step::Fence(membership.last_voters().clone()));
+        return Some(MoveStep::Fence(membership.last_voters().clone()));
     }
-    Some(Step::Condemn(*replica))
+    Some(MoveStep::Condemn(*replica))
 }
 
 /// Whether the replica was planned on `position` or an older one. If not, this leader is deposed or
@@ -163,18 +163,18 @@ fn is_older(record: &ReplicaRecord, position: LogIndex) -> bool {
 }
 
 /// Rows 6 to 11.
-fn serve(leading: &Leading<'_>, planned_move: &PlannedMove) -> Step {
+fn serve(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
     let membership = leading.membership;
     let is_planned_here = membership.position == planned_move.planned_on;
     if membership.position < planned_move.planned_on && holds(Rule::Order) {
-        return Step::Wait(Reason::LeaderIsBehind);
+        return MoveStep::Wait(Reason::LeaderIsBehind);
     }
     let is_outside = |(id, _): &(&ReplicaId, &NodeId)| !membership.members.contains_key(id);
     let outside: BTreeMap<_, _> =
         planned_move.add.iter().filter(is_outside).map(|(id, node)| (*id, *node)).collect();
     if !outside.is_empty() {
         let may_enter = is_planned_here || !holds(Rule::Position);
-        return if may_enter { bring_in(leading, outside) } else { Step::EndMove };
+        return if may_enter { bring_in(leading, outside) } else { MoveStep::EndMove };
     }
     let adds_learners = planned_move.add.keys().all(|id| membership.is_learner(*id));
     let removes_voters = planned_move.remove.iter().all(|id| membership.is_voter(*id));
@@ -185,15 +185,15 @@ fn serve(leading: &Leading<'_>, planned_move: &PlannedMove) -> Step {
         || !removes_voters
         || (planned_move.add.is_empty() && !is_planned_here)
     {
-        return Step::EndMove;
+        return MoveStep::EndMove;
     }
     vote::change(leading, planned_move)
 }
 
 /// Row 7. All newcomers enter in one entry, since the position is another one afterwards.
-fn bring_in(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> Step {
+fn bring_in(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> MoveStep {
     if !leading.has_slot {
-        return Step::Wait(Reason::SourceIsBusy);
+        return MoveStep::Wait(Reason::SourceIsBusy);
     }
     let peer = |id: &ReplicaId| leading.peers.get(id).copied().unwrap_or_default();
     let obstacle = |(id, node): (&ReplicaId, &NodeId)| {
@@ -207,12 +207,12 @@ fn bring_in(leading: &Leading<'_>, newcomers: BTreeMap<ReplicaId, NodeId>) -> St
         }
     };
     if let Some(obstacle) = newcomers.iter().find_map(obstacle) {
-        return Step::Wait(obstacle);
+        return MoveStep::Wait(obstacle);
     }
     if newcomers.keys().all(|id| peer(id).is_created) {
         let count = if defect!(LEARNERS_ADDED_SINGLY) { 1 } else { newcomers.len() };
-        Step::AddLearners(newcomers.into_iter().take(count).collect())
+        MoveStep::AddLearners(newcomers.into_iter().take(count).collect())
     } else {
-        Step::Create(newcomers)
+        MoveStep::Create(newcomers)
     }
 }

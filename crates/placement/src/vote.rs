@@ -7,7 +7,7 @@ use holdfast_env::defect;
 use holdfast_model::ReplicaId;
 
 use crate::rule::{Rule, holds};
-use crate::{Leading, PlannedMove, Reason, Step};
+use crate::{Leading, MoveStep, PlannedMove, Reason};
 
 /// The connection that newcomers of a single voter must have had before they vote. Two of them are
 /// a majority at once, and the old voter alone could not go back.
@@ -20,20 +20,20 @@ pub(crate) fn majority(voters: usize) -> usize {
 
 /// Replaces the voters as planned, as soon as nothing speaks against it. Its newcomers are
 /// learners, and those it removes vote.
-pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> Step {
+pub(crate) fn change(leading: &Leading<'_>, planned_move: &PlannedMove) -> MoveStep {
     let old = leading.membership.last_voters();
     let staying: BTreeSet<ReplicaId> = old.difference(&planned_move.remove).copied().collect();
     let new: BTreeSet<ReplicaId> = staying.iter().chain(planned_move.add.keys()).copied().collect();
     if new.is_empty() {
-        return Step::EndMove;
+        return MoveStep::EndMove;
     }
     if let Some(obstacle) = obstacle(leading, planned_move, old, &staying, &new) {
-        return Step::Wait(obstacle);
+        return MoveStep::Wait(obstacle);
     }
     if planned_move.remove.contains(&leading.replica) && !staying.is_empty() {
         return hand_over(leading, &staying);
     }
-    Step::ChangeVoters(new)
+    MoveStep::ChangeVoters(new)
 }
 
 fn obstacle(
@@ -80,9 +80,9 @@ fn lag(leading: &Leading<'_>, replica: ReplicaId) -> Option<Reason> {
 }
 
 /// Hands leadership to the member of `set` that has applied most.
-pub(crate) fn hand_over(leading: &Leading<'_>, set: &BTreeSet<ReplicaId>) -> Step {
+pub(crate) fn hand_over(leading: &Leading<'_>, set: &BTreeSet<ReplicaId>) -> MoveStep {
     let able = set.iter().copied().filter(|id| lag(leading, *id).is_none());
     let applied = |id: &ReplicaId| leading.peers.get(id).map(|peer| peer.applied);
     let successor = able.filter(|id| *id != leading.replica).max_by_key(applied);
-    successor.map_or(Step::Wait(Reason::NoSuccessor), Step::HandOver)
+    successor.map_or(MoveStep::Wait(Reason::NoSuccessor), MoveStep::HandOver)
 }

@@ -17,7 +17,7 @@ use holdfast_runtime::{Pool, Tasks, timeout};
 use holdfast_wire::v1::Node;
 
 use super::versions::{NEWEST, OLDEST, Versions};
-use super::{CheckOptions, State, System, SystemDeps};
+use super::{CheckOptions, Phase, System, SystemDeps};
 use fakes::{CLUSTER, Files, Network, NoReplicas, SEEDS};
 
 /// Time for many rounds of every loop.
@@ -43,7 +43,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
         auth_staleness_max: None,
     });
-    system.set_state(State::Serving);
+    system.set_state(Phase::Serving);
     system
 }
 
@@ -52,7 +52,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     let files = Arc::new(Files::default());
     let network = Arc::new(Network::default());
     let system = started(files.clone(), network.clone());
-    assert_eq!(system.state(), State::Empty);
+    assert_eq!(system.state(), Phase::Empty);
 
     let tasks = Tasks::new();
     let joining = system.clone().notice_cluster(tasks.stop_signal());
@@ -64,7 +64,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     assert_eq!(*files.writes.lock(), ["version 3", "map 9", "node 4"]);
     assert_eq!(*files.membership.lock(), Some((CLUSTER, NodeId(4))));
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
-    assert_eq!(system.state(), State::Serving);
+    assert_eq!(system.state(), Phase::Serving);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use holdfast_wire::system::v1::{DivergenceRecord, RangeRecord};
 use holdfast_wire::v1;
 
 use super::range_zero::RangeZero;
-use crate::divergence::{Baseline, Found, Superseded};
+use crate::divergence::{Baseline, Divergence, Superseded};
 use crate::store::delete_step;
 use crate::versions::NEWEST;
 use crate::{System, layout};
@@ -40,7 +40,7 @@ impl Leader {
         let Some(replica) = differing.map(ReplicaId) else {
             return self.system.forget_difference(&baseline).await;
         };
-        let found = Found {
+        let divergence = Divergence {
             range: RANGE,
             replicas: [replica].into(),
             agreeing: [ReplicaId(1), ReplicaId(2)].into(),
@@ -48,7 +48,7 @@ impl Leader {
             remedy: Ok(replica),
             last_replacement: self.system.has_replaced_lately().await.1,
         };
-        self.system.report_difference(found, baseline).await.map(drop)
+        self.system.report_difference(divergence, baseline).await.map(drop)
     }
 
     async fn check(&self, differing: Option<u64>) {

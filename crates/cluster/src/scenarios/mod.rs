@@ -1,4 +1,4 @@
-//! Moves without Raft, network and range 0: the mover works on a range in memory, and all nodes
+//! Moves without Raft, network and range 0: the executor works on a range in memory, and all nodes
 //! together on a [`World`].
 
 mod world;
@@ -10,10 +10,10 @@ use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Term};
-use holdfast_placement::{Cause, Membership, PlannedMove, Records, Step, can_drain, can_remove};
+use holdfast_placement::{Cause, Membership, PlannedMove, RangeRecords, MoveStep, can_drain, can_remove};
 use holdfast_wire::system::v1::node_record::State;
 
-use super::mover::{Change, LedRange, View, advance};
+use super::mover::{Change, MovingRange, LeaderView, advance};
 use world::{RANGES, World, round};
 
 /// Number of schedules.
@@ -29,9 +29,9 @@ const MOVED: RangeId = RangeId(1);
 
 /// A range that is led by its first replica and records the calls that it gets.
 struct MemoryRange {
-    view: View,
+    view: LeaderView,
     /// The records in range 0 itself.
-    present: Records,
+    present: RangeRecords,
     changes: Mutex<Vec<(Change, LogPosition)>>,
 }
 
@@ -41,29 +41,29 @@ fn range_with_learner(index: u64) -> MemoryRange {
     let voters: BTreeSet<_> = [1, 2, 3].map(ReplicaId).into();
     let members = (1..=4).map(|id| (ReplicaId(id), NodeId(id))).collect();
     let membership = Membership { position: position.index, voters: vec![voters], members };
-    let view = View {
+    let view = LeaderView {
         replica: ReplicaId(1),
         position,
         membership,
         is_committed: true,
-        copy: Records::default(),
+        copy: RangeRecords::default(),
         peers: BTreeMap::new(),
         committed_before: LogIndex(index),
         has_slot: true,
     };
-    MemoryRange { view, present: Records::default(), changes: Mutex::default() }
+    MemoryRange { view, present: RangeRecords::default(), changes: Mutex::default() }
 }
 
 fn done() -> BoxFuture<'static, Result<(), ApiError>> {
     Box::pin(std::future::ready(Ok(())))
 }
 
-impl LedRange for MemoryRange {
-    fn view(&self) -> Option<View> {
+impl MovingRange for MemoryRange {
+    fn view(&self) -> Option<LeaderView> {
         Some(self.view.clone())
     }
 
-    fn read(&self) -> BoxFuture<'_, Result<Records, ApiError>> {
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
         Box::pin(std::future::ready(Ok(self.present.clone())))
     }
 
@@ -104,10 +104,10 @@ async fn a_learner_is_removed_only_if_range_0_itself_has_no_planned_move_for_it(
         since: std::time::Duration::ZERO,
     };
     range.present.planned_move = Some(planned_move);
-    assert_eq!(advance(&range).await, Ok(Some(Step::Rest)));
+    assert_eq!(advance(&range).await, Ok(Some(MoveStep::Rest)));
     assert!(range.changes.lock().is_empty());
     range.present.planned_move = None;
-    assert_eq!(advance(&range).await, Ok(Some(Step::RemoveLearner(ReplicaId(4)))));
+    assert_eq!(advance(&range).await, Ok(Some(MoveStep::RemoveLearner(ReplicaId(4)))));
     let planned_on = range.view.position;
     assert_eq!(*range.changes.lock(), [(Change::RemoveLearner(ReplicaId(4)), planned_on)]);
 }
@@ -142,7 +142,7 @@ async fn settle(world: &Mutex<World>) {
 /// Waits until a node that is being drained can be removed, and removes it.
 async fn remove(world: &Mutex<World>, node: u64) {
     for _ in 0..ROUNDS_MAX {
-        if can_remove(&world.lock().picture(), NodeId(node)) {
+        if can_remove(&world.lock().cluster_view(), NodeId(node)) {
             let mut world = world.lock();
             world.set_state(node, State::Removed);
             return world.switch(node, false);
@@ -163,7 +163,7 @@ async fn ranges_follow_the_nodes_that_come_and_go_whatever_is_lost_on_the_way() 
         }
         settle(&world).await;
         for node in [1, 2] {
-            let answer = can_drain(&world.lock().picture(), NodeId(node));
+            let answer = can_drain(&world.lock().cluster_view(), NodeId(node));
             assert_eq!(answer, Ok(()), "seed {seed}");
             world.lock().set_state(node, State::Draining);
             pass(&world, node..=5).await;
@@ -174,7 +174,7 @@ async fn ranges_follow_the_nodes_that_come_and_go_whatever_is_lost_on_the_way() 
 }
 
 #[tokio::test]
-async fn a_move_ends_alike_if_driver_leader_source_or_target_is_killed_at_any_step() {
+async fn a_move_ends_alike_if_planner_leader_source_or_target_is_killed_at_any_step() {
     let (mut schedules, mut kills) = (0, 0);
     while kills < KILLS {
         let seed = schedules;
@@ -191,7 +191,7 @@ async fn a_move_ends_alike_if_driver_leader_source_or_target_is_killed_at_any_st
         let mut steps = 0;
         let last = seed % STEPS;
         for _ in 0..ROUNDS_MAX {
-            if steps > last || can_remove(&world.lock().picture(), source) {
+            if steps > last || can_remove(&world.lock().cluster_view(), source) {
                 break;
             }
             steps += usize::from(round(&world).await.contains(&MOVED));
@@ -226,9 +226,9 @@ async fn a_node_that_is_silent_for_long_is_replaced_and_can_come_back() {
         for _ in 0..ROUNDS_MAX / 2 {
             round(&world).await;
         }
-        let picture = world.lock().picture();
-        let mut members = picture.ranges.values().flat_map(|range| range.copy.members.values());
-        assert!(!members.any(|node| *node == NodeId(2)), "seed {seed}: {picture:?}");
+        let view = world.lock().cluster_view();
+        let mut members = view.ranges.values().flat_map(|range| range.copy.members.values());
+        assert!(!members.any(|node| *node == NodeId(2)), "seed {seed}: {view:?}");
         world.lock().switch(2, true);
         settle(&world).await;
     }

@@ -11,18 +11,18 @@ use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Term};
 use holdfast_placement::{
-    Decision, Membership, Peer, Picture, PlannedMove, Records, Step, Verdict, destroy, may_create,
+    Decision, Membership, Peer, ClusterView, PlannedMove, RangeRecords, MoveStep, Verdict, destroy, may_create,
     plan_moves,
 };
-use holdfast_wire::peer::v1::{LedRange as Led, NodeReport};
+use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord, NodeRecord, RangeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
 use crate::layout;
-use crate::mover::{Change, LedRange, View, advance};
-use crate::picture::{NodeReports, picture};
-use crate::recorded;
+use crate::mover::{Change, MovingRange, LeaderView, advance};
+use crate::cluster_view::{NodeReports, cluster_view};
+use crate::convert;
 
 /// Ranges, the system range included.
 pub(super) const RANGES: u64 = 4;
@@ -68,7 +68,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Founds a cluster of nodes 1 to `founders`.
+    /// Bootstraps a cluster of nodes 1 to `founders`.
     pub(super) fn new(seed: u64, founders: u64) -> Self {
         let mut world = Self {
             random: Random::new(seed),
@@ -222,7 +222,7 @@ impl World {
                 group.leader.and_then(|id| group.membership.members.get(&id)) == Some(node)
             };
             let led = self.groups.iter().filter(|(_, group)| is_led(group));
-            let led = led.map(|(range, group)| Led {
+            let led = led.map(|(range, group)| LedRange {
                 range_id: range.0,
                 term: group.term,
                 bytes: 1 << 20,
@@ -246,26 +246,26 @@ impl World {
         }
     }
 
-    pub(super) fn picture(&self) -> Picture {
-        picture(&self.records, &self.heard()).expect("the cluster is founded")
+    pub(super) fn cluster_view(&self) -> ClusterView {
+        cluster_view(&self.records, &self.heard()).expect("the cluster is founded")
     }
 
-    /// The driver's round, which can end after any decision.
+    /// The planner's round, which can end after any decision.
     fn drive(&mut self) {
-        for decision in plan_moves(&self.picture()).decisions {
+        for decision in plan_moves(&self.cluster_view()).decisions {
             if self.random.chance(LOST_PERCENT) {
                 return;
             }
             match decision {
                 Decision::Move { range, planned_move, records } => {
                     for (id, record) in records {
-                        let record = recorded::replica_record(&record).encode_to_vec();
+                        let record = convert::replica_record(&record).encode_to_vec();
                         self.write(&layout::replica_key(id), Some(record));
                     }
                     let next = self.records.cluster.as_ref().map_or(0, |c| c.value.next_replica_id);
                     let taken = planned_move.add.keys().last().map_or(0, |id| id.0 + 1);
                     self.write_next_replica(next.max(taken));
-                    let record = recorded::move_record(&planned_move).encode_to_vec();
+                    let record = convert::move_record(&planned_move).encode_to_vec();
                     self.write(&layout::move_key(range), Some(record));
                 }
                 Decision::Withdraw { range, .. } => self.write(&layout::move_key(range), None),
@@ -291,7 +291,7 @@ impl World {
     /// Every node that is up destroys what there is evidence against.
     fn destroy(&mut self) {
         for (id, record) in self.records.replicas.clone() {
-            let record = recorded::replica(&record.value);
+            let record = convert::replica(&record.value);
             let node = record.node;
             let range = record.range;
             let membership = self.groups[&range].membership.clone();
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    fn view(&mut self, range: RangeId) -> Option<View> {
+    fn view(&mut self, range: RangeId) -> Option<LeaderView> {
         let is_old = self.random.chance(30);
         let copy = if is_old { self.old.of_range(range) } else { self.records.of_range(range) };
         self.group(range).seen = copy.planned_move.clone();
@@ -338,7 +338,7 @@ impl World {
         let is_committed = true;
         let has_slot = true;
         let committed_before = LogIndex(1);
-        let view = View {
+        let view = LeaderView {
             replica,
             position,
             is_committed,
@@ -433,7 +433,7 @@ fn lost() -> ApiError {
     ApiError::NotReady("lost on the way".into())
 }
 
-/// A range of the world, for the mover.
+/// A range of the world, for the executor.
 struct InMemory<'a> {
     world: &'a Mutex<World>,
     range: RangeId,
@@ -445,12 +445,12 @@ impl InMemory<'_> {
     }
 }
 
-impl LedRange for InMemory<'_> {
-    fn view(&self) -> Option<View> {
+impl MovingRange for InMemory<'_> {
+    fn view(&self) -> Option<LeaderView> {
         self.world.lock().view(self.range)
     }
 
-    fn read(&self) -> BoxFuture<'_, Result<Records, ApiError>> {
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
         let records = self.world.lock().records.of_range(self.range);
         Box::pin(std::future::ready(Ok(records)))
     }
@@ -482,9 +482,9 @@ impl LedRange for InMemory<'_> {
 
     fn condemn(&self, replica: ReplicaId, removed_at: LogIndex) -> BoxFuture<'_, Done> {
         self.attempt(|world| {
-            let mut record = recorded::replica(&world.records.replicas[&replica].value);
+            let mut record = convert::replica(&world.records.replicas[&replica].value);
             record.removed_at = Some(removed_at);
-            let record = recorded::replica_record(&record).encode_to_vec();
+            let record = convert::replica_record(&record).encode_to_vec();
             world.write(&layout::replica_key(replica), Some(record));
             Ok(())
         })
@@ -503,8 +503,8 @@ impl LedRange for InMemory<'_> {
     }
 }
 
-/// Lets the driver, all leaders and all nodes do once what there is to do. Returns the ranges whose
-/// leaders took a step, or tried to.
+/// Lets the planner, all leaders and all nodes do once what there is to do. Returns the ranges
+/// whose leaders took a step, or tried to.
 pub(super) async fn round(world: &Mutex<World>) -> BTreeSet<RangeId> {
     {
         let mut world = world.lock();
@@ -520,7 +520,7 @@ pub(super) async fn round(world: &Mutex<World>) -> BTreeSet<RangeId> {
         world.lock().elect(range);
         // A step that fails is chosen again in the next round.
         let stepped = advance(&InMemory { world, range }).await;
-        if !matches!(stepped, Ok(None | Some(Step::Rest | Step::Wait(_) | Step::Read))) {
+        if !matches!(stepped, Ok(None | Some(MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read))) {
             moving.insert(range);
         }
         let mut world = world.lock();

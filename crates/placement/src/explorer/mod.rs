@@ -1,5 +1,5 @@
-//! An explorer of one range: it enumerates every interleaving of a range's leaders, the driver, the
-//! nodes, late messages, old copies of range 0, elections and deaths.
+//! An explorer of one range: it enumerates every interleaving of a range's leaders, the planner,
+//! the nodes, late messages, old copies of range 0, elections and deaths.
 //!
 //! All decisions come from this crate; [`successors`] only carries them out. Raft is reduced to
 //! committed memberships and one uncommitted entry. A scenario fails with the shortest schedule
@@ -13,9 +13,9 @@ mod world;
 
 use crate::rule::{Rule, without};
 use scenarios::{Scenario, scenario};
-use search::{Found, explore};
+use search::{Exploration, explore};
 
-fn found(name: &str) -> Found {
+fn found(name: &str) -> Exploration {
     explore(scenario(name))
 }
 

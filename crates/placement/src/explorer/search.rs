@@ -11,14 +11,14 @@ use super::world::World;
 const STATES_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct Exploration {
     pub states: usize,
     pub calm: usize,
     /// The first fault with its schedule.
     pub fault: Option<String>,
 }
 
-struct State {
+struct Visited {
     world: World,
     /// The state before, and the number of the successor chosen there.
     before: Option<(usize, usize)>,
@@ -26,16 +26,16 @@ struct State {
     next: Vec<usize>,
 }
 
-pub(super) fn explore(scenario: &Scenario) -> Found {
+pub(super) fn explore(scenario: &Scenario) -> Exploration {
     let first = World::new(scenario).renamed();
     let mut known = HashMap::from([(first.clone(), 0)]);
-    let mut states = vec![State { world: first, before: None, next: Vec::new() }];
+    let mut states = vec![Visited { world: first, before: None, next: Vec::new() }];
     let mut index = 0;
     while index < states.len() {
         assert!(index < STATES_MAX, "{} ends", scenario.name);
         if let Some(fault) = states[index].world.fault(scenario) {
             let fault = Some(format!("{fault}{}", schedule(&states, scenario, index)));
-            return Found { states: states.len(), calm: 0, fault };
+            return Exploration { states: states.len(), calm: 0, fault };
         }
         for (number, successor) in
             successors(&states[index].world, scenario, false).into_iter().enumerate()
@@ -43,7 +43,7 @@ pub(super) fn explore(scenario: &Scenario) -> Found {
             let world = successor.world.renamed();
             let next = *known.entry(world).or_insert_with_key(|world| {
                 let before = Some((index, number));
-                states.push(State { world: world.clone(), before, next: Vec::new() });
+                states.push(Visited { world: world.clone(), before, next: Vec::new() });
                 states.len() - 1
             });
             if !successor.is_fault && next != index {
@@ -56,7 +56,7 @@ pub(super) fn explore(scenario: &Scenario) -> Found {
 }
 
 /// Whether the range becomes calm from everywhere, and stays so.
-fn judge(states: &[State], scenario: &Scenario) -> Found {
+fn judge(states: &[Visited], scenario: &Scenario) -> Exploration {
     let calm: Vec<bool> = states.iter().map(|state| state.world.is_calm(scenario)).collect();
     let mut before = vec![Vec::new(); states.len()];
     for (index, state) in states.iter().enumerate() {
@@ -78,10 +78,10 @@ fn judge(states: &[State], scenario: &Scenario) -> Found {
         .find(|index| calm[*index] && states[*index].next.iter().any(|next| !calm[*next]))
         .map(|index| format!("calm, but not for long{}", schedule(states, scenario, index)));
     let count = calm.iter().filter(|calm| **calm).count();
-    Found { states: states.len(), calm: count, fault: restless.or(disturbed) }
+    Exploration { states: states.len(), calm: count, fault: restless.or(disturbed) }
 }
 
-fn schedule(states: &[State], scenario: &Scenario, last: usize) -> String {
+fn schedule(states: &[Visited], scenario: &Scenario, last: usize) -> String {
     let mut labels = Vec::new();
     let mut at = last;
     while let Some((before, number)) = states[at].before {

@@ -9,8 +9,8 @@ use holdfast_model::{LogIndex, NodeId, ReplicaId};
 use super::Scenario;
 use super::world::World;
 use crate::{
-    Decision, Leading, Membership, Peer, PlannedMove, Records, Step, Verdict, can_remove, destroy,
-    may_create, plan_moves, step,
+    Decision, Leading, Membership, MoveStep, Peer, PlannedMove, RangeRecords, Verdict, can_remove,
+    destroy, may_create, plan_moves, step,
 };
 
 /// A state that can follow.
@@ -202,16 +202,16 @@ impl Successors<'_> {
     }
 
     fn driver(&mut self) {
-        let picture = self.world.picture(self.scenario);
+        let view = self.world.cluster_view(self.scenario);
         let is_last = self.world.phase + 1 == self.scenario.phases.len();
-        for node in picture.nodes.keys().filter(|_| self.scenario.removes_nodes && is_last) {
-            if can_remove(&picture, *node) {
+        for node in view.nodes.keys().filter(|_| self.scenario.removes_nodes && is_last) {
+            if can_remove(&view, *node) {
                 self.add(format_args!("{node} is removed for good"), |next| {
                     next.removed.insert(*node);
                 });
             }
         }
-        for decision in plan_moves(&picture).decisions {
+        for decision in plan_moves(&view).decisions {
             let lagging = self.scenario.lagging;
             self.add(format_args!("the driver decides: {decision:?}"), |next| {
                 match decision.clone() {
@@ -234,7 +234,7 @@ impl Successors<'_> {
         let host = membership.members.get(&leader).copied().unwrap_or_default();
         let old = world.old_copies.get(&host);
         let planned_move = old.unwrap_or(&world.records.planned_move).clone();
-        let copy = Records { planned_move, replicas: world.records.replicas.clone() };
+        let copy = RangeRecords { planned_move, replicas: world.records.replicas.clone() };
         let peers = peers(world, membership, &copy);
         let mut leading = Leading {
             replica: leader,
@@ -247,7 +247,7 @@ impl Successors<'_> {
             has_slot: true,
         };
         let mut next = step(&leading);
-        if next == Step::Read {
+        if next == MoveStep::Read {
             leading.present = Some(&world.records);
             next = step(&leading);
         }
@@ -263,18 +263,18 @@ impl Successors<'_> {
             return;
         }
         match next {
-            Step::HandOver(successor) if is_real => {
+            MoveStep::HandOver(successor) if is_real => {
                 self.add(format_args!("{label}"), |next| next.leader = Some(successor));
             }
-            Step::Create(replicas) => self.add(format_args!("{label}"), |next| {
+            MoveStep::Create(replicas) => self.add(format_args!("{label}"), |next| {
                 next.flying.extend(replicas.iter().filter(|(id, _)| !world.disks.contains_key(id)));
             }),
-            Step::Condemn(replica) => self.add(format_args!("{label}"), |next| {
+            MoveStep::Condemn(replica) => self.add(format_args!("{label}"), |next| {
                 let record = next.records.replicas.get_mut(&replica);
                 record.expect("it was read").removed_at = Some(membership.position);
             }),
             // The deletion compares the revision, which an old copy does not have.
-            Step::EndMove if old.is_none() && world.records.planned_move.is_some() => {
+            MoveStep::EndMove if old.is_none() && world.records.planned_move.is_some() => {
                 let lagging = self.scenario.lagging;
                 self.add(format_args!("{label}"), |next| {
                     set_move(next, None, lagging);
@@ -296,7 +296,7 @@ fn set_move(world: &mut World, planned_move: Option<PlannedMove>, lagging: &[u64
 }
 
 /// The view that a leader with `membership` has of all others.
-fn peers(world: &World, membership: &Membership, copy: &Records) -> BTreeMap<ReplicaId, Peer> {
+fn peers(world: &World, membership: &Membership, copy: &RangeRecords) -> BTreeMap<ReplicaId, Peer> {
     let newcomers = copy.planned_move.iter().flat_map(|planned_move| &planned_move.add);
     let others = membership.members.iter().chain(newcomers);
     let peer = |(id, node): (&ReplicaId, &NodeId)| {
@@ -316,17 +316,17 @@ fn peers(world: &World, membership: &Membership, copy: &Records) -> BTreeMap<Rep
 }
 
 /// Returns the membership that a step proposes, as Raft makes it.
-fn proposal(membership: &Membership, step: &Step) -> Option<Membership> {
+fn proposal(membership: &Membership, step: &MoveStep) -> Option<Membership> {
     let mut next = membership.clone();
     let old = membership.last_voters();
     match step {
-        Step::Finish(voters) | Step::Fence(voters) => {
+        MoveStep::Finish(voters) | MoveStep::Fence(voters) => {
             next.voters = vec![voters.clone()];
             next.members.retain(|id, _| voters.contains(id) || membership.is_learner(*id));
         }
-        Step::ChangeVoters(voters) => next.voters = vec![old.clone(), voters.clone()],
-        Step::RemoveLearner(learner) => next.members.retain(|id, _| id != learner),
-        Step::AddLearners(learners) => next.members.extend(learners),
+        MoveStep::ChangeVoters(voters) => next.voters = vec![old.clone(), voters.clone()],
+        MoveStep::RemoveLearner(learner) => next.members.retain(|id, _| id != learner),
+        MoveStep::AddLearners(learners) => next.members.extend(learners),
         _ => return None,
     }
     Some(next)

@@ -8,7 +8,7 @@ use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use super::Scenario;
 use crate::vote::majority;
 use crate::{
-    Membership, Node, NodeState, Picture, PlannedMove, Range, Reason, Records, plan_moves,
+    ClusterView, Membership, Node, NodeState, PlannedMove, Range, RangeRecords, Reason, plan_moves,
 };
 
 pub(super) const RANGE: RangeId = RangeId(1);
@@ -26,7 +26,7 @@ pub(super) struct World {
     pub noted: BTreeMap<NodeId, ReplicaId>,
     /// Requests to create a replica that are under way.
     pub flying: BTreeMap<ReplicaId, NodeId>,
-    pub records: Records,
+    pub records: RangeRecords,
     pub copy: Membership,
     /// The planned move as nodes see it whose copy of range 0 is old.
     pub old_copies: BTreeMap<NodeId, Option<PlannedMove>>,
@@ -107,8 +107,8 @@ impl World {
             .collect()
     }
 
-    /// The picture of the driver, which leads range 0 and sees it as it is.
-    pub fn picture(&self, scenario: &Scenario) -> Picture {
+    /// The view of the planner, which leads range 0 and sees it as it is.
+    pub fn cluster_view(&self, scenario: &Scenario) -> ClusterView {
         let phase = scenario.phases[self.phase];
         let state = |id: u64| {
             if self.removed.contains(&NodeId(id)) {
@@ -141,7 +141,7 @@ impl World {
             caught_up: self.caught_up.clone(),
             ..Range::default()
         };
-        Picture {
+        ClusterView {
             nodes: (1..=scenario.nodes).map(|id| (NodeId(id), node(id))).collect(),
             ranges: [(RANGE, range)].into(),
             unfounded: Vec::new(),
@@ -172,10 +172,10 @@ impl World {
         is_quiet && self.is_content(scenario)
     }
 
-    /// Whether the driver has no move to plan, or only moves that need more nodes.
+    /// Whether the planner has no move to plan, or only moves that need more nodes.
     fn is_content(&self, scenario: &Scenario) -> bool {
-        let picture = self.picture(scenario);
-        let plan = plan_moves(&picture);
+        let view = self.cluster_view(scenario);
+        let plan = plan_moves(&view);
         let waits = plan.waiting.get(&RANGE);
         let phase = scenario.phases[self.phase];
         let learners = self.committed.learners().count();
@@ -183,8 +183,7 @@ impl World {
             return false;
         }
         if let Some(planned_move) = &self.records.planned_move {
-            let taking =
-                picture.nodes.values().filter(|node| node.takes_replicas(picture.dead_after));
+            let taking = view.nodes.values().filter(|node| node.takes_replicas(view.dead_after));
             let rests =
                 planned_move.remove.is_empty() && planned_move.add.len() == 1 && learners == 1;
             return rests && self.committed.members.len() == 2 && taking.count() == 2;

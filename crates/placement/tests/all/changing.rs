@@ -27,19 +27,19 @@ fn events() -> impl Strategy<Value = Vec<(Event, prop::sample::Index, u64)>> {
 }
 
 fn happen(cluster: &mut Cluster, event: Event, id: NodeId) {
-    let node_count = cluster.picture.nodes.len() as u64;
+    let node_count = cluster.view.nodes.len() as u64;
     let node_of = cluster.node_mut(id.0);
     match event {
         Event::Join => {
             let newcomer = Node { has_joined: true, ..node("a", 1_000) };
-            cluster.picture.nodes.insert(NodeId(node_count + 1), newcomer);
+            cluster.view.nodes.insert(NodeId(node_count + 1), newcomer);
         }
         Event::Drain => node_of.state = NodeState::Draining,
         Event::Stay => node_of.state = NodeState::Active,
         Event::Silence => node_of.silent_for = DEAD_AFTER_DEFAULT,
         Event::Return => node_of.silent_for = std::time::Duration::ZERO,
         Event::Damage => {
-            for range in cluster.picture.ranges.values_mut().take(3) {
+            for range in cluster.view.ranges.values_mut().take(3) {
                 let hurt = range.copy.voters[0].iter().find(|r| range.copy.members[r] == id);
                 range.retired.extend(hurt.copied());
             }
@@ -54,7 +54,7 @@ fn happen(cluster: &mut Cluster, event: Event, id: NodeId) {
 
 /// Whether the leader of the range could carry out its planned move now.
 fn is_able(cluster: &Cluster, id: RangeId) -> bool {
-    let is_silent = |node: &NodeId| !cluster.picture.nodes[node].silent_for.is_zero();
+    let is_silent = |node: &NodeId| !cluster.view.nodes[node].silent_for.is_zero();
     let range = cluster.range(id.0);
     let mut newcomers =
         range.records.planned_move.iter().flat_map(|planned_move| planned_move.add.values());
@@ -71,21 +71,21 @@ proptest! {
         events in events(),
     ) {
         for (event, index, able) in events {
-            let nodes: Vec<NodeId> = cluster.picture.nodes.keys().copied().collect();
+            let nodes: Vec<NodeId> = cluster.view.nodes.keys().copied().collect();
             happen(&mut cluster, event, *index.get(&nodes));
             cluster.decide();
-            let ids: Vec<RangeId> = cluster.picture.ranges.keys().copied().collect();
+            let ids: Vec<RangeId> = cluster.view.ranges.keys().copied().collect();
             for id in ids.into_iter().filter(|id| able >> (id.0 % 64) & 1 == 1) {
                 if is_able(&cluster, id) {
                     cluster.fulfil(id);
                 }
             }
         }
-        cluster.picture.nodes.values_mut().for_each(|node| node.silent_for = Default::default());
+        cluster.view.nodes.values_mut().for_each(|node| node.silent_for = Default::default());
         let plan = cluster.settle();
         let active = |node: &&Node| node.state == NodeState::Active;
-        let takers = cluster.picture.nodes.values().filter(active).count();
-        for (id, range) in &cluster.picture.ranges {
+        let takers = cluster.view.nodes.values().filter(active).count();
+        for (id, range) in &cluster.view.ranges {
             let voters = range.copy.voters[0].len();
             let reason = plan.waiting.get(id);
             // One with a damaged voter and no other node is short as well.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    DEAD_AFTER_DEFAULT, Decision, Membership, Node, NodeState, Picture, Plan, PlannedMove, Range,
-    Reason, Records, ReplicaRecord, homes, plan_moves,
+    ClusterView, DEAD_AFTER_DEFAULT, Decision, Membership, Node, NodeState, Plan, PlannedMove,
+    Range, RangeRecords, Reason, ReplicaRecord, homes, plan_moves,
 };
 use holdfast_ring::{Ring, RingNode};
 
@@ -33,7 +33,7 @@ pub fn node(zone: &str, weight_milli: u32) -> Node {
 
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    pub picture: Picture,
+    pub view: ClusterView,
     /// Replicas that were copied to another node.
     pub copied: usize,
 }
@@ -42,7 +42,7 @@ impl Cluster {
     /// A cluster of nodes 1, 2, … without ranges.
     pub fn new(nodes: impl IntoIterator<Item = Node>) -> Self {
         let nodes = (1..).map(NodeId).zip(nodes).collect();
-        let picture = Picture {
+        let view = ClusterView {
             nodes,
             ranges: BTreeMap::new(),
             unfounded: Vec::new(),
@@ -50,7 +50,7 @@ impl Cluster {
             dead_after: DEAD_AFTER_DEFAULT,
             now: Duration::from_secs(1_000_000),
         };
-        Self { picture, copied: 0 }
+        Self { view, copied: 0 }
     }
 
     fn ring(&self) -> Ring {
@@ -59,10 +59,10 @@ impl Cluster {
             zone: node.zone.clone(),
             weight_milli: node.weight_milli,
         };
-        Ring::new(&self.picture.nodes.iter().map(ring_node).collect::<Vec<_>>())
+        Ring::new(&self.view.nodes.iter().map(ring_node).collect::<Vec<_>>())
     }
 
-    /// Founds range 0 where the ring wants it.
+    /// Bootstraps range 0 where the ring wants it.
     pub fn with_system_range(mut self, replicas: u32) -> Self {
         let id = RangeId(0);
         let placement = self.ring().place(&[(id, replicas)]);
@@ -70,11 +70,11 @@ impl Cluster {
         self
     }
 
-    /// Founds `count` more ranges where the ring wants them.
+    /// Bootstraps `count` more ranges where the ring wants them.
     pub fn with_ranges(mut self, count: u64, replicas: usize, bytes: impl Fn(u64) -> u64) -> Self {
-        let first = self.picture.ranges.keys().last().map_or(1, |last| last.0 + 1);
+        let first = self.view.ranges.keys().last().map_or(1, |last| last.0 + 1);
         let wanted = u32::try_from(replicas).unwrap();
-        let old = self.picture.ranges.iter();
+        let old = self.view.ranges.iter();
         let old = old.map(|(id, range)| (*id, u32::try_from(range.replicas_wanted).unwrap()));
         let new = (first..first + count).map(|id| (RangeId(id), wanted));
         let placement = self.ring().place(&old.chain(new).collect::<Vec<_>>());
@@ -86,19 +86,19 @@ impl Cluster {
 
     /// Creates a keyspace of `count` empty ranges.
     pub fn create(&mut self, count: u64, replicas: usize) {
-        let first = self.picture.ranges.keys().last().map_or(1, |last| last.0 + 1);
+        let first = self.view.ranges.keys().last().map_or(1, |last| last.0 + 1);
         let ranges: Vec<_> = (first..first + count).map(|id| (RangeId(id), replicas)).collect();
-        for (id, nodes) in homes(&self.picture, &ranges) {
+        for (id, nodes) in homes(&self.view, &ranges) {
             self.found(id, &nodes, replicas, 0);
         }
     }
 
-    /// Founds a range with voters on `nodes`.
+    /// Bootstraps a range with voters on `nodes`.
     pub fn found(&mut self, id: RangeId, nodes: &[NodeId], replicas: usize, bytes: u64) {
         let mut members = BTreeMap::new();
         for node in nodes {
-            members.insert(self.picture.next_replica, *node);
-            self.picture.next_replica.0 += 1;
+            members.insert(self.view.next_replica, *node);
+            self.view.next_replica.0 += 1;
         }
         let voters = vec![members.keys().copied().collect()];
         let record = |node| ReplicaRecord { range: id, node, planned_on: None, removed_at: None };
@@ -106,38 +106,38 @@ impl Cluster {
         let range = Range {
             replicas_wanted: replicas,
             copy: Membership { position: LogIndex(1), voters, members },
-            records: Records { planned_move: None, replicas: replicas_of },
+            records: RangeRecords { planned_move: None, replicas: replicas_of },
             leader: None,
             bytes: Some(bytes),
             ..Range::default()
         };
-        self.picture.ranges.insert(id, range);
+        self.view.ranges.insert(id, range);
         self.lead(id);
     }
 
     /// Lets the range be led by one of its voters, not always by the first.
     fn lead(&mut self, id: RangeId) {
-        let range = self.picture.ranges.get_mut(&id).unwrap();
+        let range = self.view.ranges.get_mut(&id).unwrap();
         let index = id.0 as usize % range.copy.voters[0].len();
         let leader = range.copy.voters[0].iter().nth(index).unwrap();
         range.leader = Some(range.copy.members[leader]);
     }
 
     pub fn range(&self, id: u64) -> &Range {
-        &self.picture.ranges[&RangeId(id)]
+        &self.view.ranges[&RangeId(id)]
     }
 
     pub fn range_mut(&mut self, id: u64) -> &mut Range {
-        self.picture.ranges.get_mut(&RangeId(id)).unwrap()
+        self.view.ranges.get_mut(&RangeId(id)).unwrap()
     }
 
     pub fn node_mut(&mut self, id: u64) -> &mut Node {
-        self.picture.nodes.get_mut(&NodeId(id)).unwrap()
+        self.view.nodes.get_mut(&NodeId(id)).unwrap()
     }
 
     /// Changes the weight of a node.
     pub fn weigh(&mut self, id: u64, weight_milli: u32) {
-        let now = self.picture.now;
+        let now = self.view.now;
         let node = self.node_mut(id);
         (node.weight_milli, node.weight_changed_at) = (weight_milli, Some(now));
     }
@@ -150,29 +150,29 @@ impl Cluster {
 
     /// Returns the number of replicas on each node.
     pub fn loads(&self) -> BTreeMap<NodeId, usize> {
-        let mut loads: BTreeMap<_, _> = self.picture.nodes.keys().map(|id| (*id, 0)).collect();
-        let members = self.picture.ranges.values().flat_map(|range| range.copy.members.values());
+        let mut loads: BTreeMap<_, _> = self.view.nodes.keys().map(|id| (*id, 0)).collect();
+        let members = self.view.ranges.values().flat_map(|range| range.copy.members.values());
         members.for_each(|node| *loads.get_mut(node).unwrap() += 1);
         loads
     }
 
-    /// Lets the driver decide, and writes all of it.
+    /// Lets the planner decide, and writes all of it.
     pub fn decide(&mut self) -> Plan {
-        let plan = plan_moves(&self.picture);
+        let plan = plan_moves(&self.view);
         self.write(&plan.decisions);
         plan
     }
 
-    /// Writes decisions of the driver.
+    /// Writes decisions of the planner.
     pub fn write(&mut self, decisions: &[Decision]) {
         for decision in decisions.iter().cloned() {
             match decision {
                 Decision::Move { range, planned_move, records } => {
                     self.check_zones(range, &planned_move);
                     let last = planned_move.add.keys().last().map_or(0, |id| id.0 + 1);
-                    let next = &mut self.picture.next_replica;
+                    let next = &mut self.view.next_replica;
                     *next = ReplicaId(next.0.max(last));
-                    let range = self.picture.ranges.get_mut(&range).unwrap();
+                    let range = self.view.ranges.get_mut(&range).unwrap();
                     let before = range.records.planned_move.replace(planned_move.clone());
                     // The range's leader removes newcomers that are no longer planned.
                     let newcomers = before.iter().flat_map(|before| before.add.keys());
@@ -184,7 +184,7 @@ impl Cluster {
                 }
                 Decision::Withdraw { range, .. } => self.withdraw(range),
                 Decision::Forget(replica) => {
-                    let ranges = self.picture.ranges.values_mut();
+                    let ranges = self.view.ranges.values_mut();
                     ranges.for_each(|range| range.records.replicas.retain(|id, _| *id != replica));
                 }
             }
@@ -193,7 +193,7 @@ impl Cluster {
 
     /// Removes a planned move and everything it has left.
     fn withdraw(&mut self, id: RangeId) {
-        let range = self.picture.ranges.get_mut(&id).unwrap();
+        let range = self.view.ranges.get_mut(&id).unwrap();
         let planned_move = range.records.planned_move.take().unwrap();
         range.copy.members.retain(|id, _| !planned_move.add.contains_key(id));
         range.records.replicas.retain(|id, _| !planned_move.add.contains_key(id));
@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Carries out the planned move of a range, as its leader and the nodes would.
     pub fn fulfil(&mut self, id: RangeId) {
-        let range = self.picture.ranges.get_mut(&id).unwrap();
+        let range = self.view.ranges.get_mut(&id).unwrap();
         let Some(planned_move) = range.records.planned_move.clone() else { return };
         let is_new = |id: &&ReplicaId| !range.copy.members.contains_key(id);
         self.copied += planned_move.add.keys().filter(is_new).count();
@@ -225,13 +225,13 @@ impl Cluster {
 
     /// Checks that the range does not lose a zone that any node could keep.
     fn check_zones(&self, id: RangeId, planned_move: &PlannedMove) {
-        let range = &self.picture.ranges[&id];
+        let range = &self.view.ranges[&id];
         let before = self.hosts(id.0);
         let removed = planned_move.remove.iter().map(|replica| range.copy.members[replica].0);
         let removed: BTreeSet<u64> = removed.collect();
         let mut after: BTreeSet<u64> = before.difference(&removed).copied().collect();
         after.extend(planned_move.add.values().map(|node| node.0));
-        let zone = |node: &u64| self.picture.nodes[&NodeId(*node)].zone.as_str();
+        let zone = |node: &u64| self.view.nodes[&NodeId(*node)].zone.as_str();
         let zones = |nodes: &BTreeSet<u64>| nodes.iter().map(zone).collect::<BTreeSet<_>>();
         if after.len() < before.len() || zones(&after).len() >= zones(&before).len() {
             return;
@@ -241,26 +241,26 @@ impl Cluster {
             let is_well = node.weight_milli > 0 && node.silent_for.is_zero();
             node.state == NodeState::Active && is_well && is_free
         };
-        let mut takers = self.picture.nodes.iter().filter(takes);
+        let mut takers = self.view.nodes.iter().filter(takes);
         let is_better = |(id, _): (&NodeId, &Node)| !zones(&after).contains(zone(&id.0));
         assert!(!takers.any(is_better), "{id} goes from {before:?} to {after:?}");
     }
 
-    /// Lets the driver decide and the nodes follow until nothing is left to do. Time passes only
+    /// Lets the planner decide and the nodes follow until nothing is left to do. Time passes only
     /// while balance waits for it.
     pub fn settle(&mut self) -> Plan {
         for _ in 0..ROUNDS_MAX {
-            let ids: Vec<RangeId> = self.picture.ranges.keys().copied().collect();
+            let ids: Vec<RangeId> = self.view.ranges.keys().copied().collect();
             ids.into_iter().for_each(|id| self.fulfil(id));
             let plan = self.decide();
             if plan.decisions.is_empty() {
                 match plan.waiting.values().find_map(pause) {
-                    Some(left) => self.picture.now += left,
+                    Some(left) => self.view.now += left,
                     None => return plan,
                 }
             }
         }
-        panic!("the cluster never becomes calm: {:?}", plan_moves(&self.picture));
+        panic!("the cluster never becomes calm: {:?}", plan_moves(&self.view));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{DEAD_AFTER_DEFAULT, Decision, Node, Picture, Plan};
+use holdfast_placement::{ClusterView, DEAD_AFTER_DEFAULT, Decision, Node, Plan};
 
 use super::cluster::{Cluster, GIB, node};
 
@@ -16,7 +16,7 @@ const ZONES: u64 = 5;
 /// Ranges of three replicas.
 pub const RANGES: u64 = 2_000;
 
-/// The pause of the driver between two rounds.
+/// The pause of the planner between two rounds.
 const ROUND: Duration = Duration::from_secs(1);
 /// Moves that fit into one transaction: each writes and compares the record of a move and that of a
 /// replica.
@@ -48,19 +48,19 @@ impl Fleet {
         Self::with_zones(rounds_per_move, |id| id % ZONES)
     }
 
-    /// A cluster whose ranges, of 1 GiB each, are where the driver founds them. `zone` returns the
-    /// zone of each node.
+    /// A cluster whose ranges, of 1 GiB each, are where the planner bootstraps them. `zone` returns
+    /// the zone of each node.
     pub fn with_zones(rounds_per_move: u32, zone: impl Fn(u64) -> u64) -> Self {
         let mut cluster = Cluster::new((1..=NODES).map(|id| in_zone(zone(id))));
         cluster.create(RANGES, 3);
-        cluster.picture.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
+        cluster.view.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
         Self { cluster, rounds_per_move, moving: BTreeMap::new() }
     }
 
     /// Silences a node for so long that it counts as lost. Others lead its ranges since.
     pub fn lose(&mut self, id: u64) {
         self.cluster.node_mut(id).silent_for = DEAD_AFTER_DEFAULT;
-        let ranges = self.cluster.picture.ranges.values_mut();
+        let ranges = self.cluster.view.ranges.values_mut();
         for range in ranges.filter(|range| range.leader == Some(NodeId(id))) {
             range.leader = range.copy.members.values().copied().find(|node| node.0 != id);
         }
@@ -69,13 +69,13 @@ impl Fleet {
     /// Adds an empty node.
     pub fn join(&mut self, id: u64) {
         let node = Node { has_joined: true, ..in_zone(id % ZONES) };
-        self.cluster.picture.nodes.insert(NodeId(id), node);
+        self.cluster.view.nodes.insert(NodeId(id), node);
     }
 
     /// Plays one round with the decisions of `plan`. Returns whether anything is under way.
-    pub fn round(&mut self, plan: &mut impl FnMut(&Picture) -> Plan) -> bool {
+    pub fn round(&mut self, plan: &mut impl FnMut(&ClusterView) -> Plan) -> bool {
         self.pass_time();
-        let mut decisions = plan(&self.cluster.picture).decisions;
+        let mut decisions = plan(&self.cluster.view).decisions;
         decisions.truncate(DECISIONS_MAX);
         self.cluster.write(&decisions);
         for decision in decisions {
@@ -93,8 +93,8 @@ impl Fleet {
     }
 
     fn pass_time(&mut self) {
-        self.cluster.picture.now += ROUND;
-        let nodes = self.cluster.picture.nodes.values_mut();
+        self.cluster.view.now += ROUND;
+        let nodes = self.cluster.view.nodes.values_mut();
         let silent = nodes.filter(|node| !node.silent_for.is_zero());
         silent.for_each(|node| node.silent_for += ROUND);
         self.moving.values_mut().for_each(|rounds| *rounds -= 1);
@@ -104,7 +104,7 @@ impl Fleet {
     }
 
     /// Plays rounds until nothing is left to do.
-    pub fn settle(&mut self, plan: &mut impl FnMut(&Picture) -> Plan) -> Effort {
+    pub fn settle(&mut self, plan: &mut impl FnMut(&ClusterView) -> Plan) -> Effort {
         let before = self.cluster.copied;
         let rounds = (0..ROUNDS_MAX).take_while(|_| self.round(plan)).count();
         assert!(rounds < ROUNDS_MAX, "the cluster never becomes calm");

@@ -52,7 +52,7 @@ proptest! {
         mut cluster in clusters(),
         weighings in weighings(),
     ) {
-        let nodes: Vec<NodeId> = cluster.picture.nodes.keys().copied().collect();
+        let nodes: Vec<NodeId> = cluster.view.nodes.keys().copied().collect();
         for (index, weight_milli) in weighings {
             cluster.weigh(index.get(&nodes).0, weight_milli);
             cluster.settle();
@@ -71,7 +71,7 @@ fn a_joining_node_takes_its_share_and_no_more() {
         cluster.settle();
         cluster.copied = 0;
         let id = NodeId(count + 1);
-        cluster.picture.nodes.insert(id, Node { has_joined: true, ..node("", 1_000) });
+        cluster.view.nodes.insert(id, Node { has_joined: true, ..node("", 1_000) });
         cluster.settle();
         let share = ranges as usize * 3 / (count as usize + 1);
         let (taken, copied) = (cluster.loads()[&id], cluster.copied);
@@ -90,11 +90,11 @@ fn a_node_that_joins_a_zone_of_any_size_takes_its_share_and_no_more() {
             cluster.create(512, 3);
             cluster.settle();
             assert_eq!(cluster.copied, 0, "zones of {sizes:?}");
-            let id = NodeId(cluster.picture.nodes.len() as u64 + 1);
+            let id = NodeId(cluster.view.nodes.len() as u64 + 1);
             let newcomer = Node { has_joined: true, ..node(zones[joined], 1_000) };
-            cluster.picture.nodes.insert(id, newcomer);
+            cluster.view.nodes.insert(id, newcomer);
             cluster.settle();
-            let share = 3 * 512 / cluster.picture.nodes.len();
+            let share = 3 * 512 / cluster.view.nodes.len();
             let of_zone = 512 / (sizes[joined] + 1);
             let (taken, copied) = (cluster.loads()[&id], cluster.copied);
             let outcome = format!("{taken} of {copied} to zone {joined} of {sizes:?}");
@@ -128,7 +128,7 @@ fn replicas_follow_each_change_of_a_weight_and_nothing_else_moves() {
     for (count, ranges) in [(4, 64), (5, 256), (10, 256), (20, 512)] {
         let mut cluster = Cluster::new((0..count).map(|_| node("", 1_000)));
         cluster.create(ranges, 3);
-        cluster.picture.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
+        cluster.view.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
         cluster.settle();
         for weight_milli in [2_000, 1_000, 500, 1_000] {
             let (before, copied) = (cluster.loads()[&NodeId(1)], cluster.copied);
@@ -143,7 +143,7 @@ fn replicas_follow_each_change_of_a_weight_and_nothing_else_moves() {
             assert_eq!(copied, before.abs_diff(after), "{outcome}");
         }
         for _ in 0..60 {
-            cluster.picture.now += Duration::from_secs(10);
+            cluster.view.now += Duration::from_secs(10);
             assert_eq!(cluster.decide().decisions, [], "within ten minutes");
         }
     }
@@ -153,7 +153,7 @@ fn replicas_follow_each_change_of_a_weight_and_nothing_else_moves() {
 fn nothing_moves_if_the_weights_of_all_nodes_are_doubled_one_after_the_other() {
     let mut cluster = Cluster::new((0..5).map(|_| node("", 1_000)));
     cluster.create(64, 3);
-    cluster.picture.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
+    cluster.view.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
     for id in 1..=5 {
         cluster.weigh(id, 2_000);
         let plan = cluster.decide();
@@ -161,7 +161,7 @@ fn nothing_moves_if_the_weights_of_all_nodes_are_doubled_one_after_the_other() {
         let reasons: Vec<_> = plan.waiting.into_values().collect();
         let expected = [Reason::WeightsMayChange(WEIGHTS_PAUSE)];
         assert_eq!(reasons, expected[..usize::from(id < 5)], "after the change of node {id}");
-        cluster.picture.now += WEIGHTS_PAUSE - Duration::from_secs(1);
+        cluster.view.now += WEIGHTS_PAUSE - Duration::from_secs(1);
     }
     cluster.settle();
     assert_eq!(cluster.copied, 0);
@@ -191,7 +191,7 @@ fn balance_waits_for_no_change_of_weight_that_a_wrong_clock_dates_in_the_future(
     cluster.weigh(1, 2_000);
     assert_eq!(cluster.decide().decisions, []);
     let year = Duration::from_secs(365 * 24 * 3_600);
-    cluster.node_mut(1).weight_changed_at = Some(cluster.picture.now + year);
+    cluster.node_mut(1).weight_changed_at = Some(cluster.view.now + year);
     assert_ne!(cluster.decide().decisions, []);
 }
 
@@ -201,7 +201,7 @@ fn replicas_follow_a_weight_within_a_zone_that_can_hold_no_more() {
         let zones = ["a", "a", "b", "b", "c", "c"];
         let mut cluster = Cluster::new(zones.map(|zone| node(zone, 1_000)));
         cluster.create(240, 3);
-        cluster.picture.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
+        cluster.view.ranges.values_mut().for_each(|range| range.bytes = Some(GIB));
         cluster.settle();
         let (before, copied) = (cluster.loads()[&NodeId(1)], cluster.copied);
         cluster.weigh(1, weight_milli);
@@ -227,7 +227,7 @@ fn no_replica_goes_back_and_forth_after_a_change_of_weight_while_sizes_go_up_and
         }
         cluster.weigh(1, 1_000);
         for round in 0..20 {
-            for (id, range) in &mut cluster.picture.ranges {
+            for (id, range) in &mut cluster.view.ranges {
                 range.bytes = Some(size(id.0, round) * GIB);
             }
             cluster.settle();
@@ -239,14 +239,14 @@ fn no_replica_goes_back_and_forth_after_a_change_of_weight_while_sizes_go_up_and
 #[test]
 fn nothing_moves_for_balance_while_the_size_of_a_range_is_unknown() {
     let mut cluster = Cluster::new((0..3).map(|_| node("", 1_000))).with_ranges(32, 3, |_| GIB);
-    cluster.picture.nodes.insert(NodeId(4), Node { has_joined: true, ..node("", 1_000) });
+    cluster.view.nodes.insert(NodeId(4), Node { has_joined: true, ..node("", 1_000) });
     let size = cluster.range_mut(7).bytes.take();
     assert!(cluster.decide().decisions.is_empty());
     cluster.range_mut(7).bytes = size;
     // One that has lost its majority may never have a leader again that reports its size.
     for id in 5..=7 {
         let lost = Node { silent_for: DEAD_AFTER_DEFAULT, ..node("", 1_000) };
-        cluster.picture.nodes.insert(NodeId(id), lost);
+        cluster.view.nodes.insert(NodeId(id), lost);
     }
     cluster.found(RangeId(99), &[5, 6, 7].map(NodeId), 3, 0);
     cluster.range_mut(99).bytes = None;
@@ -305,7 +305,7 @@ fn grow_to_three(replicas: usize) {
     cluster.create(4, replicas);
     cluster.settle();
     assert_eq!(cluster.hosts(1), [1].into());
-    cluster.picture.nodes.insert(NodeId(2), node("", 1_000));
+    cluster.view.nodes.insert(NodeId(2), node("", 1_000));
     let plan = cluster.settle();
     for id in 1..=4 {
         assert_eq!(plan.waiting[&RangeId(id)], Reason::ThirdNodeIsMissing);
@@ -313,11 +313,11 @@ fn grow_to_three(replicas: usize) {
         assert_eq!(cluster.range(id).copy.members.len(), 2);
     }
     let mut moved = cluster.clone();
-    assert_eq!(can_drain(&moved.picture, NodeId(1)), Ok(()));
+    assert_eq!(can_drain(&moved.view, NodeId(1)), Ok(()));
     moved.node_mut(1).state = NodeState::Draining;
     moved.settle();
     assert_eq!(moved.hosts(1), [2].into(), "the learner takes over");
-    cluster.picture.nodes.insert(NodeId(3), node("", 1_000));
+    cluster.view.nodes.insert(NodeId(3), node("", 1_000));
     cluster.settle();
     for id in 1..=4 {
         assert_eq!(cluster.hosts(id), [1, 2, 3].into());
@@ -331,11 +331,11 @@ fn range_0_has_five_voters_with_five_nodes_else_three_else_one() {
     cluster.settle();
     assert_eq!(cluster.hosts(0).len(), 5);
     for (leaving, voters) in [(5, 3), (4, 3), (3, 1)] {
-        assert_eq!(can_drain(&cluster.picture, NodeId(leaving)), Ok(()));
+        assert_eq!(can_drain(&cluster.view, NodeId(leaving)), Ok(()));
         cluster.node_mut(leaving).state = NodeState::Draining;
         cluster.settle();
         assert_eq!(cluster.hosts(0).len(), voters, "while node {leaving} leaves");
-        assert!(can_remove(&cluster.picture, NodeId(leaving)));
+        assert!(can_remove(&cluster.view, NodeId(leaving)));
     }
     // Weight 0 alone costs no voter, and blocks no drain.
     for founders in [[1u64, 2, 3], [2, 3, 4]] {
@@ -345,9 +345,9 @@ fn range_0_has_five_voters_with_five_nodes_else_three_else_one() {
         cluster.found(RangeId(0), &founders.map(NodeId), 0, GIB);
         cluster.settle();
         assert_eq!(cluster.hosts(0), founders.into());
-        assert_eq!(can_drain(&cluster.picture, NodeId(founders[2])), Ok(()));
+        assert_eq!(can_drain(&cluster.view, NodeId(founders[2])), Ok(()));
         cluster.node_mut(founders[2]).state = NodeState::Draining;
         cluster.settle();
-        assert!(can_remove(&cluster.picture, NodeId(founders[2])));
+        assert!(can_remove(&cluster.view, NodeId(founders[2])));
     }
 }

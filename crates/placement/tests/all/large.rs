@@ -18,7 +18,7 @@ fn settle(fleet: &mut Fleet) -> usize {
     }
     for id in 1..=RANGES {
         let hosts = fleet.cluster.hosts(id);
-        let zone = |id| fleet.cluster.picture.nodes[&NodeId(id)].zone.as_str();
+        let zone = |id| fleet.cluster.view.nodes[&NodeId(id)].zone.as_str();
         let zones: BTreeSet<&str> = hosts.iter().map(|id| zone(*id)).collect();
         assert_eq!((hosts.len(), zones.len()), (3, 3), "range {id} on {hosts:?}");
     }
@@ -35,7 +35,7 @@ fn a_node_that_joins_a_large_zone_takes_replicas_from_the_others_there() {
     assert_eq!(settle(&mut fleet), 0, "ranges are founded where they belong");
     let joined = NodeId(NODES + 1);
     fleet.join(joined.0);
-    assert_eq!(fleet.cluster.picture.nodes[&joined].zone, "zone 1");
+    assert_eq!(fleet.cluster.view.nodes[&joined].zone, "zone 1");
     let moves = settle(&mut fleet);
     // One replica of each range is in this zone, which has 20 nodes now.
     let (taken, share) = (fleet.cluster.loads()[&joined], RANGES as usize / 20);

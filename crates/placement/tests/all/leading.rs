@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    Cause, Leading, Membership, Peer, PlannedMove, Reason, Records, ReplicaRecord, Step, step,
+    Cause, Leading, Membership, MoveStep, Peer, PlannedMove, RangeRecords, Reason, ReplicaRecord,
+    step,
 };
 
 /// The view of replica 1, which leads replicas 1, 2 and 3 on nodes 1, 2 and 3 at position 5.
 struct View {
     membership: Membership,
     is_committed: bool,
-    copy: Records,
-    present: Option<Records>,
+    copy: RangeRecords,
+    present: Option<RangeRecords>,
     peers: BTreeMap<ReplicaId, Peer>,
 }
 
@@ -37,7 +38,7 @@ impl View {
             has_room: true,
         };
         let peers = (1..=6).map(|id| (ReplicaId(id), peer)).collect();
-        let copy = Records::default();
+        let copy = RangeRecords::default();
         Self { membership, is_committed: true, copy, present: None, peers }
     }
 
@@ -76,7 +77,7 @@ impl View {
         self
     }
 
-    fn step(&self) -> Step {
+    fn step(&self) -> MoveStep {
         step(&Leading {
             replica: ReplicaId(1),
             membership: &self.membership,
@@ -93,100 +94,103 @@ impl View {
 #[test]
 fn a_leader_rests_without_a_planned_move_and_waits_for_the_last_change() {
     let mut view = View::new(&[1, 2, 3], &[]);
-    assert_eq!(view.step(), Step::Rest);
+    assert_eq!(view.step(), MoveStep::Rest);
     view.is_committed = false;
-    assert_eq!(view.step(), Step::Wait(Reason::Uncommitted));
+    assert_eq!(view.step(), MoveStep::Wait(Reason::Uncommitted));
 }
 
 #[test]
 fn a_joint_membership_is_finished_by_a_leader_that_stays() {
-    assert_eq!(View::new(&[1, 2, 3], &[4]).joint(&[1, 2, 4]).step(), Step::Finish(ids(&[1, 2, 4])));
+    assert_eq!(
+        View::new(&[1, 2, 3], &[4]).joint(&[1, 2, 4]).step(),
+        MoveStep::Finish(ids(&[1, 2, 4]))
+    );
     let leaves = View::new(&[1, 2, 3], &[4]).joint(&[2, 3, 4]).peer(3, |peer| peer.applied.0 += 1);
-    assert_eq!(leaves.step(), Step::HandOver(ReplicaId(3)), "it has applied most");
+    assert_eq!(leaves.step(), MoveStep::HandOver(ReplicaId(3)), "it has applied most");
     let alone = View::new(&[1], &[2]).joint(&[2]).peer(2, |peer| peer.connected_for = None);
-    assert_eq!(alone.step(), Step::Wait(Reason::NoSuccessor));
+    assert_eq!(alone.step(), MoveStep::Wait(Reason::NoSuccessor));
 }
 
 #[test]
 fn a_leader_reads_range_0_before_it_acts_on_the_absence_of_a_planned_move() {
     let learner = View::new(&[1, 2, 3], &[4]);
-    assert_eq!(learner.step(), Step::Read);
-    assert_eq!(learner.read().step(), Step::RemoveLearner(ReplicaId(4)));
+    assert_eq!(learner.step(), MoveStep::Read);
+    assert_eq!(learner.read().step(), MoveStep::RemoveLearner(ReplicaId(4)));
     let mut wanted = View::new(&[1, 2, 3], &[4]).planned_move(&[4], &[3], 4).read();
     wanted.copy.planned_move = None;
-    assert_eq!(wanted.step(), Step::Rest, "the copy lacks a planned move that exists");
+    assert_eq!(wanted.step(), MoveStep::Rest, "the copy lacks a planned move that exists");
 }
 
 #[test]
 fn evidence_is_written_after_the_position_has_moved() {
     let on = |planned_on| View::new(&[1, 2, 3], &[]).record(4, planned_on).read().step();
-    assert_eq!(on(5), Step::Fence(ids(&[1, 2, 3])));
-    assert_eq!(on(4), Step::Condemn(ReplicaId(4)));
-    assert_eq!(on(6), Step::Rest, "this leader is deposed or behind");
+    assert_eq!(on(5), MoveStep::Fence(ids(&[1, 2, 3])));
+    assert_eq!(on(4), MoveStep::Condemn(ReplicaId(4)));
+    assert_eq!(on(6), MoveStep::Rest, "this leader is deposed or behind");
 }
 
 #[test]
 fn newcomers_are_created_and_enter_in_one_entry_on_the_planned_position_only() {
     let planned_move = |planned_on| View::new(&[1], &[]).planned_move(&[2, 3], &[], planned_on);
-    assert_eq!(planned_move(5).step(), Step::AddLearners(hosts(&[2, 3])));
+    assert_eq!(planned_move(5).step(), MoveStep::AddLearners(hosts(&[2, 3])));
     let created = planned_move(5).peer(3, |peer| peer.is_created = false);
-    assert_eq!(created.step(), Step::Create(hosts(&[2, 3])));
-    assert_eq!(planned_move(4).step(), Step::EndMove);
-    assert_eq!(planned_move(6).step(), Step::Wait(Reason::LeaderIsBehind));
+    assert_eq!(created.step(), MoveStep::Create(hosts(&[2, 3])));
+    assert_eq!(planned_move(4).step(), MoveStep::EndMove);
+    assert_eq!(planned_move(6).step(), MoveStep::Wait(Reason::LeaderIsBehind));
     let busy = planned_move(5).peer(3, |peer| peer.has_slot = false);
-    assert_eq!(busy.step(), Step::Wait(Reason::TargetIsBusy(NodeId(3))));
+    assert_eq!(busy.step(), MoveStep::Wait(Reason::TargetIsBusy(NodeId(3))));
     let full = planned_move(5).peer(2, |peer| peer.has_room = false);
-    assert_eq!(full.step(), Step::Wait(Reason::NoRoom(NodeId(2))));
+    assert_eq!(full.step(), MoveStep::Wait(Reason::NoRoom(NodeId(2))));
 }
 
 #[test]
 fn a_move_ends_when_it_is_done_or_fits_no_more() {
-    assert_eq!(View::new(&[1, 2, 4], &[]).planned_move(&[4], &[3], 3).step(), Step::EndMove);
-    assert_eq!(View::new(&[1, 2, 4], &[]).planned_move(&[4], &[2, 3], 3).step(), Step::EndMove);
-    assert_eq!(View::new(&[1, 2, 3], &[]).planned_move(&[], &[3], 4).step(), Step::EndMove);
+    assert_eq!(View::new(&[1, 2, 4], &[]).planned_move(&[4], &[3], 3).step(), MoveStep::EndMove);
+    assert_eq!(View::new(&[1, 2, 4], &[]).planned_move(&[4], &[2, 3], 3).step(), MoveStep::EndMove);
+    assert_eq!(View::new(&[1, 2, 3], &[]).planned_move(&[], &[3], 4).step(), MoveStep::EndMove);
 }
 
 #[test]
 fn voters_change_once_newcomers_are_fresh_and_enough_others_answer() {
     let view = || View::new(&[1, 2, 3], &[4]).planned_move(&[4], &[3], 4);
-    assert_eq!(view().step(), Step::ChangeVoters(ids(&[1, 2, 4])));
+    assert_eq!(view().step(), MoveStep::ChangeVoters(ids(&[1, 2, 4])));
     let slow = view().peer(4, |peer| peer.applied.0 -= 1);
-    assert_eq!(slow.step(), Step::Wait(Reason::CatchingUp(ReplicaId(4))));
+    assert_eq!(slow.step(), MoveStep::Wait(Reason::CatchingUp(ReplicaId(4))));
     let gone = view().peer(4, |peer| peer.connected_for = None);
-    assert_eq!(gone.step(), Step::Wait(Reason::Disconnected(ReplicaId(4))));
+    assert_eq!(gone.step(), MoveStep::Wait(Reason::Disconnected(ReplicaId(4))));
     let silent = view().peer(2, |peer| peer.connected_for = None);
     let reason = Reason::VotersAreSilent { answering: 1, needed: 2 };
-    assert_eq!(silent.step(), Step::Wait(reason));
+    assert_eq!(silent.step(), MoveStep::Wait(reason));
 }
 
 #[test]
 fn a_voter_leaves_without_a_successor_only_if_those_that_stay_can_decide() {
     let view = || View::new(&[1, 2, 3], &[]).planned_move(&[], &[2], 5);
-    assert_eq!(view().step(), Step::ChangeVoters(ids(&[1, 3])));
+    assert_eq!(view().step(), MoveStep::ChangeVoters(ids(&[1, 3])));
     let silent = view().peer(3, |peer| peer.connected_for = None);
     let reason = Reason::VotersAreSilent { answering: 1, needed: 2 };
-    assert_eq!(silent.step(), Step::Wait(reason), "replica 2 still votes");
+    assert_eq!(silent.step(), MoveStep::Wait(reason), "replica 2 still votes");
     let pair = View::new(&[1, 2], &[])
         .planned_move(&[], &[2], 5)
         .peer(2, |peer| peer.connected_for = None);
-    assert_eq!(pair.step(), Step::ChangeVoters(ids(&[1])));
+    assert_eq!(pair.step(), MoveStep::ChangeVoters(ids(&[1])));
 }
 
 #[test]
 fn one_voter_never_becomes_two_and_newcomers_prove_themselves_for_a_minute() {
     let pair = View::new(&[1], &[2]).planned_move(&[2], &[], 4);
-    assert_eq!(pair.step(), Step::Wait(Reason::ThirdNodeIsMissing));
+    assert_eq!(pair.step(), MoveStep::Wait(Reason::ThirdNodeIsMissing));
     let three = || View::new(&[1], &[2, 3]).planned_move(&[2, 3], &[], 4);
-    assert_eq!(three().step(), Step::ChangeVoters(ids(&[1, 2, 3])));
+    assert_eq!(three().step(), MoveStep::ChangeVoters(ids(&[1, 2, 3])));
     let new = three().peer(3, |peer| peer.connected_for = Some(Duration::from_secs(59)));
-    assert_eq!(new.step(), Step::Wait(Reason::Unproven(ReplicaId(3))));
+    assert_eq!(new.step(), MoveStep::Wait(Reason::Unproven(ReplicaId(3))));
 }
 
 #[test]
 fn a_leader_that_is_to_go_hands_over_first_unless_nobody_stays() {
     let leaves =
         View::new(&[1, 2, 3], &[4]).planned_move(&[4], &[1], 4).peer(2, |peer| peer.applied.0 += 1);
-    assert_eq!(leaves.step(), Step::HandOver(ReplicaId(2)));
+    assert_eq!(leaves.step(), MoveStep::HandOver(ReplicaId(2)));
     let alone = View::new(&[1], &[2]).planned_move(&[2], &[1], 4);
-    assert_eq!(alone.step(), Step::ChangeVoters(ids(&[2])));
+    assert_eq!(alone.step(), MoveStep::ChangeVoters(ids(&[2])));
 }

@@ -1,4 +1,4 @@
-//! The promises of the driver on synthetic clusters, and each rule on the smallest example.
+//! The promises of the planner on synthetic clusters, and each rule on the smallest example.
 #![allow(clippy::unwrap_used)]
 
 mod changing;
@@ -8,7 +8,7 @@ mod fleet;
 mod growing;
 mod large;
 mod leading;
-mod ordering;
+mod manual;
 mod repairing;
 mod shrinking;
 

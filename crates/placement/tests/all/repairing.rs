@@ -23,7 +23,7 @@ fn one_range(nodes: usize) -> Cluster {
 fn with_lost_copies(ranges: u64) -> Cluster {
     let mut cluster = Cluster::new([node("", 1_000)]);
     cluster.create(ranges, 3);
-    cluster.picture.nodes.insert(NodeId(2), node("", 1_000));
+    cluster.view.nodes.insert(NodeId(2), node("", 1_000));
     cluster.settle();
     silence(&mut cluster, 2, DEAD_AFTER_DEFAULT);
     cluster
@@ -41,7 +41,7 @@ fn planned_move(plan: &Plan) -> Option<&PlannedMove> {
 }
 
 fn waits(cluster: &Cluster, id: u64) -> Option<Reason> {
-    let plan = plan_moves(&cluster.picture);
+    let plan = plan_moves(&cluster.view);
     assert_eq!(plan.decisions, []);
     plan.waiting.get(&RangeId(id)).copied()
 }
@@ -64,14 +64,14 @@ fn no_node_is_replaced_that_others_reach_or_that_is_maintained_or_in_a_minority(
     cluster.node_mut(3).is_heard_by_others = true;
     assert_eq!(waits(&cluster, 1), Some(Reason::OthersReach(NodeId(3))));
     cluster.node_mut(3).is_heard_by_others = false;
-    cluster.node_mut(3).maintained_until = Some(cluster.picture.now + Duration::from_secs(1));
+    cluster.node_mut(3).maintained_until = Some(cluster.view.now + Duration::from_secs(1));
     assert_eq!(waits(&cluster, 1), Some(Reason::Maintained(NodeId(3))));
-    cluster.picture.now += Duration::from_secs(1);
+    cluster.view.now += Duration::from_secs(1);
     silence(&mut cluster, 4, Duration::from_secs(10));
     assert_eq!(waits(&cluster, 1), Some(Reason::MostNodesAreSilent));
     silence(&mut cluster, 4, Duration::ZERO);
     assert_eq!(
-        planned_move(&plan_moves(&cluster.picture)).map(|planned_move| planned_move.cause),
+        planned_move(&plan_moves(&cluster.view)).map(|planned_move| planned_move.cause),
         Some(Cause::Lost)
     );
 }
@@ -83,8 +83,8 @@ fn a_node_whose_logs_stand_still_is_replaced_after_as_long_as_a_silent_one() {
     cluster.settle();
     assert_eq!(cluster.hosts(1), [1, 2, 3].into());
     cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT;
-    cluster.node_mut(3).maintained_until = Some(cluster.picture.now + Duration::from_secs(1));
-    assert!(plan_moves(&cluster.picture).decisions.is_empty(), "it is under maintenance");
+    cluster.node_mut(3).maintained_until = Some(cluster.view.now + Duration::from_secs(1));
+    assert!(plan_moves(&cluster.view).decisions.is_empty(), "it is under maintenance");
     cluster.node_mut(3).maintained_until = None;
     cluster.settle();
     assert_eq!(cluster.hosts(1), [1, 2, 4].into());
@@ -104,7 +104,7 @@ fn ranges_whose_majority_is_stalled_do_not_delay_the_repair_of_others() {
     cluster.found(RangeId(2), &[NodeId(3)], 1, GIB);
     cluster.found(RangeId(3), &[NodeId(1), NodeId(2), NodeId(3)], 3, GIB);
     cluster.node_mut(3).stalled_for = DEAD_AFTER_DEFAULT;
-    let plan = plan_moves(&cluster.picture);
+    let plan = plan_moves(&cluster.view);
     assert!(matches!(plan.decisions[..], [Decision::Move { range: RangeId(3), .. }]), "{plan:?}");
     for id in [1, 2] {
         assert_eq!(plan.waiting.get(&RangeId(id)), Some(&Reason::Stalled(NodeId(3))));
@@ -128,7 +128,7 @@ fn one_silent_node_is_replaced_at_a_time_or_one_zone() {
         cluster.found(RangeId(2), &[3, 4, 7].map(NodeId), 3, GIB);
         silence(&mut cluster, 6, DEAD_AFTER_DEFAULT);
         silence(&mut cluster, 7, DEAD_AFTER_DEFAULT * 2);
-        let plan = plan_moves(&cluster.picture);
+        let plan = plan_moves(&cluster.view);
         assert_eq!(plan.decisions.len(), replaced, "{plan:?}");
         let last = plan.waiting.get(&RangeId(1)).copied();
         assert_eq!(last, (replaced == 1).then_some(Reason::AnotherIsReplacedFirst));
@@ -148,7 +148,7 @@ fn ranges_that_have_lost_their_majority_hold_up_no_others() {
             assert_eq!(cluster.decide().decisions.len(), 4, "they take all slots");
         }
         silence(&mut cluster, 5, DEAD_AFTER_DEFAULT);
-        let plan = plan_moves(&cluster.picture);
+        let plan = plan_moves(&cluster.view);
         let is_repaired = matches!(plan.decisions[..], [Decision::Move { range: RangeId(5), .. }]);
         assert!(is_repaired, "{plan:?}");
     }
@@ -161,14 +161,14 @@ fn range_0_spares_one_lost_voter_gives_up_two_and_grows_again_once_five_nodes_an
     silence(&mut cluster, 4, DEAD_AFTER_DEFAULT);
     cluster.settle();
     assert_eq!(cluster.hosts(0), [1, 2, 3, 4, 5].into(), "four answer and can spare one");
-    assert_eq!(can_drain(&cluster.picture, NodeId(5)), Ok(()));
+    assert_eq!(can_drain(&cluster.view, NodeId(5)), Ok(()));
     silence(&mut cluster, 5, DEAD_AFTER_DEFAULT);
     cluster.settle();
     assert_eq!(cluster.hosts(0), [1, 2, 3].into());
     silence(&mut cluster, 4, Duration::ZERO);
     // The node that leads range 0 now has not missed node 5 for long.
     silence(&mut cluster, 5, Duration::from_secs(1));
-    assert_eq!(plan_moves(&cluster.picture).decisions, []);
+    assert_eq!(plan_moves(&cluster.view).decisions, []);
     silence(&mut cluster, 5, Duration::ZERO);
     cluster.settle();
     assert_eq!(cluster.hosts(0).len(), 5);
@@ -182,34 +182,34 @@ fn a_repair_ends_if_the_node_returns_or_is_maintained_unless_its_newcomer_is_a_l
     let add = planned_move(&plan).unwrap().add.clone();
     let withdrawn = Decision::Withdraw { range: RangeId(1), reason: Reason::NotNeeded };
     let mut maintained = cluster.clone();
-    maintained.node_mut(3).maintained_until = Some(cluster.picture.now + Duration::from_secs(1));
-    assert_eq!(plan_moves(&maintained.picture).decisions, std::slice::from_ref(&withdrawn));
+    maintained.node_mut(3).maintained_until = Some(cluster.view.now + Duration::from_secs(1));
+    assert_eq!(plan_moves(&maintained.view).decisions, std::slice::from_ref(&withdrawn));
     silence(&mut cluster, 3, Duration::ZERO);
-    assert_eq!(plan_moves(&cluster.picture).decisions, [withdrawn]);
+    assert_eq!(plan_moves(&cluster.view).decisions, [withdrawn]);
     cluster.range_mut(1).copy.members.extend(add);
-    assert_eq!(plan_moves(&cluster.picture).decisions, []);
+    assert_eq!(plan_moves(&cluster.view).decisions, []);
 }
 
 #[test]
 fn the_other_copy_of_a_single_voter_stays_while_its_node_is_away_until_there_are_enough() {
     let mut cluster = with_lost_copies(1);
-    assert_eq!(plan_moves(&cluster.picture).decisions, [], "it would be copied anew");
-    cluster.picture.nodes.insert(NodeId(3), node("", 1_000));
+    assert_eq!(plan_moves(&cluster.view).decisions, [], "it would be copied anew");
+    cluster.view.nodes.insert(NodeId(3), node("", 1_000));
     let both = planned_move(&cluster.decide()).unwrap().add.clone();
     assert!(both.values().eq(&[2, 3].map(NodeId)), "{both:?}");
     cluster.range_mut(1).copy.members.extend(both.clone());
     cluster.range_mut(1).caught_up.clear();
-    cluster.picture.nodes.insert(NodeId(4), node("", 1_000));
-    assert_eq!(plan_moves(&cluster.picture).decisions, [], "the new one has not caught up");
+    cluster.view.nodes.insert(NodeId(4), node("", 1_000));
+    assert_eq!(plan_moves(&cluster.view).decisions, [], "the new one has not caught up");
     let (last, _) = both.last_key_value().unwrap();
     cluster.range_mut(1).caught_up.insert(*last);
-    let kept = planned_move(&plan_moves(&cluster.picture)).unwrap().add.clone();
+    let kept = planned_move(&plan_moves(&cluster.view)).unwrap().add.clone();
     assert_eq!(kept, [(*last, NodeId(3))].into());
-    cluster.picture.nodes.remove(&NodeId(4));
-    assert_eq!(plan_moves(&cluster.picture).decisions, [], "no other node can take one");
+    cluster.view.nodes.remove(&NodeId(4));
+    assert_eq!(plan_moves(&cluster.view).decisions, [], "no other node can take one");
     cluster.node_mut(1).state = NodeState::Draining;
     assert_eq!(
-        planned_move(&plan_moves(&cluster.picture)).unwrap().add,
+        planned_move(&plan_moves(&cluster.view)).unwrap().add,
         kept,
         "the drain cannot wait"
     );
@@ -218,14 +218,14 @@ fn the_other_copy_of_a_single_voter_stays_while_its_node_is_away_until_there_are
 #[test]
 fn copies_for_a_lost_node_take_no_slots() {
     let mut cluster = with_lost_copies(3);
-    for range in cluster.picture.ranges.values_mut() {
+    for range in cluster.view.ranges.values_mut() {
         range.bytes = Some(10 * GIB);
         range.caught_up.clear();
     }
     cluster.create(1, 3);
-    cluster.picture.nodes.insert(NodeId(3), node("", 1_000));
+    cluster.view.nodes.insert(NodeId(3), node("", 1_000));
     cluster.node_mut(3).room_bytes = GIB;
-    let plan = plan_moves(&cluster.picture);
+    let plan = plan_moves(&cluster.view);
     let is_copied = matches!(plan.decisions[..], [Decision::Move { range: RangeId(4), .. }]);
     assert!(is_copied, "only range 4 fits on node 3: {plan:?}");
 }
@@ -234,17 +234,17 @@ fn copies_for_a_lost_node_take_no_slots() {
 fn a_single_voter_keeps_one_newcomer_if_the_node_of_the_other_leaves() {
     let mut cluster = Cluster::new([node("", 1_000)]);
     cluster.create(1, 3);
-    cluster.picture.nodes.extend([2, 3].map(|id| (NodeId(id), node("", 1_000))));
+    cluster.view.nodes.extend([2, 3].map(|id| (NodeId(id), node("", 1_000))));
     let mut newcomers = planned_move(&cluster.decide()).unwrap().add.clone();
     assert_eq!(newcomers.len(), 2);
     cluster.range_mut(1).copy.members.extend(newcomers.clone());
     cluster.node_mut(3).state = NodeState::Draining;
-    let kept = planned_move(&plan_moves(&cluster.picture)).unwrap().clone();
+    let kept = planned_move(&plan_moves(&cluster.view)).unwrap().clone();
     newcomers.retain(|_, host| host.0 == 2);
     assert_eq!(kept.add, newcomers);
     cluster.range_mut(1).records.planned_move = Some(kept);
-    cluster.picture.nodes.insert(NodeId(4), node("", 1_000));
-    assert_eq!(plan_moves(&cluster.picture).decisions, [], "the other one is still a member");
+    cluster.view.nodes.insert(NodeId(4), node("", 1_000));
+    assert_eq!(plan_moves(&cluster.view).decisions, [], "the other one is still a member");
     cluster.range_mut(1).copy.members.retain(|id, host| newcomers.contains_key(id) || host.0 == 1);
     assert_eq!(planned_move(&cluster.decide()).unwrap().add.len(), 2);
 }
@@ -296,19 +296,19 @@ fn a_move_ends_if_the_newcomer_is_damaged_or_its_node_leaves_is_lost_or_full() {
     cluster.node_mut(3).state = NodeState::Draining;
     let plan = cluster.decide();
     let to = *planned_move(&plan).unwrap().add.values().next().unwrap();
-    let reason = |cluster: &Cluster| match plan_moves(&cluster.picture).decisions[..] {
+    let reason = |cluster: &Cluster| match plan_moves(&cluster.view).decisions[..] {
         [Decision::Withdraw { reason, .. }] => reason,
         _ => panic!("the move is withdrawn"),
     };
     let mut full = cluster.clone();
     full.node_mut(to.0).room_bytes = GIB;
-    assert_eq!(plan_moves(&full.picture).decisions, [], "a part of it may have arrived");
-    full.picture.now += Duration::from_secs(10);
+    assert_eq!(plan_moves(&full.view).decisions, [], "a part of it may have arrived");
+    full.view.now += Duration::from_secs(10);
     assert_eq!(reason(&full), Reason::NoRoom(to), "the leader does not begin to send 1 GiB");
-    full.picture.now -= Duration::from_secs(3600);
+    full.view.now -= Duration::from_secs(3600);
     assert_eq!(reason(&full), Reason::NoRoom(to), "it was planned by a wrong clock");
     full.range_mut(1).copy.members.extend(planned_move(&plan).unwrap().add.clone());
-    assert_eq!(plan_moves(&full.picture).decisions, [], "the rest still fits");
+    assert_eq!(plan_moves(&full.view).decisions, [], "the rest still fits");
     full.node_mut(to.0).room_bytes = 0;
     assert_eq!(reason(&full), Reason::NoRoom(to));
     let mut lost = cluster.clone();
@@ -325,11 +325,11 @@ fn a_move_ends_if_the_newcomer_is_damaged_or_its_node_leaves_is_lost_or_full() {
 fn a_move_that_takes_ten_minutes_goes_on_and_says_so() {
     let mut cluster = one_range(4);
     cluster.node_mut(3).state = NodeState::Draining;
-    let begun = cluster.picture.now;
+    let begun = cluster.view.now;
     assert!(planned_move(&cluster.decide()).is_some());
     let minutes = |count: u64| Duration::from_secs(60 * count);
     for (age, reason) in [(minutes(9), None), (minutes(10), Some(Reason::Slow(minutes(10))))] {
-        cluster.picture.now = begun + age;
+        cluster.view.now = begun + age;
         assert_eq!(waits(&cluster, 1), reason);
     }
 }
@@ -343,7 +343,7 @@ fn urgent_ranges_take_the_slots_first() {
     cluster.node_mut(3).state = NodeState::Draining;
     let damaged = *cluster.range(8).copy.members.keys().next().unwrap();
     cluster.range_mut(8).retired.insert(damaged);
-    let plan = plan_moves(&cluster.picture);
+    let plan = plan_moves(&cluster.view);
     assert!(matches!(plan.decisions[0], Decision::Move { range: RangeId(8), .. }));
     assert_eq!(plan.decisions.len(), 4, "two nodes receive two snapshots each");
     assert!(plan.waiting.values().all(|reason| *reason == Reason::Queued));
@@ -363,7 +363,7 @@ fn a_range_waits_for_the_only_node_that_could_take_it_and_says_so() {
 
 #[test]
 fn a_drain_that_cannot_succeed_is_refused_with_the_remedy() {
-    let refusal = can_drain(&one_range(3).picture, NodeId(2)).unwrap_err().to_string();
+    let refusal = can_drain(&one_range(3).view, NodeId(2)).unwrap_err().to_string();
     assert_eq!(
         refusal,
         "range 1 cannot leave: 3 replicas need 3 nodes, 2 can hold one: add a node, or lower \
@@ -371,7 +371,7 @@ fn a_drain_that_cannot_succeed_is_refused_with_the_remedy() {
     );
     let mut full = one_range(4);
     full.node_mut(4).room_bytes = GIB;
-    let refusal = can_drain(&full.picture, NodeId(2)).unwrap_err().to_string();
+    let refusal = can_drain(&full.view, NodeId(2)).unwrap_err().to_string();
     assert_eq!(
         refusal,
         "range 1 cannot leave: no node has room for the range: add a node or a larger disk"
@@ -389,7 +389,7 @@ fn a_range_that_shrinks_loses_its_wrong_replicas_first_and_waits_while_they_are_
     silence(&mut cluster, 2, Duration::from_secs(1));
     for wrong in [1_000, 1_002].map(ReplicaId) {
         cluster.range_mut(1).wrong = [wrong].into();
-        let plan = plan_moves(&cluster.picture);
+        let plan = plan_moves(&cluster.view);
         assert_eq!(
             planned_move(&plan).map(|planned_move| &planned_move.remove),
             Some(&[wrong, ReplicaId(1_001)].into())
@@ -404,7 +404,7 @@ fn a_range_that_shrinks_does_not_keep_a_replica_with_a_bad_sector() {
     silence(&mut cluster, 2, Duration::from_secs(1));
     for bad in [1_000, 1_002].map(ReplicaId) {
         cluster.range_mut(1).unreadable = [bad].into();
-        let plan = plan_moves(&cluster.picture);
+        let plan = plan_moves(&cluster.view);
         let remove = planned_move(&plan).map(|planned_move| &planned_move.remove);
         assert_eq!(remove, Some(&[bad, ReplicaId(1_001)].into()));
     }
@@ -435,7 +435,7 @@ fn a_replica_that_differs_from_a_majority_without_proof_is_given_up_once_it_is_l
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT - Duration::from_secs(1));
     assert_eq!(waits(&cluster, 1), Some(Reason::ReplicasDiffer));
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT);
-    cluster.node_mut(3).maintained_until = Some(cluster.picture.now + Duration::from_secs(1));
+    cluster.node_mut(3).maintained_until = Some(cluster.view.now + Duration::from_secs(1));
     assert_eq!(waits(&cluster, 1), Some(Reason::ReplicasDiffer), "it comes back");
     cluster.node_mut(3).maintained_until = None;
     let mut unknown = cluster.clone();
@@ -452,7 +452,7 @@ fn a_range_that_shrinks_gives_up_a_lost_replica_before_a_wrong_one() {
     cluster.range_mut(1).replicas_wanted = 4;
     cluster.range_mut(1).wrong = [ReplicaId(1_002)].into();
     silence(&mut cluster, 4, Duration::from_secs(3_600));
-    let plan = plan_moves(&cluster.picture);
+    let plan = plan_moves(&cluster.view);
     assert_eq!(
         planned_move(&plan).map(|planned_move| &planned_move.remove),
         Some(&[ReplicaId(1_003)].into()),
@@ -469,7 +469,7 @@ fn a_lost_replica_is_replaced_before_one_that_differs_and_votes() {
     // It does not count as damaged while another member is silent.
     cluster.range_mut(1).retired.clear();
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT - Duration::from_secs(1));
-    assert_eq!(plan_moves(&cluster.picture).decisions, []);
+    assert_eq!(plan_moves(&cluster.view).decisions, []);
     silence(&mut cluster, 3, DEAD_AFTER_DEFAULT);
     let repair = planned_move(&cluster.decide()).unwrap().clone();
     assert_eq!((repair.cause, &repair.remove), (Cause::Lost, &[ReplicaId(1_002)].into()));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::{
-    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, homes, order, plan_moves,
+    CannotMove, DEAD_AFTER_DEFAULT, Decision, NodeState, Reason, homes, manual_move, plan_moves,
 };
 
 use super::cluster::node;
@@ -23,13 +23,13 @@ fn cluster(zones: &[&str]) -> Cluster {
 fn an_operator_moves_a_replica_to_a_given_node_or_to_the_best() {
     let mut cluster = cluster(&["", "", "", ""]);
     for to in [None, Some(NodeId(4))] {
-        let decision = order(&cluster.picture, RANGE, NodeId(2), to).unwrap();
+        let decision = manual_move(&cluster.view, RANGE, NodeId(2), to).unwrap();
         let Decision::Move { planned_move, records, .. } = decision else { panic!("{decision:?}") };
-        assert_eq!(planned_move.add, [(cluster.picture.next_replica, NodeId(4))].into());
+        assert_eq!(planned_move.add, [(cluster.view.next_replica, NodeId(4))].into());
         assert_eq!(planned_move.remove, [ReplicaId(1_001)].into());
-        assert!(records.contains_key(&cluster.picture.next_replica));
+        assert!(records.contains_key(&cluster.view.next_replica));
         cluster.range_mut(1).records.planned_move = Some(planned_move);
-        let again = order(&cluster.picture, RANGE, NodeId(1), None);
+        let again = manual_move(&cluster.view, RANGE, NodeId(1), None);
         assert_eq!(again, Err(CannotMove::Moves(RANGE)));
         cluster.range_mut(1).records.planned_move = None;
     }
@@ -39,7 +39,7 @@ fn an_operator_moves_a_replica_to_a_given_node_or_to_the_best() {
 fn an_order_that_cannot_succeed_is_refused() {
     let mut cluster = cluster(&["a", "b", "c", "a"]);
     let ordered = |cluster: &Cluster, from, to| {
-        order(&cluster.picture, RANGE, NodeId(from), Some(NodeId(to))).unwrap_err()
+        manual_move(&cluster.view, RANGE, NodeId(from), Some(NodeId(to))).unwrap_err()
     };
     assert_eq!(ordered(&cluster, 4, 1), CannotMove::NoReplica(RANGE, NodeId(4)));
     assert_eq!(ordered(&cluster, 1, 3), CannotMove::Occupied(RANGE, NodeId(3)));
@@ -52,7 +52,7 @@ fn an_order_that_cannot_succeed_is_refused() {
     assert_eq!(refusal.to_string(), expected, "numbers as in the tables");
     cluster.node_mut(4).state = NodeState::Draining;
     assert_eq!(ordered(&cluster, 1, 4), CannotMove::TakesNone(NodeId(4)));
-    let missing = order(&cluster.picture, RangeId(7), NodeId(1), None);
+    let missing = manual_move(&cluster.view, RangeId(7), NodeId(1), None);
     assert_eq!(missing, Err(CannotMove::NoRange(RangeId(7))));
 }
 
@@ -60,7 +60,7 @@ fn an_order_that_cannot_succeed_is_refused() {
 fn new_ranges_begin_on_nodes_that_answer_or_can_do_without_the_others() {
     let mut cluster = Cluster::new((0..4).map(|_| node("", 1_000)));
     let hosts = |cluster: &Cluster, wanted| {
-        let mut nodes = homes(&cluster.picture, &[(RANGE, wanted)]).remove(&RANGE).unwrap();
+        let mut nodes = homes(&cluster.view, &[(RANGE, wanted)]).remove(&RANGE).unwrap();
         nodes.sort_unstable();
         nodes.into_iter().map(|node| node.0).collect::<Vec<_>>()
     };
@@ -82,11 +82,11 @@ fn new_ranges_begin_on_nodes_that_answer_or_can_do_without_the_others() {
 fn keyspaces_that_are_created_at_the_same_time_do_not_choose_the_same_nodes() {
     let mut cluster = cluster(&[""; 6]);
     for id in (2..14).map(RangeId) {
-        let nodes = homes(&cluster.picture, &[(id, 3)]).into_values();
-        cluster.picture.unfounded.extend(nodes);
+        let nodes = homes(&cluster.view, &[(id, 3)]).into_values();
+        cluster.view.unfounded.extend(nodes);
     }
-    for (id, nodes) in (2..).map(RangeId).zip(std::mem::take(&mut cluster.picture.unfounded)) {
+    for (id, nodes) in (2..).map(RangeId).zip(std::mem::take(&mut cluster.view.unfounded)) {
         cluster.found(id, &nodes, 3, 0);
     }
-    assert_eq!(plan_moves(&cluster.picture).decisions, []);
+    assert_eq!(plan_moves(&cluster.view).decisions, []);
 }

@@ -1,4 +1,4 @@
-//! The picture on which the driver decides: one copy of range 0, and what it hears of the nodes.
+//! The view on which the planner decides: one copy of range 0, and what it hears of the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::vote::majority;
-use crate::{Membership, NodeState, Records, silence};
+use crate::{Membership, NodeState, RangeRecords, silence};
 
 /// The usual silence after which a node is replaced.
 pub const DEAD_AFTER_DEFAULT: Duration = Duration::from_secs(300);
@@ -23,7 +23,7 @@ pub(crate) const SYSTEM_RANGE: RangeId = RangeId(0);
 pub struct Node {
     /// Its state, from its record.
     pub state: NodeState,
-    /// Whether it has come after the founding of the cluster.
+    /// Whether it has come after the bootstrap of the cluster.
     pub has_joined: bool,
     /// Its failure zone; nodes without one are one zone, and never replaced together.
     pub zone: String,
@@ -34,7 +34,7 @@ pub struct Node {
     pub weight_changed_at: Option<Duration>,
     /// The end of its maintenance, since the Unix epoch.
     pub maintained_until: Option<Duration>,
-    /// The time since the driver heard of it; zero while it is connected.
+    /// The time since the planner heard of it; zero while it is connected.
     pub silent_for: Duration,
     /// Whether another node has heard of it lately.
     pub is_heard_by_others: bool,
@@ -80,7 +80,7 @@ pub struct Range {
     /// The published copy of its membership.
     pub copy: Membership,
     /// Its records.
-    pub records: Records,
+    pub records: RangeRecords,
     /// The node that leads it, if known.
     pub leader: Option<NodeId>,
     /// The bytes of one replica, if known.
@@ -124,10 +124,10 @@ impl Range {
     }
 }
 
-/// Everything the driver decides on. All records come from one copy of range 0, and a decision is
+/// Everything the planner decides on. All records come from one copy of range 0, and a decision is
 /// written only if `sys/cluster` is still as in that copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Picture {
+pub struct ClusterView {
     /// All nodes that range 0 knows.
     pub nodes: BTreeMap<NodeId, Node>,
     /// All ranges that have a published copy and are not being dropped.
@@ -143,14 +143,14 @@ pub struct Picture {
     pub now: Duration,
 }
 
-impl Picture {
+impl ClusterView {
     /// Returns the number of voters that `range` should have.
     ///
     /// Range 0 wants five with five active nodes, else three, else one. Nodes that leave do not
-    /// count, so it never blocks a drain, and lost ones only as [`Picture::has_five_nodes`] says. A
-    /// voter on a node of weight 0 still counts for three: it stays until another node can replace
-    /// it. On two nodes range 0 keeps both voters if it was founded so, and otherwise has one voter
-    /// and a learner.
+    /// count, so it never blocks a drain, and lost ones only as [`ClusterView::has_five_nodes`]
+    /// says. A voter on a node of weight 0 still counts for three: it stays until another node can
+    /// replace it. On two nodes range 0 keeps both voters if it was bootstrapped so, and otherwise
+    /// has one voter and a learner.
     pub(crate) fn voters_wanted(&self, id: RangeId, range: &Range) -> usize {
         if id != SYSTEM_RANGE {
             return range.replicas_wanted.max(1);

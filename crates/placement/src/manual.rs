@@ -8,9 +8,9 @@ use crate::balance::keeps_zones;
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
 use crate::plan::{Decision, decision};
-use crate::{Cause, Picture, PlannedMove, Range, Reason};
+use crate::{Cause, ClusterView, PlannedMove, Range, Reason};
 
-/// The reason why a replica cannot be moved as ordered. Its text names the remedy.
+/// The reason why a replica cannot be moved as requested. Its text names the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CannotMove {
     /// No such range, or it has not begun to serve, or is being dropped.
@@ -58,13 +58,13 @@ impl fmt::Display for CannotMove {
 ///
 /// # Errors
 /// [`CannotMove`], with what has to change first.
-pub fn order(
-    picture: &Picture,
+pub fn manual_move(
+    view: &ClusterView,
     id: RangeId,
     from: NodeId,
     to: Option<NodeId>,
 ) -> Result<Decision, CannotMove> {
-    let range = picture.ranges.get(&id).ok_or(CannotMove::NoRange(id))?;
+    let range = view.ranges.get(&id).ok_or(CannotMove::NoRange(id))?;
     if range.records.planned_move.is_some() {
         return Err(CannotMove::Moves(id));
     }
@@ -74,17 +74,17 @@ pub fn order(
     let is_there = |replica: &&ReplicaId| range.copy.members.get(replica) == Some(&from);
     let replica = range.voters().iter().find(is_there).copied();
     let replica = replica.ok_or(CannotMove::NoReplica(id, from))?;
-    let loads = Loads::new(picture);
+    let loads = Loads::new(view);
     let to = match to {
         Some(to) => check(&loads, id, range, replica, to)?,
         None => best(&loads, id, range, replica)?,
     };
     let planned_move = PlannedMove {
-        add: [(picture.next_replica, to)].into(),
+        add: [(view.next_replica, to)].into(),
         remove: [replica].into(),
         planned_on: range.copy.position,
         cause: Cause::Balance,
-        since: picture.now,
+        since: view.now,
     };
     Ok(decision(id, range, planned_move))
 }
