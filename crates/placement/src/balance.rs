@@ -103,6 +103,8 @@ impl Planner<'_> {
                 self.put_off(id, Reason::WeightsMayChange(left));
                 return;
             }
+            let is_spread = |taker| keeps_zones(&self.loads, range, replica, taker);
+            assert!(self.loads.get(to).is_some_and(is_spread), "balancing costs {id} a zone");
             movable.remove(id);
             self.plan_move(id, range, Cause::Balance, &[replica], &[to]);
         }

@@ -70,7 +70,17 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
     }
     planner.balance(&calm);
     planner.forget();
+    assert!(are_independent(&planner.plan.decisions), "two decisions concern the same range");
     planner.plan
+}
+
+/// Whether each range has at most one decision, so that the caller can stop after any of them.
+fn are_independent(decisions: &[Decision]) -> bool {
+    let mut ranges = BTreeSet::new();
+    decisions.iter().all(|decision| match decision {
+        Decision::Move { range, .. } | Decision::Withdraw { range, .. } => ranges.insert(*range),
+        Decision::Forget(_) => true,
+    })
 }
 
 /// A plan under way, with the loads as they will be.

@@ -100,6 +100,36 @@ pub enum MoveStep {
 /// Returns what the leader of a range does next. Call it again after each step, and each time
 /// anything that it looks at may have changed.
 pub fn step(leading: &Leading<'_>) -> MoveStep {
+    let step = choose(leading);
+    assert!(is_safe(leading, &step), "{step:?} breaks an invariant of moves: {leading:?}");
+    step
+}
+
+/// Whether a step keeps the invariants of this crate. A rule that is left out is not checked, so
+/// that the explorer and the simulation have to notice its consequences.
+fn is_safe(leading: &Leading<'_>, step: &MoveStep) -> bool {
+    let membership = leading.membership;
+    match step {
+        MoveStep::AddLearners(_) => {
+            let planned_on = leading.copy.planned_move.as_ref().map(|planned| planned.planned_on);
+            planned_on == Some(membership.position) || !holds(Rule::Position)
+        }
+        MoveStep::Condemn(replica) => {
+            let record = leading.present.and_then(|present| present.replicas.get(replica));
+            let is_outdated = record.is_some_and(|r| r.planned_on < Some(membership.position));
+            let is_waived =
+                || !holds(Rule::Fence) || !holds(Rule::Order) || defect!(DEPOSED_LEADER_CONDEMNS);
+            !membership.members.contains_key(replica) && (is_outdated || is_waived())
+        }
+        MoveStep::ChangeVoters(voters) => {
+            !membership.is_joint() && (membership.last_voters().len(), voters.len()) != (1, 2)
+        }
+        MoveStep::Finish(voters) => voters.contains(&leading.replica) || !holds(Rule::HandOver),
+        _ => true,
+    }
+}
+
+fn choose(leading: &Leading<'_>) -> MoveStep {
     if !leading.is_committed {
         return MoveStep::Wait(Reason::Uncommitted);
     }
