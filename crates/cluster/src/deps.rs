@@ -9,16 +9,77 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use holdfast_env::{Clock, Entropy};
+use holdfast_gateway::MapCache;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
+use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
     CreateReplicaRequest, DigestRequest, DigestResponse, FoundRequest, FoundResponse,
     HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest,
     ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 use holdfast_wire::system::v1::{FoundingPlan, ReplicaDescriptor};
-use holdfast_wire::v1::MapResponse;
+use holdfast_wire::v1::{self, MapResponse};
+
+use crate::versions::Versions;
+
+/// The dependencies of [`System`](crate::System).
+#[derive(Clone)]
+pub struct SystemDeps {
+    /// Clocks.
+    pub clock: Arc<dyn Clock>,
+    /// Randomness.
+    pub entropy: Arc<dyn Entropy>,
+    /// The node's identity and other small files.
+    pub files: Arc<dyn NodeFiles>,
+    /// The cluster versions that the node supports, and the one it is at.
+    pub versions: Versions,
+    /// The addresses, zone and weight the node advertises.
+    pub description: v1::Node,
+    /// Whether the client address in it was configured to be advertised. If not, it is the one at
+    /// which the node listens.
+    pub is_client_address_set: bool,
+    /// The connections to other nodes.
+    pub transport: Arc<dyn OtherNodes>,
+    /// The replicas.
+    pub registry: Arc<dyn LocalReplicas>,
+    /// The node's copy of the cluster map.
+    pub map: Arc<MapCache>,
+    /// Threads that may wait for a disk.
+    pub pool: Pool,
+    /// Whether leaders are moved to spread them.
+    pub balance_leaders: bool,
+    /// Silence after which the replicas of a node are re-created elsewhere.
+    pub dead_after: Duration,
+    /// Time after which every lease of a leader has expired, with a margin for clock drift.
+    pub lease_max: Duration,
+    /// Peer addresses that are asked whether there is a cluster already.
+    pub seeds: Vec<String>,
+    /// Settings of the comparisons of replicas.
+    pub checks: CheckOptions,
+    /// The time for which a node judges by the users that it knows after range 0 has confirmed
+    /// them; `None` = for as long as it takes.
+    pub auth_staleness_max: Option<Duration>,
+}
+
+/// The settings of comparisons.
+#[derive(Clone, Copy, Debug)]
+pub struct CheckOptions {
+    /// Bytes that a node reads per second for a comparison.
+    pub bytes_per_second: u64,
+    /// Time within which each range is compared once; zero = only on command.
+    pub interval: Duration,
+}
+
+impl CheckOptions {
+    /// Returns the bytes that may be read in `time`.
+    pub(crate) fn bytes_in(&self, time: Duration) -> u64 {
+        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        self.bytes_per_second.saturating_mul(millis) / 1_000
+    }
+}
 
 /// The replicas of this node. Errors are texts for operators.
 pub trait LocalReplicas: Send + Sync + 'static {

@@ -1,20 +1,106 @@
 //! The health of this node, in words for its operators.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::roles::Roles;
 use holdfast_model::RangeId;
 use holdfast_replica::Hosted;
+use holdfast_wire::v1;
 
-use super::members::votes;
-use super::{Phase, System};
+use crate::consistency::Verdicts;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::moves::MoveStatus;
+use crate::shared::Shared;
+use crate::shared::fitness::Fitness;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::voters::votes;
+use crate::versions::{VERSION, Versions};
 
 /// Longest wait after a start for all replicas to be open and have a leader; then the node counts
 /// as settled.
 const SETTLING_MAX: Duration = Duration::from_secs(60);
 
-impl System {
+/// The status, the readiness and the problems of this node.
+pub struct Health {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    roles: Arc<Roles>,
+    fitness: Arc<Fitness>,
+    moves: Arc<MoveStatus>,
+    verdicts: Arc<Verdicts>,
+    /// The time at which the node started.
+    started: Duration,
+    /// Whether all replicas were opened and all voters have heard a leader since the start.
+    has_settled: AtomicBool,
+}
+
+impl Health {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        shared: &Shared,
+        moves: &Arc<MoveStatus>,
+        verdicts: &Arc<Verdicts>,
+    ) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            roles: shared.roles.clone(),
+            fitness: shared.fitness.clone(),
+            moves: moves.clone(),
+            verdicts: verdicts.clone(),
+            started: deps.clock.monotonic(),
+            has_settled: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns this node's identity, replicas and connections.
+    pub fn status(&self) -> v1::StatusResponse {
+        let membership = self.own.membership();
+        let hosted = self.registry.hosted();
+        let connected = self.transport.connected().into_iter().collect();
+        let mut replicas: Vec<_> = hosted.values().map(|h| h.status(&connected)).collect();
+        for (group, failure) in self.registry.not_running() {
+            replicas.push(v1::ReplicaStatus {
+                range_id: group.range.0,
+                replica_id: group.replica.0,
+                role: "stopped".into(),
+                failure,
+                ..v1::ReplicaStatus::default()
+            });
+        }
+        let uptime = self.clock.monotonic().saturating_sub(self.started);
+        let current = self.versions.current();
+        v1::StatusResponse {
+            cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
+            node_id: membership.map_or(0, |(_, node)| node.0),
+            version: VERSION.into(),
+            state: self.own.phase().name().into(),
+            replicas,
+            uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
+            connected_node_ids: self.transport.connected().into_iter().map(|n| n.0).collect(),
+            disk_full: self.fitness.is_disk_full(),
+            room_bytes: self.registry.space().room_bytes.unwrap_or_default(),
+            problems: self.problems(),
+            waits: self.moves.waiting(),
+            format_version: current,
+            cluster_version: current,
+            newest_version: self.versions.newest(),
+            ..v1::StatusResponse::default()
+        }
+    }
+
     /// Whether the node can be used: it belongs to a cluster, knows the map, and its voters hear a
     /// leader and can follow it. After a start this must be true of all voters, also of those that
     /// have yet to be opened, so that a rolling restart continues only then. Once the node has
@@ -27,10 +113,10 @@ impl System {
         self.checks().into_iter().try_for_each(|(_, found)| found)
     }
 
-    /// Returns the checks behind [`System::readiness`] by name, each with its problem if it fails;
+    /// Returns the checks behind [`Health::readiness`] by name, each with its problem if it fails;
     /// the most important first.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
-        let state = match self.state() {
+        let state = match self.own.phase() {
             Phase::Serving => Ok(()),
             state => Err(format!("the node is {}", state.name())),
         };
@@ -94,9 +180,9 @@ impl System {
             self.want_of_room(),
             self.standstill(),
             self.hang(),
-            self.poor_connection(),
+            self.fitness.poor_connection(),
             self.silence(),
-            self.unfinished_change(),
+            self.moves.unfinished_change(),
             self.transport.clock_skew().and_then(|skew| skew.problem()),
         ];
         let mut unfit = self.registry.unreadable();
@@ -105,20 +191,20 @@ impl System {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
         let problems = found.into_iter().flatten().chain(unfit);
-        problems.chain(self.divergent_ranges()).collect()
+        problems.chain(self.verdicts.divergent_ranges()).collect()
     }
 
     /// Describes why growth is refused: no room here, or on most nodes of a range it leads.
     fn want_of_room(&self) -> Option<String> {
         let megabytes = |bytes: u64| bytes / 1_000_000;
         let space = self.registry.space();
-        let what = if self.is_disk_full() {
+        let what = if self.fitness.is_disk_full() {
             format!("disk full ({} MB free)", megabytes(space.available_bytes))
         } else if space.is_journal_full {
             let (used, limit) = self.registry.journal_bytes();
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))
         } else {
-            let without = self.count(|h| h.leads() && !self.has_room_for(h));
+            let without = self.count(|h| h.leads() && !self.fitness.has_room_for(h));
             let text =
                 || format!("{} refuse writes: most of their disks are full", ranges(without));
             return (without > 0).then(text);

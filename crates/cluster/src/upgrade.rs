@@ -15,47 +15,123 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeDescriptor, NodeId};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::{Deadline, Pool, Stop};
 use holdfast_wire::system::v1::ClusterVersion;
-use holdfast_wire::v1;
 
-use super::transaction::{Transaction, revision_of};
-use super::layout::VERSION;
-use super::orders::{ATTEMPTS_MAX, BUSY};
-use super::{Records, System};
-use crate::versions::{AnnouncedVersions, MOVES, OLDEST};
+use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::shared::rounds::Rounds;
+use crate::system_range::layout::VERSION;
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
+use crate::versions::{AnnouncedVersions, OLDEST, Versions};
 
 /// Pause before asking again those nodes that have not followed an upgrade or do not answer.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-impl Records {
-    /// The version that the cluster is at.
-    pub(super) fn cluster_version(&self) -> u32 {
-        self.version.as_ref().map_or(OLDEST, |record| record.value.version.max(OLDEST))
-    }
-
-    /// Whether nodes may join and leave, and replicas move: whether every program that can take
-    /// part knows the records and calls for it. Nodes that are away do not matter.
-    pub(super) fn allows_moves(&self) -> bool {
-        self.cluster_version() >= MOVES
-    }
+/// Reports and raises the cluster's version.
+pub struct Upgrades {
+    transport: Arc<dyn OtherNodes>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
 }
 
-impl System {
+impl Upgrades {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
     /// Returns the version that the cluster is at, as far as this node knows. The node itself
     /// follows a moment later.
     pub fn cluster_version(&self) -> u32 {
-        self.records.load().cluster_version().max(self.versions().current())
+        self.system_range.peek().cluster_version().max(self.versions.current())
+    }
+
+    /// Raises the cluster to the newest version that any node supports; returns that version. The
+    /// nodes in `without` need not answer.
+    pub(crate) async fn finalize_upgrade(
+        &self,
+        without: &[u64],
+        deadline: Deadline,
+    ) -> Result<u32, ApiError> {
+        // Each node is asked once. Waiting for an unreachable one in every attempt would let other
+        // decisions win each time.
+        let mut answers = BTreeMap::new();
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.system_range.current_records(true, deadline).await?;
+            let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
+            answers.retain(|node, _| map.nodes.contains_key(node));
+            let unasked = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
+            let asked = unasked.map(|node| async {
+                (node.id, self.versions_of(node).await.map(|announced| announced.newest))
+            });
+            let asked = join_all(asked).await;
+            answers.extend(asked);
+            let version = supported_by_all(&Vec::from_iter(answers.clone()), without)?;
+            if records.cluster.is_some() && version <= records.cluster_version() {
+                return Ok(records.cluster_version());
+            }
+            let mut transaction = Transaction::new(&records);
+            let known = revision_of(records.version.as_ref());
+            transaction.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
+            if self.system_range.commit(&records, transaction, deadline).await? {
+                return Ok(version);
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    async fn versions_of(&self, node: &NodeDescriptor) -> Result<AnnouncedVersions, String> {
+        if node.id == self.own.id() {
+            return Ok(self.versions.announced());
+        }
+        let answer = self.transport.probe_member(node.id, &node.peer_address).await?;
+        Ok(AnnouncedVersions::from(&answer))
+    }
+}
+
+/// The loop that keeps this node at the cluster's version.
+pub(crate) struct VersionFollower {
+    files: Arc<dyn NodeFiles>,
+    transport: Arc<dyn OtherNodes>,
+    map: Arc<MapCache>,
+    pool: Pool,
+    versions: Versions,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    upgrades: Arc<Upgrades>,
+}
+
+impl VersionFollower {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, upgrades: &Arc<Upgrades>) -> Self {
+        Self {
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            map: deps.map.clone(),
+            pool: deps.pool.clone(),
+            versions: deps.versions.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            upgrades: upgrades.clone(),
+        }
     }
 
     /// Keeps this node at the cluster's version until the node stops.
-    pub(super) async fn follow_version(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         while !stop.is_wanted() {
-            let wanted = self.records.load().cluster_version();
-            let versions = self.versions();
+            let wanted = self.system_range.peek().cluster_version();
+            let versions = &self.versions;
             if let Some(problem) = versions.outdated(wanted) {
                 self.transport.outdated(problem);
                 return;
@@ -82,7 +158,8 @@ impl System {
     /// program that does not support `version`, since that node would be cut off.
     async fn raise(&self, version: u32) -> Result<(), String> {
         let map = self.map.load();
-        let announced = join_all(map.nodes.values().map(|node| self.versions_of(node))).await;
+        let announced =
+            join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
         if let Some(older) = announced.iter().flatten().find(|peer| peer.newest < version) {
             return Err(format!("another node supports up to version {}", older.newest));
         }
@@ -92,11 +169,12 @@ impl System {
 
     /// Records that all nodes have reached this node's version; returns false if some have not.
     async fn look_around(&self) -> bool {
-        let versions = self.versions();
+        let versions = &self.versions;
         let map = self.map.load();
         let current = versions.current();
         if versions.common() < current {
-            let announced = join_all(map.nodes.values().map(|node| self.versions_of(node))).await;
+            let announced =
+                join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
             let is_there = |peer: &Result<AnnouncedVersions, String>| {
                 peer.as_ref().is_ok_and(|peer| peer.cluster >= current)
             };
@@ -106,60 +184,6 @@ impl System {
             versions.all_reached(current);
         }
         true
-    }
-
-    /// Raises the cluster to the newest version that any node supports; returns that version. The
-    /// nodes in `without` need not answer.
-    pub(super) async fn finalize_upgrade(
-        &self,
-        without: &[u64],
-        deadline: Deadline,
-    ) -> Result<u32, ApiError> {
-        // Each node is asked once. Waiting for an unreachable one in every attempt would let other
-        // decisions win each time.
-        let mut answers = BTreeMap::new();
-        for _ in 0..ATTEMPTS_MAX {
-            let records = self.current_records(true, deadline).await?;
-            let map = records.map().map_err(|error| ApiError::Internal(error.to_string()))?;
-            answers.retain(|node, _| map.nodes.contains_key(node));
-            let unasked = map.nodes.values().filter(|node| !answers.contains_key(&node.id));
-            let asked = unasked.map(|node| async {
-                (node.id, self.versions_of(node).await.map(|announced| announced.newest))
-            });
-            let asked = join_all(asked).await;
-            answers.extend(asked);
-            let version = supported_by_all(&Vec::from_iter(answers.clone()), without)?;
-            if records.cluster.is_some() && version <= records.cluster_version() {
-                return Ok(records.cluster_version());
-            }
-            let mut transaction = Transaction::new(&records);
-            let known = revision_of(records.version.as_ref());
-            transaction.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
-            if self.commit(&records, transaction, deadline).await? {
-                return Ok(version);
-            }
-        }
-        Err(ApiError::FailedPrecondition(BUSY.into()))
-    }
-
-    async fn versions_of(&self, node: &NodeDescriptor) -> Result<AnnouncedVersions, String> {
-        if node.id == self.node() {
-            return Ok(self.versions().announced());
-        }
-        let answer = self.transport.probe_member(node.id, &node.peer_address).await?;
-        Ok(AnnouncedVersions::from(&answer))
-    }
-
-    /// Adds this node's versions to its status.
-    pub(super) fn with_versions(&self, status: v1::StatusResponse) -> v1::StatusResponse {
-        let current = self.versions().current();
-        let newest = self.versions().newest();
-        v1::StatusResponse {
-            format_version: current,
-            cluster_version: current,
-            newest_version: newest,
-            ..status
-        }
     }
 }
 

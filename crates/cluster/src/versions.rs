@@ -23,6 +23,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 
+/// Version of this program.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The oldest version that this program speaks.
 pub const OLDEST: u32 = 1;
 /// The newest version that this program speaks.
@@ -39,6 +41,10 @@ pub(crate) const LIMITS: u32 = 4;
 pub(crate) const USER_RECORDS: u32 = 5;
 /// The first version in which range 0 shows that a record of differing replicas was deleted.
 pub(crate) const AGREEMENTS: u32 = 5;
+
+/// The remedy for a cluster whose version does not know of moves.
+pub(crate) const OLD_VERSION: &str =
+    "finish the upgrade first (`holdfast cluster upgrade --finalize`)";
 
 /// The versions of one node. Clones share their state.
 #[derive(Clone, Debug)]

@@ -11,8 +11,7 @@ use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::FoundingPlan;
 use holdfast_wire::v1;
 
-use super::System;
-use super::seeds::Seed;
+use super::seeds::{Joiner, Seed};
 
 /// Longest wait for the answer of a seed.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -32,13 +31,13 @@ impl From<String> for Refusal {
     }
 }
 
-impl System {
+impl Joiner {
     /// Asks a seed to take this empty node in, and becomes a member of its cluster.
     ///
     /// # Errors
     /// [`Refusal`]: the node is still empty, or becomes a member if it asks again.
     pub(super) async fn join_through(&self, seed: &Seed) -> Result<(), Refusal> {
-        if let Some(plan) = self.load_plan().await.map_err(|error| error.to_string())? {
+        if let Some(plan) = self.bootstrap.load_plan().await.map_err(|error| error.to_string())? {
             return Err(begun(&plan, seed.cluster));
         }
         let (map, node) = accepted(self.ask_to_join(&seed.address).await?, seed.cluster)?;
@@ -47,7 +46,7 @@ impl System {
         let version = seed.version;
         let raised = self.pool.run(move || files.raise(version)).await;
         raised.map_err(|error| error.to_string())??;
-        self.become_member(map, node).await?;
+        self.bootstrap.become_member(map, node).await?;
         tracing::info!(cluster = %seed.cluster, %node, seed = seed.address, "joined the cluster");
         Ok(())
     }
@@ -56,30 +55,10 @@ impl System {
         let request = JoinRequest {
             store_id: self.files.store().to_bytes().to_vec().into(),
             node: Some(v1::Node { id: 0, ..self.description.clone() }),
-            newest_version: self.versions().newest(),
+            newest_version: self.versions.newest(),
         };
         let answer = holdfast_runtime::timeout(ANSWER_MAX, self.transport.join(seed, request)?);
         answer.await.map_err(|_| format!("{seed} does not answer"))?
-    }
-
-    /// Makes this node `node` of the cluster of `map`, durably. Repeatable.
-    ///
-    /// # Errors
-    /// It belongs to another cluster or has another id, or a disk operation failed.
-    pub(super) async fn become_member(&self, map: ClusterMap, node: NodeId) -> Result<(), String> {
-        let files = self.files.clone();
-        let cluster = map.cluster;
-        let saved = v1::MapResponse::from(&map);
-        let joined = self.pool.run(move || {
-            // The map first: a node that belongs to a cluster must know where the others are.
-            if files.membership().is_none() {
-                files.save_map(&saved)?;
-            }
-            files.join(cluster, node)
-        });
-        joined.await.map_err(|error| error.to_string())??;
-        self.take_map(map);
-        Ok(())
     }
 }
 

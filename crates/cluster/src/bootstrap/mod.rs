@@ -4,30 +4,38 @@
 //! others, joins the cluster itself, and finally writes range 0. After a crash at any point, the
 //! next start or a repeated call finishes the bootstrap: every step is idempotent or refuses.
 
+mod join;
+mod seeds;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
-use holdfast_env::defect;
+use holdfast_env::{Entropy, defect};
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, Reply};
+use holdfast_kv::command::Condition;
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId};
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, Pool};
 use holdfast_wire::peer::v1::{FoundRequest, FoundResponse, HandshakeResponse};
 use holdfast_wire::system::v1::{
     Cluster, ClusterVersion, FoundingPlan, KeyspaceRecord, NodeRecord, RangeRecord,
-    ReplicaDescriptor,
 };
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::System;
-use super::layout::{self, CLUSTER, Records, VERSION};
-use super::plan::{self, REPLICATION_FACTOR_DEFAULT};
-use super::store::put;
+use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
+use crate::shared::own_node::OwnNode;
+use crate::system_range::SystemRange;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{self, CLUSTER, Records, VERSION};
+use crate::system_range::store::put;
 use crate::versions::{AnnouncedVersions, OLDEST};
 
-use bytes::Bytes;
-use holdfast_kv::command::Condition;
+pub(crate) use seeds::Joiner;
 
 /// Maximum number of nodes a cluster can be bootstrapped with.
 const BOOTSTRAP_NODES_MAX: usize = 64;
@@ -41,62 +49,90 @@ fn refused(text: impl Into<String>) -> ApiError {
     ApiError::FailedPrecondition(text.into())
 }
 
-impl System {
+/// Makes an empty node a member of a new cluster.
+pub struct Bootstrap {
+    entropy: Arc<dyn Entropy>,
+    files: Arc<dyn NodeFiles>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    pool: Pool,
+    description: v1::Node,
+    seeds: Vec<String>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    /// Held while this node bootstraps or joins a cluster.
+    in_progress: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            entropy: deps.entropy.clone(),
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            pool: deps.pool.clone(),
+            description: deps.description.clone(),
+            seeds: deps.seeds.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            in_progress: Arc::default(),
+        }
+    }
+
     /// Bootstraps a cluster of the nodes at the given addresses (none: this node alone), or
     /// finishes or confirms a bootstrap that began with the same addresses.
-    ///
-    /// In a box, so that it is not compiled again for a node that bootstraps a cluster at its
-    /// start.
-    pub(super) fn found<'a>(
+    pub(crate) fn init<'a>(
         self: &'a Arc<Self>,
         request: v1::InitRequest,
         deadline: Deadline,
     ) -> Reply<'a, v1::InitResponse> {
-        Box::pin(self.found_unboxed(request, deadline))
-    }
-
-    async fn found_unboxed(
-        self: &Arc<Self>,
-        request: v1::InitRequest,
-        deadline: Deadline,
-    ) -> Result<v1::InitResponse, ApiError> {
-        // One bootstrap at a time: two could decide on different plans.
-        let Ok(guard) = self.founding.clone().try_lock_owned() else {
-            return Err(refused("this node is being founded or taken into a cluster"));
-        };
-        let addresses = self.addresses(&request)?;
-        let begun: Option<FoundingPlan> = self.load_plan().await?;
-        if let Some(answer) = self.already(&addresses, begun.is_some())? {
-            return Ok(answer);
-        }
-        let plan = match begun {
-            Some(plan) if same_set(&plan.peer_addresses, &addresses) => plan,
-            Some(plan) => {
-                return Err(refused(format!(
-                    "founding a cluster with {} was begun here; repeat it with the same addresses",
-                    plan.peer_addresses.join(", ")
-                )));
+        // Boxed, so that it is not compiled again for a node that bootstraps a cluster at its
+        // start.
+        Box::pin(async move {
+            // One bootstrap at a time: two could decide on different plans.
+            let Ok(guard) = self.in_progress.clone().try_lock_owned() else {
+                return Err(refused("this node is being founded or taken into a cluster"));
+            };
+            let addresses = self.addresses(&request)?;
+            let begun: Option<FoundingPlan> = self.load_plan().await?;
+            if let Some(answer) = self.already(&addresses, begun.is_some())? {
+                return Ok(answer);
             }
-            None => self.decide(addresses, request.replication_factor).await?,
-        };
-        let answer = v1::InitResponse {
-            cluster_id: plan.cluster_id.clone(),
-            nodes: plan.nodes.clone(),
-            already: false,
-        };
-        // A stored plan is carried out even if the caller has gone.
-        let system = self.clone();
-        let work = holdfast_runtime::spawn(async move {
-            let _guard = guard;
-            system.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
-        });
-        let unfinished = |reason: &str| ApiError::OutcomeUnknown {
-            reason: format!("{reason}; founding goes on, repeat the call to see its end"),
-            deadline: true,
-        };
-        let done = deadline.limit(work).await.map_err(|_| unfinished("out of time"))?;
-        done.map_err(|_| unfinished("the node stopped"))??;
-        Ok(answer)
+            let plan = match begun {
+                Some(plan) if same_set(&plan.peer_addresses, &addresses) => plan,
+                Some(plan) => {
+                    return Err(refused(format!(
+                        "founding a cluster with {} was begun here; repeat it with the same \
+                         addresses",
+                        plan.peer_addresses.join(", ")
+                    )));
+                }
+                None => self.decide(addresses, request.replication_factor).await?,
+            };
+            let answer = v1::InitResponse {
+                cluster_id: plan.cluster_id.clone(),
+                nodes: plan.nodes.clone(),
+                already: false,
+            };
+            // A stored plan is carried out even if the caller has gone.
+            let bootstrap = self.clone();
+            let work = holdfast_runtime::spawn(async move {
+                let _guard = guard;
+                bootstrap.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
+            });
+            let unfinished = |reason: &str| ApiError::OutcomeUnknown {
+                reason: format!("{reason}; founding goes on, repeat the call to see its end"),
+                deadline: true,
+            };
+            let done = deadline.limit(work).await.map_err(|_| unfinished("out of time"))?;
+            done.map_err(|_| unfinished("the node stopped"))??;
+            Ok(answer)
+        })
     }
 
     /// Bootstraps a cluster of this node alone.
@@ -104,7 +140,7 @@ impl System {
     /// # Errors
     /// As `Cluster.Init`.
     pub async fn init_alone(self: &Arc<Self>, deadline: Deadline) -> Result<(), ApiError> {
-        self.found(v1::InitRequest::default(), deadline).await.map(drop)
+        self.init(v1::InitRequest::default(), deadline).await.map(drop)
     }
 
     fn addresses(&self, request: &v1::InitRequest) -> Result<Vec<String>, ApiError> {
@@ -133,14 +169,14 @@ impl System {
         addresses: &[String],
         is_begun: bool,
     ) -> Result<Option<v1::InitResponse>, ApiError> {
-        let Some((cluster, _)) = self.files.membership() else { return Ok(None) };
+        let Some((cluster, _)) = self.own.membership() else { return Ok(None) };
         if is_begun {
             return Ok(None);
         }
         let map = self.map.load();
         let known: Vec<_> = map.nodes.values().map(|n| n.peer_address.clone()).collect();
         // Others may have joined since.
-        let founders = founders(&self.records.load());
+        let founders = founders(&self.system_range.peek());
         if !same_set(&known, addresses) && !same_set(&founders, addresses) {
             return Err(refused(format!(
                 "this node belongs to cluster {cluster}, which has the nodes {}",
@@ -178,7 +214,7 @@ impl System {
             .collect();
         let factor =
             if replication_factor == 0 { REPLICATION_FACTOR_DEFAULT } else { replication_factor };
-        let (beginning, _) = plan::beginning(&nodes, factor);
+        let (beginning, _) = first_placement::beginning(&nodes, factor);
         let version = answers.iter().map(|answer| AnnouncedVersions::from(answer).newest).min();
         let plan = FoundingPlan {
             cluster_id: ClusterId(self.entropy.u128()).to_bytes().to_vec().into(),
@@ -219,7 +255,7 @@ impl System {
     }
 
     /// Carries out a stored plan, unless that was done before; each step can be repeated.
-    pub(super) async fn carry_out(
+    async fn carry_out(
         self: &Arc<Self>,
         plan: &FoundingPlan,
         deadline: Deadline,
@@ -235,8 +271,12 @@ impl System {
 
     /// Whether range 0 was written. Its ranges may have moved since then: to carry out the plan
     /// once more would create replicas that were removed, and bootstrap their ranges a second time.
-    async fn is_bootstrapped(&self, plan: &FoundingPlan, deadline: Deadline) -> Result<bool, ApiError> {
-        let cluster = self.files.membership().map(|(cluster, _)| cluster.to_bytes());
+    async fn is_bootstrapped(
+        &self,
+        plan: &FoundingPlan,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let cluster = self.own.membership().map(|(cluster, _)| cluster.to_bytes());
         if cluster.is_none_or(|cluster| plan.cluster_id != cluster.as_slice()) {
             // The founder joins before it writes range 0.
             return Ok(false);
@@ -245,7 +285,9 @@ impl System {
         if self.map.peek().revision.0 > 0 {
             return Ok(true);
         }
-        if let Ok(entry) = self.store()?.get(Bytes::from_static(CLUSTER), deadline).await {
+        if let Ok(entry) =
+            self.system_range.store()?.get(Bytes::from_static(CLUSTER), deadline).await
+        {
             return Ok(entry.is_some());
         }
         // Range 0 cannot be read now, or has not been created everywhere. This node itself may have
@@ -294,7 +336,7 @@ impl System {
     }
 
     /// Makes this node part of the cluster: stores map and identity, creates replicas. Repeatable.
-    pub(super) async fn take_part(&self, request: FoundRequest) -> Result<(), String> {
+    async fn take_part(&self, request: FoundRequest) -> Result<(), String> {
         let cluster = ClusterId::from_bytes(&request.cluster_id)
             .filter(|c| c.0 != 0)
             .ok_or("the cluster id is not 16 bytes")?;
@@ -303,7 +345,7 @@ impl System {
         if map.cluster != cluster || !map.nodes.contains_key(&NodeId(request.node_id)) {
             return Err("the map does not fit the identity".into());
         }
-        if self.files.membership().is_none() {
+        if self.own.membership().is_none() {
             self.refuse_second_cluster(Some(cluster)).await.map_err(|e| e.to_string())?;
         }
         self.become_member(map, NodeId(request.node_id)).await?;
@@ -311,12 +353,12 @@ impl System {
     }
 
     /// Serves [`FoundRequest`] of another node.
-    pub(super) async fn on_bootstrap_request(&self, request: FoundRequest) -> FoundResponse {
+    pub(crate) async fn on_bootstrap_request(&self, request: FoundRequest) -> FoundResponse {
         let result = self.take_part(request).await;
         if let Err(problem) = &result {
             tracing::warn!(problem, "refused to take part in founding a cluster");
         }
-        let membership = self.files.membership();
+        let membership = self.own.membership();
         FoundResponse {
             cluster_id: membership.map(|(c, _)| c.to_bytes().to_vec().into()).unwrap_or_default(),
             node_id: membership.map_or(0, |(_, n)| n.0),
@@ -349,7 +391,7 @@ impl System {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         let cluster_key = Bytes::from_static(CLUSTER);
         if store.get(cluster_key.clone(), deadline).await?.is_some() {
             return Ok(());
@@ -396,14 +438,14 @@ impl System {
     }
 
     /// Reads the plan of a bootstrap that was begun here and is not finished.
-    pub(super) async fn load_plan(&self) -> Result<Option<FoundingPlan>, ApiError> {
+    async fn load_plan(&self) -> Result<Option<FoundingPlan>, ApiError> {
         let files = self.files.clone();
         self.blocking(move || files.founding()).await
     }
 
     /// Finishes a bootstrap that was interrupted after this node had joined the cluster.
-    pub(super) async fn resume(self: &Arc<Self>) {
-        if self.files.membership().is_none() {
+    pub(crate) async fn resume(self: Arc<Self>) {
+        if self.own.membership().is_none() {
             return;
         }
         let plan = match self.load_plan().await {
@@ -414,7 +456,7 @@ impl System {
                 return;
             }
         };
-        let _guard = self.founding.clone().lock_owned().await;
+        let _guard = self.in_progress.clone().lock_owned().await;
         tracing::info!("resuming the interrupted founding of the cluster");
         if let Err(error) = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await {
             tracing::error!(%error, "cannot finish founding; repeat `holdfast cluster init`");
@@ -427,6 +469,26 @@ impl System {
     ) -> Result<T, ApiError> {
         let result = self.pool.run(job).await;
         result.map_err(|e| ApiError::NotReady(e.to_string()))?.map_err(ApiError::Internal)
+    }
+
+    /// Makes this node `node` of the cluster of `map`, durably. Repeatable.
+    ///
+    /// # Errors
+    /// It belongs to another cluster or has another id, or a disk operation failed.
+    async fn become_member(&self, map: ClusterMap, node: NodeId) -> Result<(), String> {
+        let files = self.files.clone();
+        let cluster = map.cluster;
+        let saved = v1::MapResponse::from(&map);
+        let joined = self.pool.run(move || {
+            // The map first: a node that belongs to a cluster must know where the others are.
+            if files.membership().is_none() {
+                files.save_map(&saved)?;
+            }
+            files.join(cluster, node)
+        });
+        joined.await.map_err(|error| error.to_string())??;
+        self.follower.take_map(map);
+        Ok(())
     }
 }
 
@@ -497,35 +559,10 @@ fn request_for(plan: &FoundingPlan, node: u64) -> FoundRequest {
     }
 }
 
-/// Returns the descriptors of `node`'s replicas of `ranges`, whose leader hints name the founders.
-pub(super) fn descriptors(
-    cluster: &Bytes,
-    keyspaces: &[v1::Keyspace],
-    ranges: &[v1::Range],
-    node: NodeId,
-) -> Vec<ReplicaDescriptor> {
-    let mine = plan::by_node(ranges).remove(&node).unwrap_or_default();
-    mine.into_iter()
-        .map(|(range, replica)| {
-            let keyspace = keyspaces.iter().find(|k| k.id == range.keyspace_id);
-            ReplicaDescriptor {
-                cluster_id: cluster.clone(),
-                range: Some(range.clone()),
-                replica_id: replica,
-                node_id: node.0,
-                history: keyspace.and_then(|k| k.history),
-                compaction: keyspace.map_or(0, |k| k.compaction),
-                keyspace: keyspace.map(|k| k.name.clone()).unwrap_or_default(),
-                founder: range.leader_node_id == node.0,
-            }
-        })
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Versioned;
+    use crate::system_range::layout::Versioned;
 
     #[test]
     fn nodes_that_joined_later_are_no_founders() {

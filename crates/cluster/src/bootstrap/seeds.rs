@@ -13,10 +13,15 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_env::defect;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::ClusterId;
-use holdfast_runtime::Stop;
+use holdfast_runtime::{Pool, Stop};
+use holdfast_wire::v1;
 
-use super::System;
+use super::Bootstrap;
 use super::join::Refusal;
+use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::versions::Versions;
 
 /// Seeds asked at once.
 const ASKED_AT_ONCE: usize = 64;
@@ -83,7 +88,97 @@ impl Search {
     }
 }
 
-impl System {
+/// The loop by which an empty node joins the cluster of its seeds.
+pub(crate) struct Joiner {
+    pub(super) files: Arc<dyn NodeFiles>,
+    pub(super) transport: Arc<dyn OtherNodes>,
+    pub(super) pool: Pool,
+    pub(super) versions: Versions,
+    pub(super) description: v1::Node,
+    own: Arc<OwnNode>,
+    pub(super) bootstrap: Arc<Bootstrap>,
+}
+
+impl Joiner {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, bootstrap: &Arc<Bootstrap>) -> Self {
+        Self {
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            pool: deps.pool.clone(),
+            versions: deps.versions.clone(),
+            description: deps.description.clone(),
+            own: shared.own.clone(),
+            bootstrap: bootstrap.clone(),
+        }
+    }
+
+    /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut search = Search::default();
+        while self.own.membership().is_none() {
+            let looked = async {
+                holdfast_runtime::sleep(search.pause()).await;
+                self.look_at_seeds(&mut search).await;
+            };
+            if stop.or(looked).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn look_at_seeds(&self, search: &mut Search) {
+        search.rounds += 1;
+        let answers: Vec<_> = self.bootstrap.ask_seeds().collect().await;
+        let silent: Vec<String> = answers.iter().filter_map(|a| a.clone().err()).collect();
+        let is_any_silent = !silent.is_empty();
+        if search.rounds == ROUNDS_OF_SILENCE && is_any_silent && silent.len() == answers.len() {
+            let problem = silent.join("; ");
+            tracing::warn!(problem, "no node in cluster.seeds answers; check the addresses");
+        }
+        let found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
+        let Some(seed) = search.choose(&found, is_any_silent) else { return };
+        // A node that is being bootstrapped is not taken in as well.
+        let Ok(_turn) = self.bootstrap.in_progress.try_lock() else {
+            search.found_in_a_row = 0;
+            return;
+        };
+        if self.own.membership().is_some() {
+            return;
+        }
+        let joined = match several_clusters(&search.clusters) {
+            Some(refusal) => Err(refusal),
+            None => self.join_through(seed).await,
+        };
+        if let Err(refusal) = joined
+            && search.note(&refusal, self.own.membership().is_some())
+        {
+            tracing::error!("{}", not_taken_in(seed, &refusal));
+        }
+    }
+}
+
+/// Returns the reason to join none of the clusters, if the seeds belong to more than one.
+fn several_clusters(found: &[Seed]) -> Option<Refusal> {
+    let (first, others) = found.split_first()?;
+    let other = others.iter().find(|seed| seed.cluster != first.cluster)?;
+    let reason = format!(
+        "cluster.seeds names nodes of several clusters: {} belongs to {}, {} to {}; correct it and \
+         restart this node",
+        first.address, first.cluster, other.address, other.cluster
+    );
+    Some(Refusal { reason, is_final: true })
+}
+
+fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
+    let (Seed { address, cluster, .. }, reason) = (seed, &refusal.reason);
+    format!(
+        "this node is empty and asks {address} to take it into cluster {cluster}, which fails: \
+         {reason}; if it was part of that cluster, start it with its former data directory \
+         (node.data_dir); if its data is lost, the cluster goes on without it"
+    )
+}
+
+impl Bootstrap {
     /// Asks all seeds whether they belong to a cluster; returns the answers, or why there is none,
     /// in the order in which they arrive.
     fn ask_seeds(&self) -> BoxStream<'_, Result<Option<Seed>, String>> {
@@ -116,71 +211,6 @@ impl System {
             _ => Ok(()),
         }
     }
-
-    /// Makes this node a member of the cluster of its seeds, if it is empty and they have one.
-    pub(super) async fn notice_cluster(self: Arc<Self>, stop: Stop) {
-        let mut search = Search::default();
-        while self.files.membership().is_none() {
-            let looked = async {
-                holdfast_runtime::sleep(search.pause()).await;
-                self.look_at_seeds(&mut search).await;
-            };
-            if stop.or(looked).await.is_none() {
-                return;
-            }
-        }
-    }
-
-    async fn look_at_seeds(&self, search: &mut Search) {
-        search.rounds += 1;
-        let answers: Vec<_> = self.ask_seeds().collect().await;
-        let silent: Vec<String> = answers.iter().filter_map(|a| a.clone().err()).collect();
-        let is_any_silent = !silent.is_empty();
-        if search.rounds == ROUNDS_OF_SILENCE && is_any_silent && silent.len() == answers.len() {
-            let problem = silent.join("; ");
-            tracing::warn!(problem, "no node in cluster.seeds answers; check the addresses");
-        }
-        let found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
-        let Some(seed) = search.choose(&found, is_any_silent) else { return };
-        // A node that is being bootstrapped is not taken in as well.
-        let Ok(_turn) = self.founding.try_lock() else {
-            search.found_in_a_row = 0;
-            return;
-        };
-        if self.files.membership().is_some() {
-            return;
-        }
-        let joined = match several_clusters(&search.clusters) {
-            Some(refusal) => Err(refusal),
-            None => self.join_through(seed).await,
-        };
-        if let Err(refusal) = joined
-            && search.note(&refusal, self.files.membership().is_some())
-        {
-            tracing::error!("{}", not_taken_in(seed, &refusal));
-        }
-    }
-}
-
-/// Returns the reason to join none of the clusters, if the seeds belong to more than one.
-fn several_clusters(found: &[Seed]) -> Option<Refusal> {
-    let (first, others) = found.split_first()?;
-    let other = others.iter().find(|seed| seed.cluster != first.cluster)?;
-    let reason = format!(
-        "cluster.seeds names nodes of several clusters: {} belongs to {}, {} to {}; correct it and \
-         restart this node",
-        first.address, first.cluster, other.address, other.cluster
-    );
-    Some(Refusal { reason, is_final: true })
-}
-
-fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
-    let (Seed { address, cluster, .. }, reason) = (seed, &refusal.reason);
-    format!(
-        "this node is empty and asks {address} to take it into cluster {cluster}, which fails: \
-         {reason}; if it was part of that cluster, start it with its former data directory \
-         (node.data_dir); if its data is lost, the cluster goes on without it"
-    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Compares the replicas of the ranges that are led here, once a day and on command.
+//! Compares the replicas of the ranges that are led here, periodically and on command.
 //!
 //! The leader chooses an entry that no replica has applied yet, has each of them hold its state
 //! right after it, and compares their digests. [`holdfast_placement::judge`] decides what a
@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
-use holdfast_env::Entropy;
+use futures_util::stream::{self, FuturesUnordered};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{ApiError, Items};
 use holdfast_kv::command::Expire;
@@ -20,21 +19,20 @@ use holdfast_kv::{Command, differing_parts};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::{Comparison, Content, Judgement, judge};
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::DigestRequest;
 use holdfast_wire::peer::v1::digest_response::State as Answered;
 use holdfast_wire::v1;
 
-use super::deps::Digests;
-use super::divergence::{Baseline, Divergence};
-use super::orders::OLD_VERSION;
-use super::store::ACCESS_TIMEOUT;
-use super::{State, System, VERSION};
+use super::digest::DigestReader;
+use super::divergence::{Baseline, Divergence, Verdicts};
+use crate::deps::{Digests, LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::SystemRange;
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::versions::{OLD_VERSION, VERSION};
 
-/// Pause between two looks for ranges that are due.
-const ROUND: Duration = Duration::from_secs(1);
-/// Pause after a range that is due could not be compared.
-const RETRY: Duration = Duration::from_secs(600);
 /// Longest wait for a replica to say that it waits for the entry.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the next answer of a replica that waits or reads.
@@ -53,66 +51,6 @@ const AHEAD_MAX: u64 = 4_096;
 const COMPARISONS_MAX: usize = 3;
 /// Interval at which the caller of a check hears of its progress.
 const PROGRESS: Duration = Duration::from_millis(500);
-
-/// The settings of comparisons.
-#[derive(Clone, Copy, Debug)]
-pub struct CheckOptions {
-    /// Bytes that a node reads per second for a comparison.
-    pub bytes_per_second: u64,
-    /// Time within which each range is compared once; zero = only on command.
-    pub interval: Duration,
-}
-
-/// The right of a replica to be read. It lasts until its last holder is dropped.
-#[derive(Debug)]
-pub(super) struct Turn(ReplicaId);
-
-/// This node's part in comparisons.
-pub(super) struct Checks {
-    options: CheckOptions,
-    /// The current turn: one replica of a node is read at a time.
-    turn: Mutex<Weak<Turn>>,
-    /// A number for this run of the node, drawn when it is first needed.
-    run: OnceLock<u64>,
-    /// The lineages of all members when they were last seen to agree, of ranges led here.
-    agreed: Mutex<BTreeMap<RangeId, BTreeMap<ReplicaId, u64>>>,
-}
-
-impl Checks {
-    pub(super) fn new(options: CheckOptions) -> Self {
-        let (turn, run, agreed) = (Mutex::default(), OnceLock::new(), Mutex::default());
-        Self { options, turn, run, agreed }
-    }
-
-    /// Gives a replica its turn; `None` while another turn lasts.
-    pub(super) fn begin_turn(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
-        let mut present = self.turn.lock();
-        if present.strong_count() > 0 {
-            return None;
-        }
-        let turn = Arc::new(Turn(replica));
-        *present = Arc::downgrade(&turn);
-        Some(turn)
-    }
-
-    /// Returns the current turn if it is that of `replica`.
-    pub(super) fn turn_of(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
-        self.turn.lock().upgrade().filter(|turn| turn.0 == replica)
-    }
-
-    /// Returns the bytes that may be read in `time`.
-    pub(super) fn bytes_in(&self, time: Duration) -> u64 {
-        let millis = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        self.options.bytes_per_second.saturating_mul(millis) / 1_000
-    }
-
-    /// Returns a number that is another one after each start of this node, which may have copied
-    /// data before, and after each snapshot that the replica installs.
-    pub(super) fn lineage(&self, hosted: &Hosted, entropy: &dyn Entropy) -> u64 {
-        let run = *self.run.get_or_init(|| entropy.u64());
-        run.wrapping_add(hosted.replica.snapshots_installed())
-    }
-}
 
 /// Bytes read and to be read, by replica.
 #[derive(Debug, Default)]
@@ -153,7 +91,7 @@ enum Failure {
 
 impl Failure {
     /// Whether it makes the answers of the other replicas worthless: all are asked again, or no
-    /// comparison without this one was ordered.
+    /// comparison without this one was requested.
     fn ends_comparison(&self, is_manual: bool) -> bool {
         !is_manual || matches!(self, Self::Passed | Self::Busy)
     }
@@ -187,9 +125,38 @@ struct Running {
     progress: Arc<Progress>,
 }
 
-impl System {
+/// Compares the replicas of the ranges that this node leads.
+pub(crate) struct Checker {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    digests: Arc<DigestReader>,
+    verdicts: Arc<Verdicts>,
+    /// The lineages of all members when they were last seen to agree, of ranges led here.
+    agreed: Mutex<BTreeMap<RangeId, BTreeMap<ReplicaId, u64>>>,
+}
+
+impl Checker {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        shared: &Shared,
+        digests: &Arc<DigestReader>,
+        verdicts: &Arc<Verdicts>,
+    ) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            digests: digests.clone(),
+            verdicts: verdicts.clone(),
+            agreed: Mutex::default(),
+        }
+    }
+
     /// Compares the replicas of a range that is led here, as long as the result is polled.
-    pub(super) fn check(self: Arc<Self>, range: RangeId) -> Items<v1::CheckResponse> {
+    pub(crate) fn check(self: Arc<Self>, range: RangeId) -> Items<v1::CheckResponse> {
         let progress = Arc::new(Progress::default());
         let seen = progress.clone();
         let work = Box::pin(async move { self.check_range(range, true, &seen).await });
@@ -205,42 +172,10 @@ impl System {
         stream::unfold(Some(Running { work, progress }), next).boxed()
     }
 
-    /// Compares each range that is led here once per interval, until the node stops.
-    pub(super) async fn compare_ranges(self: Arc<Self>, stop: Stop) {
-        let interval = self.checks.options.interval;
-        if interval.is_zero() {
-            return;
-        }
-        let mut schedule = Schedule::default();
-        while stop.or(self.rest(ROUND)).await.is_some() {
-            if self.state() != Phase::Serving {
-                continue;
-            }
-            for range in schedule.due(&self.leading_ranges(), interval, self.clock.wall()) {
-                let progress = Progress::default();
-                let check = self.check_range(range, false, &progress);
-                let Some(checked) = stop.or(check).await else { return };
-                let obstacle = match checked {
-                    Ok(result) => result.obstacle,
-                    Err(error) => error.to_string(),
-                };
-                if is_repeated(&obstacle, &progress) {
-                    tracing::debug!(%range, obstacle, "replicas are compared later");
-                    schedule.postpone(range, self.clock.wall() + RETRY.min(interval));
-                }
-            }
-        }
-    }
-
-    fn leading_ranges(&self) -> BTreeSet<RangeId> {
-        let hosted = self.registry.hosted();
-        hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, _)| *range).collect()
-    }
-
     /// Compares the replicas of a range that is led here. One that differs is replaced, if nothing
     /// speaks against it.
-    async fn check_range(
-        self: &Arc<Self>,
+    pub(super) async fn check_range(
+        &self,
         range: RangeId,
         is_manual: bool,
         progress: &Progress,
@@ -248,8 +183,10 @@ impl System {
         for attempt in 0..COMPARISONS_MAX {
             // The copy of this node may lack the verdict that superseded the last attempt.
             let records = match attempt {
-                0 => self.records.load_full(),
-                _ => self.current_records(true, Deadline::after(ACCESS_TIMEOUT)).await?,
+                0 => self.system_range.load(),
+                _ => {
+                    self.system_range.current_records(true, Deadline::after(ACCESS_TIMEOUT)).await?
+                }
             };
             let baseline = Baseline::of(&records, range);
             drop(records);
@@ -267,7 +204,7 @@ impl System {
     /// Compares the replicas once and records the verdict. Returns `None`, and records nothing, if
     /// another verdict was recorded since `baseline`.
     async fn check_once(
-        self: &Arc<Self>,
+        &self,
         range: RangeId,
         baseline: Baseline,
         is_manual: bool,
@@ -281,7 +218,7 @@ impl System {
             // Nothing to compare with, and nothing that could differ.
             0 | 1 => {
                 let result = v1::CheckResult { replicas: 1, ..v1::CheckResult::default() };
-                return Ok(self.forget_difference(&baseline).await.ok().map(|()| result));
+                return Ok(self.verdicts.forget_difference(&baseline).await.ok().map(|()| result));
             }
             _ => self.compare(&hosted, members, is_manual, progress).await?,
         };
@@ -295,9 +232,9 @@ impl System {
             Judgement::Equal => {
                 holdfast_env::sometimes!(REPLICAS_COMPARED);
                 let lineages = compared.contents.iter().map(|(id, found)| (*id, found.lineage));
-                self.checks.agreed.lock().insert(range, lineages.collect());
+                self.agreed.lock().insert(range, lineages.collect());
                 tracing::debug!(%range, replicas = result.replicas, "replicas are equal");
-                Ok(self.forget_difference(&baseline).await.ok().map(|()| result))
+                Ok(self.verdicts.forget_difference(&baseline).await.ok().map(|()| result))
             }
             Judgement::Incomplete => Ok(Some(result)),
             Judgement::Incomparable => {
@@ -307,15 +244,17 @@ impl System {
             Judgement::Different { replicas, model, remedy } => {
                 let differences = differences(&compared, &replicas, model);
                 let remedy = match remedy {
-                    Ok(_) if !self.records.load().allows_moves() => Err(OLD_VERSION.to_owned()),
+                    Ok(_) if !self.system_range.peek().allows_moves() => {
+                        Err(OLD_VERSION.to_owned())
+                    }
                     remedy => remedy.map_err(|doubt| doubt.to_string()),
                 };
                 let all: BTreeSet<ReplicaId> = compared.contents.keys().copied().collect();
                 let agreeing = &all - &replicas;
-                let found =
+                let divergence =
                     Divergence { range, replicas, agreeing, differences, remedy, last_replacement };
-                let differences = found.differences.clone();
-                let reported = self.report_difference(found, baseline).await.ok();
+                let differences = divergence.differences.clone();
+                let reported = self.verdicts.report_difference(divergence, baseline).await.ok();
                 Ok(reported.map(|consequence| v1::CheckResult {
                     differences,
                     consequence,
@@ -332,7 +271,7 @@ impl System {
         if !matches!(&judgement, Judgement::Different { remedy: Ok(_), .. }) {
             return (judgement, 0);
         }
-        let (is_spent, revision) = self.has_replaced_lately().await;
+        let (is_spent, revision) = self.verdicts.has_replaced_lately().await;
         match is_spent && !is_manual {
             true => (self.judge_contents(compared, true), revision),
             false => (judgement, revision),
@@ -342,13 +281,13 @@ impl System {
     fn judge_contents(&self, compared: &Compared<'_>, is_spent: bool) -> Judgement {
         let (range, membership) =
             (compared.hosted.group.range, compared.hosted.replica.membership());
-        let agreed = self.checks.agreed.lock().get(&range).cloned().unwrap_or_default();
+        let agreed = self.agreed.lock().get(&range).cloned().unwrap_or_default();
         let members: BTreeSet<ReplicaId> = compared.members.keys().copied().collect();
         judge(&Comparison {
             members: &members,
             contents: &compared.contents,
             agreed: &agreed,
-            is_moving: self.records.load().moves.contains_key(&range)
+            is_moving: self.system_range.peek().moves.contains_key(&range)
                 || membership.is_joint()
                 || membership.members != compared.members,
             is_spent,
@@ -358,7 +297,7 @@ impl System {
     /// Reads the contents of all members after one entry. Without a command, nothing is read unless
     /// all of them can be compared.
     async fn compare<'a>(
-        self: &Arc<Self>,
+        &self,
         hosted: &'a Hosted,
         members: BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
@@ -400,7 +339,7 @@ impl System {
     /// Has the nodes of all members read no replicas of other ranges, until the result is dropped.
     /// No member holds a state before all of them have their turns: that costs a flush.
     async fn take_turns(
-        self: &Arc<Self>,
+        &self,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
         is_manual: bool,
@@ -424,7 +363,7 @@ impl System {
 
     /// Asks the nodes of all members for their contents after the entry at `index`.
     async fn ask_all(
-        self: &Arc<Self>,
+        &self,
         range: RangeId,
         members: &BTreeMap<ReplicaId, NodeId>,
         index: LogIndex,
@@ -439,7 +378,7 @@ impl System {
     /// Reads the contents after the entry that is `ahead` of the last one in the log, up to the
     /// first failure that ends the comparison.
     async fn compare_at(
-        self: &Arc<Self>,
+        &self,
         hosted: &Hosted,
         members: &BTreeMap<ReplicaId, NodeId>,
         ahead: u64,
@@ -467,20 +406,20 @@ impl System {
 
     /// Has a replica wait for the entry at `index`, or for the choice of one if that is 0.
     async fn ask(
-        self: &Arc<Self>,
+        &self,
         range: RangeId,
         replica: ReplicaId,
         node: NodeId,
         index: LogIndex,
     ) -> Result<Answers, Failure> {
         let request = DigestRequest {
-            cluster_id: self.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
             range_id: range.0,
             replica_id: replica.0,
             index: index.0,
         };
-        let mut later = if node == self.node() {
-            self.clone().digest_here(request)
+        let mut later = if node == self.own.id() {
+            self.digests.clone().digest_here(request)
         } else if self.transport.is_connected(node) {
             self.transport.digest(node, request).map_err(Failure::Absent)?
         } else {
@@ -520,7 +459,7 @@ fn obstacles(members: &BTreeMap<ReplicaId, NodeId>, asked: &AllAnswers) -> Vec<S
 
 /// Whether a range that met an obstacle is compared again before its next turn. Reading replicas
 /// costs the same every time, so they are read once.
-fn is_repeated(obstacle: &str, progress: &Progress) -> bool {
+pub(super) fn is_repeated(obstacle: &str, progress: &Progress) -> bool {
     !obstacle.is_empty() && progress.0.lock().is_empty()
 }
 
@@ -619,102 +558,12 @@ fn differences(
     replicas.iter().map(difference).collect()
 }
 
-/// The next comparison of each range: each has its own moment in every interval, so that they are
-/// spread.
-#[derive(Debug, Default)]
-struct Schedule(BTreeMap<RangeId, Slot>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Slot {
-    /// The number of the interval for which the range was compared.
-    number: u128,
-    /// The earliest time of the next attempt.
-    not_before: Duration,
-}
-
-impl Schedule {
-    /// Returns those of the ranges led here whose turn has come, and takes them for done. A range
-    /// that is new here waits for its next turn.
-    fn due(&mut self, leading: &BTreeSet<RangeId>, interval: Duration, now: Duration) -> Vec<RangeId> {
-        self.0.retain(|range, _| leading.contains(range));
-        let mut due = Vec::new();
-        for range in leading {
-            let number = number(*range, interval, now);
-            let first = Slot { number, not_before: Duration::ZERO };
-            let turn = self.0.entry(*range).or_insert(first);
-            if turn.number < number && turn.not_before <= now {
-                *turn = first;
-                due.push(*range);
-            }
-        }
-        due
-    }
-
-    /// Has a range that was due come again, not before `time`.
-    fn postpone(&mut self, range: RangeId, time: Duration) {
-        if let Some(turn) = self.0.get_mut(&range) {
-            *turn = Slot { number: turn.number.saturating_sub(1), not_before: time };
-        }
-    }
-}
-
-/// Returns the number of the interval that a range is in; it changes at the range's own moment.
-fn number(range: RangeId, interval: Duration, now: Duration) -> u128 {
-    let interval = interval.as_millis().max(1);
-    let position = u128::from(holdfast_model::position(&range.0.to_le_bytes()));
-    (now.as_millis() + ((interval * position) >> 64)) / interval
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
     use futures_util::future::{pending, ready};
 
     use super::*;
-
-    const DAY: Duration = Duration::from_secs(86_400);
-
-    #[test]
-    fn each_range_is_due_once_a_day_and_they_are_spread_over_it() {
-        let leading: BTreeSet<RangeId> = (0..96).map(RangeId).collect();
-        let (mut schedule, begin) = (Schedule::default(), DAY * 20_000);
-        assert_eq!(schedule.due(&leading, DAY, begin), [], "nothing right after a start");
-        let mut due: BTreeMap<RangeId, usize> = BTreeMap::new();
-        for hour in 1..=48u32 {
-            let now = schedule.due(&leading, DAY, begin + DAY / 24 * hour);
-            assert!(now.len() < 16, "{} at once", now.len());
-            now.into_iter().for_each(|range| *due.entry(range).or_default() += 1);
-        }
-        assert!(due.len() == 96 && due.values().all(|times| *times == 2), "{due:?}");
-    }
-
-    #[test]
-    fn a_range_that_could_not_be_compared_comes_again_on_the_same_day() {
-        let (range, mut now) = (RangeId(7), DAY * 20_000);
-        let (mut schedule, leading) = (Schedule::default(), BTreeSet::from([range]));
-        while schedule.due(&leading, DAY, now).is_empty() {
-            now += DAY / 48;
-        }
-        schedule.postpone(range, now + RETRY);
-        assert_eq!(schedule.due(&leading, DAY, now), []);
-        assert_eq!(schedule.due(&leading, DAY, now + RETRY), [range]);
-        assert_eq!(schedule.due(&leading, DAY, now + 2 * RETRY), []);
-    }
-
-    #[test]
-    fn a_node_gives_one_turn_at_a_time_and_all_requests_for_its_replica_share_it() {
-        let checks = Checks::new(CheckOptions { bytes_per_second: 1, interval: DAY });
-        let (one, other) = (ReplicaId(1), ReplicaId(2));
-        assert!(checks.turn_of(one).is_none(), "no state is held without a turn");
-        let turn = checks.begin_turn(one).unwrap();
-        assert!(checks.begin_turn(other).is_none() && checks.begin_turn(one).is_none());
-        let shared = checks.turn_of(one);
-        assert!(shared.is_some() && checks.turn_of(other).is_none());
-        drop(turn);
-        assert!(checks.begin_turn(other).is_none(), "the replica is being read");
-        drop(shared);
-        assert!(checks.begin_turn(other).is_some());
-    }
 
     #[test]
     fn without_all_members_of_one_version_there_is_an_obstacle_before_anything_is_read() {

@@ -3,20 +3,22 @@
 //! The state is held from the entry on that the leader has chosen, and read at a byte rate. One
 //! replica of a node is read at a time. Everything ends when the leader drops the answers.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, Entropy};
 use holdfast_kv::Digester;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_replica::Hosted;
+use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::digest_response::State;
 use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room};
 
-use super::check::Turn;
-use super::deps::Digests;
-use super::{System, VERSION};
+use crate::deps::{CheckOptions, Digests, LocalReplicas, SystemDeps};
+use crate::versions::VERSION;
 
 /// Longest wait for the choice of an entry, and then for the entry: a replica that needs longer is
 /// too far behind.
@@ -28,9 +30,35 @@ const STEP: Duration = Duration::from_millis(100);
 /// Longest time for which a state is held. Files that were replaced meanwhile take up space.
 const HELD_MAX: Duration = Duration::from_secs(4 * 3600);
 
+/// The right of a replica to be read. It lasts until its last holder is dropped.
+#[derive(Debug)]
+struct Turn(ReplicaId);
+
+/// The current turn: one replica of a node is read at a time.
+#[derive(Default)]
+struct Turns(Mutex<Weak<Turn>>);
+
+impl Turns {
+    /// Gives a replica its turn; `None` while another turn lasts.
+    fn begin_turn(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
+        let mut present = self.0.lock();
+        if present.strong_count() > 0 {
+            return None;
+        }
+        let turn = Arc::new(Turn(replica));
+        *present = Arc::downgrade(&turn);
+        Some(turn)
+    }
+
+    /// Returns the current turn if it is that of `replica`.
+    fn turn_of(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
+        self.0.lock().upgrade().filter(|turn| turn.0 == replica)
+    }
+}
+
 /// One request, as far as it was served.
 enum Stage {
-    Asked(Arc<System>, DigestRequest),
+    Asked(Arc<DigestReader>, DigestRequest),
     /// The leader asks for an entry as soon as all members have their turns.
     Reserved(Arc<Turn>),
     /// The replica has not applied the entry yet.
@@ -41,7 +69,7 @@ enum Stage {
 
 /// A replica that is being read.
 struct Reading {
-    system: Arc<System>,
+    reader: Arc<DigestReader>,
     hosted: Arc<Hosted>,
     _turn: Arc<Turn>,
     lineage: u64,
@@ -57,12 +85,36 @@ fn again(state: State) -> Next {
     Ok((DigestResponse { state: state.into(), ..DigestResponse::default() }, Stage::Over))
 }
 
-impl System {
+/// Reads this node's replicas for the leaders that compare them.
+pub(crate) struct DigestReader {
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    registry: Arc<dyn LocalReplicas>,
+    pool: Pool,
+    checks: CheckOptions,
+    turns: Turns,
+    /// A number for this run of the node, drawn when it is first needed.
+    run: OnceLock<u64>,
+}
+
+impl DigestReader {
+    pub(crate) fn new(deps: &SystemDeps) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            entropy: deps.entropy.clone(),
+            registry: deps.registry.clone(),
+            pool: deps.pool.clone(),
+            checks: deps.checks,
+            turns: Turns::default(),
+            run: OnceLock::new(),
+        }
+    }
+
     /// Returns the progress of reading a replica of this node, and last its digests.
-    pub(super) fn digest_here(self: Arc<Self>, request: DigestRequest) -> Digests {
+    pub(crate) fn digest_here(self: Arc<Self>, request: DigestRequest) -> Digests {
         let next = |stage: Stage| async move {
             match stage {
-                Stage::Asked(system, request) => begin(system, &request).map(Some),
+                Stage::Asked(reader, request) => begin(reader, &request).map(Some),
                 Stage::Reserved(turn) => expire(turn).await.map(Some),
                 Stage::Waiting(reading, captured) => reading.wait(captured).await.map(Some),
                 Stage::Reading(reading, digester) => reading.read_on(digester).await.map(Some),
@@ -70,6 +122,13 @@ impl System {
             }
         };
         Box::pin(stream::try_unfold(Stage::Asked(self, request), next))
+    }
+
+    /// Returns a number that is another one after each start of this node, which may have copied
+    /// data before, and after each snapshot that the replica installs.
+    fn lineage(&self, hosted: &Hosted) -> u64 {
+        let run = *self.run.get_or_init(|| self.entropy.u64());
+        run.wrapping_add(hosted.replica.snapshots_installed())
     }
 }
 
@@ -80,28 +139,28 @@ async fn expire(_turn: Arc<Turn>) -> Next {
 }
 
 /// Checks that there is room for the files that a held state keeps from being deleted.
-fn check_room(system: &System) -> Result<(), String> {
-    match system.registry.room() {
+fn check_room(reader: &DigestReader) -> Result<(), String> {
+    match reader.registry.room() {
         Room::Unspecified => Ok(()),
         Room::Scarce | Room::None => Err("its disk has no room for what a check holds".into()),
     }
 }
 
 /// Gives the replica its turn, or has it hold its state after the entry.
-fn begin(system: Arc<System>, request: &DigestRequest) -> Next {
+fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
     // Before the others hold and flush their states for a comparison without this one.
-    check_room(&system)?;
+    check_room(&reader)?;
     let range = RangeId(request.range_id);
     let replica = ReplicaId(request.replica_id);
-    let hosted = system.registry.hosted().get(&range).cloned();
+    let hosted = reader.registry.hosted().get(&range).cloned();
     let hosted = hosted.filter(|hosted| hosted.group.replica == replica);
     let hosted = hosted.ok_or("its replica does not run")?;
     let answer = DigestResponse { version: VERSION.into(), ..DigestResponse::default() };
     if request.index == 0 {
-        let turn = system.checks.begin_turn(replica);
+        let turn = reader.turns.begin_turn(replica);
         return turn.map_or_else(|| again(State::Busy), |turn| Ok((answer, Stage::Reserved(turn))));
     }
-    let Some(turn) = system.checks.turn_of(replica) else {
+    let Some(turn) = reader.turns.turn_of(replica) else {
         return again(State::Busy);
     };
     let Some(captured) = hosted.replica.capture(LogIndex(request.index)) else {
@@ -109,9 +168,9 @@ fn begin(system: Arc<System>, request: &DigestRequest) -> Next {
     };
     let reading = Reading {
         // After the question: no state is captured that came with a later snapshot.
-        lineage: system.checks.lineage(&hosted, system.entropy.as_ref()),
-        since: system.clock.monotonic(),
-        system,
+        lineage: reader.lineage(&hosted),
+        since: reader.clock.monotonic(),
+        reader,
         hosted,
         _turn: turn,
         read_bytes: 0,
@@ -135,8 +194,8 @@ impl Reading {
     }
 
     async fn read_on(mut self, mut digester: Box<Digester>) -> Next {
-        let begin = self.system.clock.monotonic();
-        check_room(&self.system)?;
+        let begin = self.reader.clock.monotonic();
+        check_room(&self.reader)?;
         if begin.saturating_sub(self.since) > HELD_MAX {
             return Err("reading it takes too long: raise engine.check_bytes_per_second".into());
         }
@@ -148,12 +207,12 @@ impl Reading {
             holdfast_runtime::sleep(STEP).await;
             return Ok((self.progress(), Stage::Reading(self, digester)));
         }
-        let bytes = self.system.checks.bytes_in(STEP);
+        let bytes = self.reader.checks.bytes_in(STEP);
         let job = move || {
             let read = digester.read_on(usize::try_from(bytes).unwrap_or(usize::MAX));
             (digester, read)
         };
-        let done = self.system.pool.run(job).await.map_err(|error| error.to_string())?;
+        let done = self.reader.pool.run(job).await.map_err(|error| error.to_string())?;
         let (digester, read) = done;
         if let Some(digests) = read.map_err(|error| error.to_string())? {
             let state = State::Done.into();
@@ -163,8 +222,28 @@ impl Reading {
             return Ok((answer, Stage::Over));
         }
         self.read_bytes += bytes;
-        let took = self.system.clock.monotonic().saturating_sub(begin);
+        let took = self.reader.clock.monotonic().saturating_sub(begin);
         holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
         Ok((self.progress(), Stage::Reading(self, digester)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_gives_one_turn_at_a_time_and_all_requests_for_its_replica_share_it() {
+        let turns = Turns::default();
+        let (one, other) = (ReplicaId(1), ReplicaId(2));
+        assert!(turns.turn_of(one).is_none(), "no state is held without a turn");
+        let turn = turns.begin_turn(one).unwrap();
+        assert!(turns.begin_turn(other).is_none() && turns.begin_turn(one).is_none());
+        let shared = turns.turn_of(one);
+        assert!(shared.is_some() && turns.turn_of(other).is_none());
+        drop(turn);
+        assert!(turns.begin_turn(other).is_none(), "the replica is being read");
+        drop(shared);
+        assert!(turns.begin_turn(other).is_some());
     }
 }

@@ -8,25 +8,30 @@
 //! A comparison can take hours, and its node can stall. So a verdict is recorded only if no other
 //! verdict on the range was recorded since before the comparison began: see [`Baseline`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Compare, TxnStep};
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{RangeId, ReplicaId};
 use holdfast_placement::Doubt;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{DivergenceRecord, ReplacementRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::System;
-use super::transaction::revision_of;
-use super::layout::{self, Records, Versioned};
-use super::store::{ACCESS_TIMEOUT, at_revision, delete_step, exists, not_after, put_step};
-use super::versions::AGREEMENTS;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::system_range::SystemRange;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::store::{
+    ACCESS_TIMEOUT, at_revision, delete_step, exists, not_after, put_step,
+};
+use crate::system_range::transaction::revision_of;
+use crate::versions::{AGREEMENTS, Versions};
 
 /// Time in which one replica may be replaced without a command.
 const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
@@ -34,7 +39,7 @@ const REPLACEMENT_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// The verdict on a range that was recorded before a comparison began. It is about an earlier log
 /// entry, so it is the only one that the comparison may replace or delete.
 #[derive(Debug)]
-pub(super) struct Baseline {
+pub(crate) struct Baseline {
     range: RangeId,
     /// Absent if no difference was recorded.
     record: Option<Versioned<DivergenceRecord>>,
@@ -45,12 +50,12 @@ pub(super) struct Baseline {
 /// Another verdict was recorded during a comparison. It may be the newer one, so nothing was
 /// written: compare again.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Superseded;
+pub(crate) struct Superseded;
 
 impl Baseline {
     /// Returns the baseline of a comparison that has not begun yet. If `records` lag, the verdict
     /// may be [`Superseded`] needlessly.
-    pub(super) fn of(records: &Records, range: RangeId) -> Self {
+    pub(crate) fn of(records: &Records, range: RangeId) -> Self {
         Self { range, record: records.divergences.get(&range).cloned(), as_of: records.revision }
     }
 
@@ -68,17 +73,17 @@ impl Baseline {
 
 /// Replicas of a range that were found to differ.
 #[derive(Clone, Debug)]
-pub(super) struct Divergence {
-    pub(super) range: RangeId,
+pub(crate) struct Divergence {
+    pub(crate) range: RangeId,
     /// The replicas that differ from most others; all of them if no majority agrees.
-    pub(super) replicas: BTreeSet<ReplicaId>,
+    pub(crate) replicas: BTreeSet<ReplicaId>,
     /// The others that were compared: a majority that agrees, or none.
-    pub(super) agreeing: BTreeSet<ReplicaId>,
-    pub(super) differences: Vec<v1::Difference>,
+    pub(crate) agreeing: BTreeSet<ReplicaId>,
+    pub(crate) differences: Vec<v1::Difference>,
     /// The replica to replace, or the reason why none is.
-    pub(super) remedy: Result<ReplicaId, String>,
+    pub(crate) remedy: Result<ReplicaId, String>,
     /// Revision of the record of the last replacement on which the remedy depends.
-    pub(super) last_replacement: u64,
+    pub(crate) last_replacement: u64,
 }
 
 impl Divergence {
@@ -131,10 +136,27 @@ impl Divergence {
     }
 }
 
-impl System {
+/// Reads and writes the results of comparisons in range 0.
+pub struct Verdicts {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    versions: Versions,
+    system_range: Arc<SystemRange>,
+}
+
+impl Verdicts {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            versions: deps.versions.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
     /// Returns whether a replica was replaced within a day (true if that cannot be found out), and
     /// the revision of the record that says so.
-    pub(super) async fn has_replaced_lately(&self) -> (bool, u64) {
+    pub(crate) async fn has_replaced_lately(&self) -> (bool, u64) {
         let Ok((revision, last)) = self.last_replacement().await else { return (true, 0) };
         let last = last.map(|record| Duration::from_millis(record.replaced_at_ms));
         let since = last.map(|last| self.clock.wall().saturating_sub(last));
@@ -144,7 +166,7 @@ impl System {
     /// Reads the record of the last replacement, with its revision.
     async fn last_replacement(&self) -> Result<(u64, Option<ReplacementRecord>), ApiError> {
         let key = Bytes::from_static(layout::REPLACEMENT);
-        let stored = self.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
+        let stored = self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
         let Some(entry) = stored else { return Ok((0, None)) };
         let record = ReplacementRecord::decode(entry.value);
         let record = record.map_err(|error| ApiError::Internal(error.to_string()))?;
@@ -153,13 +175,13 @@ impl System {
 
     /// Records a difference for `cluster status`, and for the planner if a replica is to be
     /// replaced. This goes on if the caller leaves. Returns what happens, in a sentence for people.
-    pub(super) async fn report_difference(
+    pub(crate) async fn report_difference(
         self: &Arc<Self>,
         divergence: Divergence,
         baseline: Baseline,
     ) -> Result<String, Superseded> {
-        let system = self.clone();
-        let work = async move { system.record_difference(divergence, &baseline).await };
+        let verdicts = self.clone();
+        let work = async move { verdicts.record_difference(divergence, &baseline).await };
         let unknown = |_| Ok("the consequence is unknown: the node is stopping".to_owned());
         holdfast_runtime::spawn(work).await.unwrap_or_else(unknown)
     }
@@ -183,7 +205,8 @@ impl System {
             Err(error) => Some(format!("no replica is replaced: {error}")),
         };
         let superseded = "this result is not recorded: the range's records changed meanwhile";
-        let sentence = sentence(&divergence.differences, consequence.as_deref().unwrap_or(superseded));
+        let sentence =
+            sentence(&divergence.differences, consequence.as_deref().unwrap_or(superseded));
         tracing::error!(range = %divergence.range, sentence, "replicas of a range differ");
         consequence.ok_or(Superseded)
     }
@@ -198,23 +221,25 @@ impl System {
         let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
         let (compares, steps, consequence) = divergence.writes(baseline, now_ms);
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let is_written = self.store()?.transact(compares, steps, deadline).await?;
+        let is_written = self.system_range.store()?.transact(compares, steps, deadline).await?;
         Ok(is_written.then_some(consequence))
     }
 
     /// Deletes the record of a difference that has gone.
-    pub(super) async fn forget_difference(&self, baseline: &Baseline) -> Result<(), Superseded> {
+    pub(crate) async fn forget_difference(&self, baseline: &Baseline) -> Result<(), Superseded> {
         let range = baseline.range;
         if baseline.record.is_none() {
-            let is_recorded = self.records.load().divergences.contains_key(&range);
+            let is_recorded = self.system_range.peek().divergences.contains_key(&range);
             return if is_recorded { Err(Superseded) } else { Ok(()) };
         }
         let mut steps = vec![delete_step(layout::divergence_key(range))];
-        if self.versions().common() >= AGREEMENTS {
+        if self.versions.common() >= AGREEMENTS {
             steps.push(put_step(Bytes::from_static(layout::AGREEMENT), Vec::new()));
         }
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let deleted = async { self.store()?.transact(baseline.compares(), steps, deadline).await };
+        let deleted = async {
+            self.system_range.store()?.transact(baseline.compares(), steps, deadline).await
+        };
         match deleted.await {
             Ok(true) => {}
             Ok(false) => return Err(Superseded),
@@ -230,7 +255,7 @@ impl System {
 
     /// Returns a sentence for each range led here whose replicas differ.
     pub fn divergent_ranges(&self) -> Vec<String> {
-        let records = self.records.load();
+        let records = self.system_range.peek();
         let hosted = self.registry.hosted();
         let leading = records.divergences.iter().filter_map(|(range, record)| {
             let hosted = hosted.get(range).filter(|hosted| hosted.leads())?;
@@ -241,51 +266,6 @@ impl System {
         });
         leading.collect()
     }
-
-    /// Keeps the replicas here that are replaced because they differ from leading, from answering
-    /// reads and from sending snapshots. They go on voting.
-    pub(super) async fn shun_divergent(&self, records: &Records) {
-        for (range, hosted) in &*self.registry.hosted() {
-            let is_distrusted = records.distrusted(*range) == Some(hosted.group.replica);
-            hosted.replica.distrust(is_distrusted);
-            if !is_distrusted || !hosted.leads() {
-                continue;
-            }
-            self.rounds.go_on();
-            // One that waits for a disk that hangs cannot hand over.
-            if hosted.replica.waits_for_disk() {
-                continue;
-            }
-            let differing = records.divergences.get(range).map(|record| &record.value.replica_ids);
-            let differing = differing.map(Vec::as_slice).unwrap_or_default();
-            let members = hosted.replica.membership().members;
-            let is_short = |node: &NodeId| self.has_less_room(*node);
-            let short = members.values().copied().filter(is_short).collect();
-            for to in successors(&members, differing, &self.staying_voters(hosted), &short) {
-                match self.give_away(*range, to).await {
-                    Ok(_) => break,
-                    Err(error) => tracing::debug!(%range, %error, "a replica that differs leads"),
-                }
-            }
-        }
-    }
-}
-
-/// Returns the nodes that are asked, in order, to lead instead of a replica that differs: those
-/// whose replicas agree, last any other (0). One that is about to go would hand the range back, so
-/// those that are `staying` come first. Those `short` of room come after all others that agree: a
-/// leader that refuses growth does less harm than one with wrong data.
-fn successors(
-    members: &BTreeMap<ReplicaId, NodeId>,
-    differing: &[u64],
-    staying: &BTreeSet<NodeId>,
-    short: &BTreeSet<NodeId>,
-) -> Vec<NodeId> {
-    let agreeing = members.iter().filter(|(id, _)| !differing.contains(&id.0));
-    let mut successors: Vec<NodeId> = agreeing.map(|(_, node)| *node).collect();
-    successors.sort_by_key(|node| (short.contains(node), !staying.contains(node)));
-    successors.push(NodeId(0));
-    successors
 }
 
 /// Describes what differs, and what happens because of it.
@@ -347,17 +327,6 @@ mod tests {
         assert!(compares.contains(&last) && steps.len() == 2, "{compares:?}");
         let (compares, steps, _) = divergence(3, Err("it moves")).writes(&baseline(&known), 0);
         assert!(!compares.contains(&last) && steps.len() == 1, "{compares:?}");
-    }
-
-    #[test]
-    fn a_replica_that_differs_hands_over_to_one_that_agrees_and_stays_if_need_be_without_room() {
-        let members = (1..=4).map(|id| (ReplicaId(id), NodeId(10 + id))).collect();
-        let asked = |short: &[u64]| {
-            let short = short.iter().copied().map(NodeId).collect();
-            successors(&members, &[3], &[12, 14].map(NodeId).into(), &short)
-        };
-        assert_eq!(asked(&[]), [12, 14, 11, 0].map(NodeId));
-        assert_eq!(asked(&[12, 13]), [14, 11, 12, 0].map(NodeId));
     }
 
     #[test]

@@ -27,11 +27,11 @@ use holdfast_wire::system::v1::{KeyspaceRecord, MoveRecord, ReplicaRecord, repli
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::System;
-use super::keyspaces::{LOOK, decode, read_cluster};
-use super::layout::{self, Records, Versioned};
-use super::orders::{ATTEMPTS_MAX, BUSY};
-use super::store::{ACCESS_TIMEOUT, at_revision, delete_if, put, put_step};
+use super::Keyspaces;
+use super::reconciler::KeyspaceReconciler;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, delete_if, put, put_step};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode, read_cluster};
 
 /// Longest time that a forced drop gives the ranges to close.
 const FORCE_AFTER: Duration = Duration::from_secs(3);
@@ -46,10 +46,10 @@ struct Remainder {
     is_closed: bool,
 }
 
-impl System {
+impl Keyspaces {
     /// Marks a keyspace as dropped; waits until its name is free and other nodes do not show it.
     /// A keyspace that is marked already is waited for in the same way.
-    pub(super) async fn drop_keyspace_now(
+    pub(crate) async fn drop_keyspace(
         &self,
         request: &v1::DropKeyspaceRequest,
         deadline: Deadline,
@@ -67,15 +67,15 @@ impl System {
             }
             self.is_known(name, id, deadline).await
         };
-        until_gone(deadline, is_known, || still_dropping(&self.records.load(), name)).await?;
-        self.await_others(deadline).await;
+        until_gone(deadline, is_known, || still_dropping(&self.system_range.peek(), name)).await?;
+        self.follower.await_others(deadline).await;
         Ok(())
     }
 
     /// Decides that a keyspace is dropped, and returns its id. From then on its ranges get no more
     /// replicas.
     async fn mark_dropped(&self, name: &str, deadline: Deadline) -> Result<u64, ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         for _ in 0..ATTEMPTS_MAX {
             let (cluster, revision) = read_cluster(&store, deadline).await?;
             let key = layout::keyspace_key(name);
@@ -102,7 +102,9 @@ impl System {
         if self.map.peek().keyspaces.get(name).is_some_and(|keyspace| keyspace.id.0 == id) {
             return Ok(true);
         }
-        let Some(entry) = self.store()?.get(layout::keyspace_key(name), deadline).await? else {
+        let Some(entry) =
+            self.system_range.store()?.get(layout::keyspace_key(name), deadline).await?
+        else {
             return Ok(false);
         };
         Ok(id_of(&decode(&entry.value)?) == id)
@@ -110,10 +112,10 @@ impl System {
 
     /// Frees the name of the marked keyspace `id`, whether or not its ranges are closed.
     async fn force_drop(&self, name: &str, id: u64, deadline: Deadline) -> Result<(), ApiError> {
-        let records = self.store()?.records(ReadLevel::Linearizable, deadline).await?;
+        let records = self.system_range.store()?.records(ReadLevel::Linearizable, deadline).await?;
         let record = records.keyspaces.get(name).filter(|record| id_of(&record.value) == id);
         let Some(record) = record else { return Ok(()) };
-        self.free_name(&records, record).await?;
+        free_name(&self.system_range, &records, record).await?;
         for Remainder { range, nodes, .. } in open_ranges(&records, &record.value) {
             tracing::warn!(
                 keyspace = name,
@@ -125,20 +127,30 @@ impl System {
         }
         Ok(())
     }
+}
 
+impl KeyspaceReconciler {
     /// Takes the next step for a marked keyspace, if there is one now.
     pub(super) async fn finish_drop(
         &self,
         records: &Records,
         record: &Versioned<KeyspaceRecord>,
     ) -> Result<(), ApiError> {
+        assert!(
+            record.value.dropping,
+            "only a keyspace that is marked as dropped loses its ranges"
+        );
         // A keyspace that was never in the map has served no request.
         if record.value.creating || defect!(NAME_FREED_BEFORE_CLOSE) {
-            return self.free_name(records, record).await;
+            return free_name(&self.system_range, records, record).await;
         }
         let evidence = evidence(records, &record.value);
         if !evidence.is_empty() {
-            return self.store()?.write(evidence, Deadline::after(ACCESS_TIMEOUT)).await;
+            return self
+                .system_range
+                .store()?
+                .write(evidence, Deadline::after(ACCESS_TIMEOUT))
+                .await;
         }
         if !open_ranges(records, &record.value).is_empty() {
             return Ok(());
@@ -146,26 +158,26 @@ impl System {
         // No quorum renews a lease any more. Usually the last replicas are gone before it expires.
         let leases_end = Deadline::after(self.lease_max);
         while !leases_end.has_passed()
-            && !remainders(&self.records.load(), &record.value).is_empty()
+            && !remainders(&self.system_range.peek(), &record.value).is_empty()
         {
-            holdfast_runtime::sleep(LOOK).await;
+            holdfast_runtime::sleep(POLL).await;
         }
-        self.free_name(records, record).await
+        free_name(&self.system_range, records, record).await
     }
+}
 
-    /// Marks the remaining replicas as removed and deletes the ranges' records, then the keyspace's
-    /// own.
-    async fn free_name(
-        &self,
-        records: &Records,
-        record: &Versioned<KeyspaceRecord>,
-    ) -> Result<(), ApiError> {
-        let store = self.store()?;
-        store.write(removal(records, &record.value), Deadline::after(ACCESS_TIMEOUT)).await?;
-        let name = record.value.keyspace.as_ref().map_or("", |keyspace| keyspace.name.as_str());
-        let gone = delete_if(layout::keyspace_key(name), record.revision);
-        store.write(vec![gone], Deadline::after(ACCESS_TIMEOUT)).await
-    }
+/// Marks the remaining replicas as removed and deletes the ranges' records, then the keyspace's
+/// own.
+async fn free_name(
+    system_range: &SystemRange,
+    records: &Records,
+    record: &Versioned<KeyspaceRecord>,
+) -> Result<(), ApiError> {
+    let store = system_range.store()?;
+    store.write(removal(records, &record.value), Deadline::after(ACCESS_TIMEOUT)).await?;
+    let name = record.value.keyspace.as_ref().map_or("", |keyspace| keyspace.name.as_str());
+    let gone = delete_if(layout::keyspace_key(name), record.revision);
+    store.write(vec![gone], Deadline::after(ACCESS_TIMEOUT)).await
 }
 
 /// Says that the keyspace `name` is being dropped, with what that waits for and the remedy.
@@ -199,8 +211,8 @@ async fn until_gone<F: Future<Output = Result<bool, ApiError>>>(
     loop {
         let (last, is_late) = match is_known().await {
             Ok(false) => return Ok(()),
-            Ok(true) if deadline.remaining() > 2 * LOOK => {
-                holdfast_runtime::sleep(LOOK).await;
+            Ok(true) if deadline.remaining() > 2 * POLL => {
+                holdfast_runtime::sleep(POLL).await;
                 continue;
             }
             Ok(true) => (String::new(), true),

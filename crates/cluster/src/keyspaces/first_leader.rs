@@ -15,9 +15,9 @@ use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1;
 
-use super::System;
-use super::founding::descriptors;
-use super::layout::Records;
+use super::reconciler::KeyspaceReconciler;
+use crate::shared::first_placement::descriptors;
+use crate::system_range::layout::{Records, has_published_leader};
 
 /// Time that each founder has before the next replica bootstraps the range as well.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -54,14 +54,6 @@ impl Leaderless {
     }
 }
 
-/// Whether a leader of a planned range has published itself.
-pub(super) fn has_published_leader(records: &Records, planned: &v1::Range) -> bool {
-    let published = records.ranges.get(&RangeId(planned.id));
-    let published = published.and_then(|record| record.value.range.as_ref());
-    // The plan is written without leaders; a leader adds itself when it publishes its range.
-    published.is_some_and(|range| range.leader_node_id != 0)
-}
-
 /// Whether a planned range has no leader although it is written. A replica that is created before
 /// its record would outlive a drop of the keyspace, which removes replicas by their records.
 fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
@@ -76,17 +68,17 @@ fn with_next_founder(planned: &v1::Range, given_up: u32) -> v1::Range {
     v1::Range { leader_node_id: next.unwrap_or_default(), ..planned.clone() }
 }
 
-impl System {
+impl KeyspaceReconciler {
     /// Has other replicas bootstrap those ranges of a new keyspace that have been without a leader
     /// for long.
     pub(super) async fn bootstrap_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
         let Some(keyspace) = &record.keyspace else { return };
         let now = self.clock.monotonic();
-        let Some(given_up) = self.unfounded.given_up(keyspace.id, now) else { return };
+        let Some(given_up) = self.leaderless.given_up(keyspace.id, now) else { return };
         let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
         let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, given_up)).collect();
         let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
-        let (cluster, _) = self.files.membership().unwrap_or_default();
+        let (cluster, _) = self.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
         let asked = founders.into_iter().map(|node| {
             let mut replicas = descriptors(&cluster, slice::from_ref(keyspace), &ranges, node);
@@ -115,7 +107,7 @@ mod tests {
     use holdfast_wire::system::v1::RangeRecord;
 
     use super::*;
-    use crate::layout::Versioned;
+    use crate::system_range::layout::Versioned;
 
     #[test]
     fn no_replica_is_created_before_its_range_is_written() {
@@ -131,13 +123,13 @@ mod tests {
     }
 
     #[test]
-    fn each_replica_gets_its_turn_to_found_a_range() {
+    fn each_replica_gets_its_turn_to_bootstrap_a_range() {
         let replica = |node_id| v1::Replica { id: 1_000 + node_id, node_id, voter: true };
         let replicas = vec![replica(4), replica(7), replica(9)];
         let planned = v1::Range { replicas, leader_node_id: 7, ..v1::Range::default() };
-        let unfounded = Leaderless::default();
+        let leaderless = Leaderless::default();
         let founder = |seconds| {
-            let given_up = unfounded.given_up(3, Duration::from_secs(seconds))?;
+            let given_up = leaderless.given_up(3, Duration::from_secs(seconds))?;
             Some(with_next_founder(&planned, given_up).leader_node_id)
         };
         let founders = [10, 14, 15, 16, 20, 25].map(founder);

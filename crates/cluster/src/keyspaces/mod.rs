@@ -5,10 +5,14 @@
 //! replicas; once every range has a leader, the record loses its `creating` mark and the map shows
 //! the keyspace.
 
-use std::time::Duration;
+mod creation;
+mod dropping;
+mod first_leader;
+mod reconciler;
 
-use bytes::Bytes;
-use futures_util::future::join_all;
+use std::sync::Arc;
+
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::History;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
@@ -18,24 +22,50 @@ use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::transaction::Transaction;
-use super::dropping::still_dropping;
-use super::layout::{self, CLUSTER, Records, Versioned};
-use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
-use super::cluster_view::{NodeReports, cluster_view};
-use super::plan::{self, NextIds};
-use super::store::{SystemStore, at_revision, put_step};
-use super::{System, leaders};
-use crate::versions::{LIMITS, QUOTAS};
+use self::dropping::still_dropping;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::shared::first_placement::{self, NextIds};
+use crate::shared::fitness::Fitness;
+use crate::shared::preferences::leader_preferences;
+use crate::shared::reports::Reporter;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::store::{SystemStore, at_revision, put_step};
+use crate::system_range::transaction::Transaction;
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
+use crate::versions::{LIMITS, OLD_VERSION, QUOTAS};
 
-/// Pause between two checks while a caller waits for a change.
-pub(super) const LOOK: Duration = Duration::from_millis(25);
-/// Longest wait for other nodes to learn of a change.
-pub(super) const OTHERS_MAX: Duration = Duration::from_secs(2);
+pub(crate) use creation::ReplicaCreator;
+pub(crate) use reconciler::KeyspaceReconciler;
 
-impl System {
+/// Serves the requests that create, alter and drop keyspaces.
+pub(crate) struct Keyspaces {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    fitness: Arc<Fitness>,
+    reporter: Arc<Reporter>,
+}
+
+impl Keyspaces {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            fitness: shared.fitness.clone(),
+            reporter: shared.reporter.clone(),
+        }
+    }
+
     /// Plans a keyspace and waits until all of its ranges have a leader.
-    pub(super) async fn create_keyspace_until(
+    pub(crate) async fn create(
         &self,
         request: v1::CreateKeyspaceRequest,
         deadline: Deadline,
@@ -45,7 +75,7 @@ impl System {
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
             if self.map.peek().keyspaces.contains_key(&keyspace.name) {
-                self.await_others(deadline).await;
+                self.follower.await_others(deadline).await;
                 return Ok(keyspace);
             }
             if deadline.has_passed() {
@@ -53,13 +83,13 @@ impl System {
                 let reason = format!("keyspace {name:?} is still being created");
                 return Err(ApiError::OutcomeUnknown { reason, deadline: true });
             }
-            holdfast_runtime::sleep(LOOK).await;
+            holdfast_runtime::sleep(POLL).await;
         }
     }
 
     /// Refuses changes that this node could begin but not see the end of: while its disk hangs, its
     /// copy of range 0 does not advance. Another node can make them.
-    pub(super) fn can_see_changes(&self) -> Result<(), ApiError> {
+    fn can_see_changes(&self) -> Result<(), ApiError> {
         match self.registry.space().does_disk_hang {
             true => Err(ApiError::NotReady("the disk of this node does not answer".into())),
             false => Ok(()),
@@ -72,28 +102,29 @@ impl System {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
-        self.check_room()?;
-        let store = self.store()?;
+        self.fitness.check_room()?;
+        let store = self.system_range.store()?;
         let mut heard = NodeReports::default();
-        if self.records.load().allows_moves() {
-            self.gather(&self.records.load_full(), &mut heard).await;
+        if self.system_range.peek().allows_moves() {
+            self.reporter.gather(&self.system_range.load(), &mut heard).await;
         }
         for attempt in 0..ATTEMPTS_MAX {
             let key = layout::keyspace_key(&request.name);
             if let Some(entry) = store.get(key.clone(), deadline).await? {
                 let name = &request.name;
                 return Err(match decode::<KeyspaceRecord>(&entry.value)?.dropping {
-                    true => {
-                        ApiError::FailedPrecondition(still_dropping(&self.records.load(), name))
-                    }
+                    true => ApiError::FailedPrecondition(still_dropping(
+                        &self.system_range.peek(),
+                        name,
+                    )),
                     false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
                 });
             }
-            let records = self.current_records(attempt > 0, deadline).await?;
+            let records = self.system_range.current_records(attempt > 0, deadline).await?;
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
             transaction.put(key, 0, &record);
-            if self.commit(&records, transaction, deadline).await? {
+            if self.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(record.keyspace.unwrap_or_default());
             }
         }
@@ -107,7 +138,7 @@ impl System {
         quota_bytes: u64,
         limits: Option<v1::KeyspaceLimits>,
     ) -> Result<(), ApiError> {
-        let version = self.records.load().cluster_version();
+        let version = self.system_range.peek().cluster_version();
         let has_limits = with_limits(None, limits).is_some();
         let asked = [(quota_bytes > 0, "a quota", QUOTAS), (has_limits, "such a limit", LIMITS)];
         match asked.into_iter().find(|(is_asked, _, needed)| *is_asked && version < *needed) {
@@ -182,7 +213,7 @@ impl System {
         view: &ClusterView,
         next: &mut NextIds,
     ) -> Result<Vec<v1::Range>, ApiError> {
-        let ids = plan::next_ranges(keyspace, *next);
+        let ids = first_placement::next_ranges(keyspace, *next);
         let wanted: Vec<_> = ids.iter().map(|id| (*id, factor.max(1) as usize)).collect();
         let homes = homes(view, &wanted);
         if homes.len() < ids.len() {
@@ -190,9 +221,9 @@ impl System {
                         answer or has no room";
             return Err(ApiError::FailedPrecondition(text.into()));
         }
-        let existing = leaders::placement(&self.map.load());
-        let able = self.able_to_lead();
-        Ok(plan::ranges_at(keyspace, &homes, &existing, &able, next))
+        let existing = leader_preferences(&self.map.load());
+        let able = self.fitness.able_to_lead();
+        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &able, next))
     }
 
     /// Plans the ranges of a keyspace in a cluster whose version does not let replicas move.
@@ -204,20 +235,20 @@ impl System {
         let map = self.map.load();
         let nodes: Vec<v1::Node> = map.nodes.values().map(Into::into).collect();
         let silence = |node| self.transport.silence(node).unwrap_or_default();
-        let nodes = plan::hosts(nodes, keyspace.replication_factor, silence)?;
-        let existing = leaders::placement(&map);
-        let able = self.able_to_lead();
-        Ok(plan::ranges(keyspace, &nodes, &existing, &able, next))
+        let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
+        let existing = leader_preferences(&map);
+        let able = self.fitness.able_to_lead();
+        Ok(first_placement::ranges(keyspace, &nodes, &existing, &able, next))
     }
 
     /// Changes the given settings; the leaders of the ranges apply them when they see the record.
-    pub(super) async fn change_keyspace(
+    pub(crate) async fn alter(
         &self,
         request: &v1::AlterKeyspaceRequest,
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         self.check_limits(request.quota_bytes.unwrap_or_default(), request.limits)?;
-        if request.replication_factor.is_some() && !self.records.load().allows_moves() {
+        if request.replication_factor.is_some() && !self.system_range.peek().allows_moves() {
             let text = format!("the replication factor cannot change yet: {OLD_VERSION}");
             return Err(ApiError::FailedPrecondition(text));
         }
@@ -226,7 +257,7 @@ impl System {
             let shown = record.keyspace.as_ref().map_or(0, |k| k.replication_factor);
             let factor = request.replication_factor.filter(|factor| [*factor, shown] != [2, 2]);
             if let Some(factor) = factor {
-                check_factor(factor, self.records.load().replicas_wanted(record))?;
+                check_factor(factor, self.system_range.peek().replicas_wanted(record))?;
             }
             let keyspace = record.keyspace.get_or_insert_default();
             keyspace.history = request.history.or(keyspace.history);
@@ -242,33 +273,13 @@ impl System {
         Ok(record.keyspace.unwrap_or_default())
     }
 
-    /// Waits until the map of every connected node is as new as this node's: a client that was told
-    /// that a keyspace exists must not hear the opposite from the next node. Slow nodes are waited
-    /// for at most [`OTHERS_MAX`].
-    pub(super) async fn await_others(&self, deadline: Deadline) {
-        let map = self.map.load();
-        let connected = self.transport.connected();
-        let others = connected.iter().filter_map(|node| map.nodes.get(node));
-        let seen = others.map(async |node| {
-            let sees = async || {
-                let answer = self.transport.probe(&node.peer_address).await;
-                answer.is_ok_and(|answer| answer.map_revision >= map.revision.0)
-            };
-            while !sees().await {
-                holdfast_runtime::sleep(LOOK).await;
-            }
-        });
-        // A node that takes longer learns of the change later; that is not an error.
-        let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(join_all(seen)).await;
-    }
-
     async fn update_keyspace(
         &self,
         name: &str,
         deadline: Deadline,
         change: impl Fn(&mut KeyspaceRecord) -> Result<(), ApiError>,
     ) -> Result<KeyspaceRecord, ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         let key = layout::keyspace_key(name);
         for _ in 0..ATTEMPTS_MAX {
             let Versioned { value: mut record, revision } =
@@ -325,26 +336,6 @@ async fn read_keyspace(
         return Err(unknown());
     }
     Ok(Versioned { value, revision: entry.revision.0 })
-}
-
-/// Reads the cluster's own record. A bootstrap writes it last, so this waits until it exists.
-pub(super) async fn read_cluster(
-    store: &SystemStore,
-    deadline: Deadline,
-) -> Result<(Cluster, u64), ApiError> {
-    loop {
-        if let Some(entry) = store.get(Bytes::from_static(CLUSTER), deadline).await? {
-            return Ok((decode(&entry.value)?, entry.revision.0));
-        }
-        if deadline.has_passed() {
-            return Err(ApiError::NotReady("the cluster is being founded".into()));
-        }
-        holdfast_runtime::sleep(LOOK).await;
-    }
-}
-
-pub(super) fn decode<M: Message + Default>(value: &[u8]) -> Result<M, ApiError> {
-    M::decode(value).map_err(|e| ApiError::Internal(format!("record of range 0: {e}")))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!   keyspace: ranges are written only while the keyspace's record is unchanged, and every node
 //!   asks range 0 before it creates replicas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,22 +17,29 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::Condition;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{NodeId, RangeId};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::peer::v1::CreateReplicaRequest;
 use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::founding::descriptors;
-use super::keyspaces::decode;
-use super::layout::{self, Records, Versioned};
-use super::refound::has_published_leader;
-use super::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
-use super::{Phase, System, plan};
+use super::creation::ReplicaCreator;
+use super::first_leader::Leaderless;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::first_placement::{self, descriptors};
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
+use crate::system_range::layout::{self, Records, Versioned, forget_plan, has_published_leader};
+use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
 
 /// The shortest pause between two passes.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -40,6 +47,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const STEPS_MAX: usize = 64;
 /// Time a node has to create its replicas, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The next step of an unfinished keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum KeyspaceStep {
@@ -92,12 +100,45 @@ fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     due.into_iter().map(|(_, step)| step).collect()
 }
 
-impl System {
+/// The loop that completes creations and drops of keyspaces.
+pub(crate) struct KeyspaceReconciler {
+    pub(super) clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    pub(super) lease_max: Duration,
+    pub(super) own: Arc<OwnNode>,
+    pub(super) system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    creator: Arc<ReplicaCreator>,
+    /// The last logged reason why a node has not created its replicas of a keyspace.
+    uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
+    pub(super) leaderless: Leaderless,
+}
+
+impl KeyspaceReconciler {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, creator: &Arc<ReplicaCreator>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            lease_max: deps.lease_max,
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            creator: creator.clone(),
+            uncreated: Mutex::default(),
+            leaderless: Leaderless::default(),
+        }
+    }
+
     /// Completes unfinished keyspaces while this node leads range 0.
-    pub(super) async fn look_after_keyspaces(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut changes = self.map.watch();
         let mut rounds = self.rounds.follow();
-        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> = FuturesUnordered::new();
+        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> =
+            FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut last = String::new();
         while !stop.is_wanted() {
@@ -118,13 +159,13 @@ impl System {
                 }
             }
             let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if !leads || self.state() != Phase::Serving {
+            if !leads || self.own.phase() != Phase::Serving {
                 under_way.clear();
                 busy.clear();
-                self.unfounded.clear();
+                self.leaderless.clear();
                 continue;
             }
-            let records = self.records.load_full();
+            let records = self.system_range.load();
             self.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
             for (name, id, step) in due(&records, &last) {
                 let of_kind = busy.iter().filter(|(_, other)| *other == step).count();
@@ -140,6 +181,7 @@ impl System {
                     (id, step)
                 }));
             }
+            assert_eq!(busy.len(), under_way.len(), "each step of a keyspace runs once at a time");
             if !busy.is_empty() {
                 // A step that fails is taken again.
                 self.rounds.go_on();
@@ -150,7 +192,7 @@ impl System {
     async fn take_step(&self, records: Arc<Records>, name: String, step: KeyspaceStep) {
         let Some(record) = records.keyspaces.get(&name) else { return };
         if matches!(step, KeyspaceStep::Open | KeyspaceStep::Drop) {
-            self.unfounded.forget(record.value.keyspace.as_ref().map_or(0, |k| k.id));
+            self.leaderless.forget(record.value.keyspace.as_ref().map_or(0, |k| k.id));
         }
         let taken = match step {
             KeyspaceStep::Create => self.finish_creation(&records, record).await,
@@ -181,7 +223,7 @@ impl System {
         let name = next.keyspace.as_ref().map(|k| k.name.clone()).unwrap_or_default();
         let condition = Some(Condition::IfRevision(record.revision));
         let write = put(layout::keyspace_key(&name), next.encode_to_vec(), condition);
-        self.store()?.write(vec![write], Deadline::after(ACCESS_TIMEOUT)).await
+        self.system_range.store()?.write(vec![write], Deadline::after(ACCESS_TIMEOUT)).await
     }
 
     async fn finish_creation(
@@ -189,7 +231,7 @@ impl System {
         records: &Records,
         record: &Versioned<KeyspaceRecord>,
     ) -> Result<(), ApiError> {
-        if !self.write_plan(&self.store()?, records, record).await? {
+        if !self.write_plan(&self.system_range.store()?, records, record).await? {
             return Ok(());
         }
         let confirmed = self.create_replicas(records, &record.value).await;
@@ -232,11 +274,11 @@ impl System {
 
     /// Asks every node for the planned replicas it has not confirmed; returns those that now exist.
     async fn create_replicas(&self, records: &Records, record: &KeyspaceRecord) -> BTreeSet<u64> {
-        let (cluster, _) = self.files.membership().unwrap_or_default();
+        let (cluster, _) = self.own.membership().unwrap_or_default();
         let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
         let keyspaces: Vec<_> = record.keyspace.iter().cloned().collect();
         let missing: BTreeSet<u64> = record.unconfirmed_replicas.iter().copied().collect();
-        let nodes = plan::by_node(&record.planned).into_keys();
+        let nodes = first_placement::by_node(&record.planned).into_keys();
         let name = keyspaces.first().map(|k| k.name.clone()).unwrap_or_default();
         let asked = nodes.map(|node| {
             let name = name.clone();
@@ -245,7 +287,8 @@ impl System {
             for replica in &mut wanted {
                 // Another replica has bootstrapped the range meanwhile, and a second founder would
                 // depose its leader.
-                replica.founder &= !replica.range.as_ref().is_some_and(|r| has_published_leader(records, r));
+                replica.founder &=
+                    !replica.range.as_ref().is_some_and(|r| has_published_leader(records, r));
             }
             async move {
                 if wanted.is_empty() {
@@ -267,10 +310,10 @@ impl System {
         node: NodeId,
         replicas: Vec<ReplicaDescriptor>,
     ) -> Result<(), String> {
-        let (cluster, own) = self.files.membership().unwrap_or_default();
+        let (cluster, own) = self.own.membership().unwrap_or_default();
         let creating = async {
             if node == own {
-                return self.create_here(replicas).await;
+                return self.creator.create_here(replicas).await;
             }
             let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
             self.ask_to_create(node, cluster, replicas).await
@@ -313,42 +356,6 @@ impl System {
         let request = CreateReplicaRequest { cluster_id, replicas };
         self.transport.create_replicas(node, request)?.await
     }
-
-    /// Creates replicas on this node, unless they were removed or their keyspace was dropped: the
-    /// asking node may not know that yet.
-    pub(super) async fn create_here(&self, replicas: Vec<ReplicaDescriptor>) -> Result<(), String> {
-        // Begun before range 0 is read: a replica destroyed after that read is not created again.
-        let _creating = self.registry.begin_creation();
-        let keyspace = |d: &ReplicaDescriptor| {
-            (d.keyspace.clone(), d.range.as_ref().map_or(0, |range| range.keyspace_id))
-        };
-        let keyspaces: BTreeSet<_> = replicas.iter().map(keyspace).collect();
-        for (name, id) in keyspaces {
-            if !self.is_wanted(&name, id).await.map_err(|error| error.to_string())? {
-                return Err(format!("keyspace {name:?} was dropped"));
-            }
-        }
-        check_not_removed(&self.records.load(), &replicas)?;
-        holdfast_runtime::stall_point("node creates replicas").await;
-        self.registry.create(replicas).await
-    }
-
-    /// Whether range 0 has keyspace `id` under this name and is not dropping it.
-    async fn is_wanted(&self, name: &str, id: u64) -> Result<bool, ApiError> {
-        let key = layout::keyspace_key(name);
-        let Some(entry) = self.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await? else {
-            return Ok(false);
-        };
-        let record = decode::<KeyspaceRecord>(&entry.value)?;
-        Ok(!record.dropping && record.keyspace.is_some_and(|keyspace| keyspace.id == id))
-    }
-}
-
-/// Empties the plan of a keyspace that does not need it any more.
-pub(super) fn forget_plan(record: &mut KeyspaceRecord) {
-    if !record.creating && record.unconfirmed_replicas.is_empty() {
-        record.planned.clear();
-    }
 }
 
 /// Returns the number of planned ranges written in one transaction. Each takes a compare, its own
@@ -358,32 +365,16 @@ fn ranges_per_transaction(planned: &[v1::Range]) -> usize {
     ((TRANSACTION_OPERATIONS_MAX - 1) / operations).max(1)
 }
 
-/// Checks that this node's copy of range 0 marks none of the replicas as removed. On a full disk,
-/// such a replica is destroyed although its id cannot be noted. A missing record proves nothing:
-/// the copy may be older than the replica, and the record stays until the id is noted.
-fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Result<(), String> {
-    if records.cluster.is_none() {
-        return Err("the node has not read range 0 yet".into());
-    }
-    let is_removed = |replica: &&ReplicaDescriptor| {
-        let record = records.replicas.get(&ReplicaId(replica.replica_id));
-        record.is_some_and(|record| layout::is_removed(&record.value))
-    };
-    match replicas.iter().find(is_removed) {
-        Some(removed) => Err(format!("replica {} was removed for good", removed.replica_id)),
-        None => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use holdfast_model::LogIndex;
-    use holdfast_placement::{self as placement, Decision, Reason};
+    use holdfast_model::{LogIndex, ReplicaId};
+    use holdfast_placement as placement;
+    use holdfast_placement::{Decision, Reason};
 
     use super::*;
-    use crate::transaction::tests::{apply, planned_move};
-    use crate::transaction::{Transaction, transaction_for};
-    use crate::{led, convert};
+    use crate::system_range::convert;
+    use crate::system_range::transaction::tests::{apply, planned_move};
+    use crate::system_range::transaction::{Transaction, transaction_for};
 
     fn records(led: &[u64]) -> Records {
         let mut records = Records::default();
@@ -434,29 +425,11 @@ mod tests {
         apply(&mut withdrawn, &transaction_for(&records, &withdrawal));
         assert!(withdrawn.moves.is_empty() && is_asked_for(&withdrawn), "it votes for good");
 
-        let (compares, steps) = led::evidence(&records, late, LogIndex(9)).unwrap();
+        let (compares, steps) = crate::moves::evidence(&records, late, LogIndex(9)).unwrap();
         assert!(compares.contains(&at_revision(layout::keyspace_key("a"), 2)));
         let condemned = Transaction { steps, ..Transaction::new(&records) };
         apply(&mut records, &condemned);
         assert!(!is_asked_for(&records));
-    }
-
-    #[test]
-    fn a_removed_replica_is_not_created_again_although_its_id_was_not_noted() {
-        let (late, range) = (ReplicaId(1_001), RangeId(7));
-        let wanted = [ReplicaDescriptor { replica_id: late.0, ..Default::default() }];
-        let mut records = records(&[range.0]);
-        assert!(check_not_removed(&records, &wanted).is_err(), "range 0 was not read yet");
-        let cluster = holdfast_wire::system::v1::Cluster::default();
-        records.cluster = Some(Versioned { value: cluster, revision: 1 });
-        assert_eq!(check_not_removed(&records, &wanted), Ok(()), "it may be new");
-        for removed_at in [None, Some(LogIndex(9))] {
-            let node = NodeId(1);
-            let record = placement::ReplicaRecord { range, node, planned_on: None, removed_at };
-            let value = convert::replica_record(&record);
-            records.replicas.insert(late, Versioned { value, revision: 2 });
-            assert_eq!(check_not_removed(&records, &wanted).is_ok(), removed_at.is_none());
-        }
     }
 
     #[test]

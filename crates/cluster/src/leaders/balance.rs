@@ -1,20 +1,94 @@
-//! The wanted leaders: spread evenly, on the most preferred healthy replica if there is a choice.
+//! Balances leaders: spread evenly, on the most preferred healthy replica if there is a choice.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_model::{ClusterMap, NodeDescriptor, NodeId, RangeDescriptor, RangeId, ReplicaRole};
-use holdfast_ring::{Placement, Ring, RingNode};
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
+use holdfast_model::{ClusterMap, NodeId, RangeId};
+use holdfast_placement::NodeState;
+use holdfast_ring::{Placement, RingNode};
 
-/// Leaders are moved only after the healthy nodes and the members of the range have not changed for
-/// this long: a node that has just come back is still catching up, and nodes may briefly disagree.
-pub(super) const SETTLED: Duration = Duration::from_secs(5);
+use super::Transfers;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::fitness::Fitness;
+use crate::shared::own_node::OwnNode;
+use crate::shared::preferences::{SETTLED, leader_preferences, ring_nodes};
+use crate::shared::rounds::Rounds;
+use crate::system_range::layout::Records;
+use crate::system_range::{SystemRange, convert};
+
+/// Leaders moved per round, so that a new balance does not stop many ranges at once.
+const TRANSFERS_PER_ROUND: usize = 1;
+
+/// Transfers leaderships to the nodes that should have them.
+pub(crate) struct Balancer {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    balance_leaders: bool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    fitness: Arc<Fitness>,
+    transfers: Arc<Transfers>,
+    targets: Targets,
+}
+
+impl Balancer {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, transfers: &Arc<Transfers>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            balance_leaders: deps.balance_leaders,
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            fitness: shared.fitness.clone(),
+            transfers: transfers.clone(),
+            targets: Targets::default(),
+        }
+    }
+
+    /// Hands led ranges to the nodes that should lead them, a few at a time.
+    pub(crate) async fn balance(&mut self, records: &Records) {
+        let node = self.own.id();
+        if !self.balance_leaders && !is_draining(records, node) {
+            return;
+        }
+        let connected = self.fitness.answering();
+        let able = able_for_long(&self.system_range.peek(), self.fitness.able_to_lead());
+        let targets = self.targets.update(&self.map.load(), able, self.clock.monotonic());
+        let hosted = self.registry.hosted();
+        let misplaced = hosted.values().filter(|h| h.leads()).filter_map(|h| {
+            let target = *targets.get(&h.group.range)?;
+            (target != node).then_some((h, target))
+        });
+        let misplaced: Vec<_> = misplaced.collect();
+        if !misplaced.is_empty() {
+            // Some have to wait until a replica has caught up, which no look shows.
+            self.rounds.go_on();
+        }
+        let may_go = misplaced
+            .into_iter()
+            .filter(|(h, _)| !self.transfers.is_changing(h) && h.is_fully_replicated(&connected))
+            .map(|(h, target)| (h.group.range, target));
+        for (range, target) in may_go.take(TRANSFERS_PER_ROUND).collect::<Vec<_>>() {
+            match self.transfers.hand_over(range, target).await {
+                Ok(_) => tracing::info!(%range, to = %target, "leadership moved for balance"),
+                Err(error) => tracing::debug!(%range, %error, "leadership stays"),
+            }
+        }
+    }
+}
 
 /// The wanted leaders. A range whose members change is left alone, and counts for the others as it
 /// was before.
 #[derive(Debug, Default)]
-pub(super) struct Targets {
+struct Targets {
     healthy: BTreeSet<NodeId>,
     nodes: Vec<RingNode>,
     /// Time at which both count as stable.
@@ -31,7 +105,7 @@ pub(super) struct Targets {
 impl Targets {
     /// Returns the wanted leaders of the ranges that were stable for [`SETTLED`]; none before the
     /// healthy nodes were.
-    pub(super) fn update(
+    fn update(
         &mut self,
         map: &ClusterMap,
         healthy: BTreeSet<NodeId>,
@@ -65,7 +139,7 @@ impl Targets {
     }
 
     fn compute(&mut self, map: &ClusterMap) {
-        let mut before = std::mem::replace(&mut self.placement, placement(map));
+        let mut before = std::mem::replace(&mut self.placement, leader_preferences(map));
         for range in self.unsettled.keys() {
             self.placement.remove(range);
             self.placement.extend(before.remove_entry(range));
@@ -75,44 +149,29 @@ impl Targets {
     }
 }
 
-/// Returns each range's nodes with voters, most preferred first.
-///
-/// The founders of a range have their ids in this order. Once its members have changed, the ring
-/// decides, since the id of a newcomer says only when it came.
-pub(super) fn placement(map: &ClusterMap) -> Placement {
-    let ring = LazyCell::new(|| Ring::new(&ring_nodes(map)));
-    let of_range = |range: &RangeDescriptor| {
-        let voters = range.replicas.iter().filter(|r| r.role == ReplicaRole::Voter);
-        let mut voters: Vec<_> = voters.map(|r| (r.id, r.node)).collect();
-        voters.sort_unstable();
-        let mut nodes: Vec<NodeId> = voters.into_iter().map(|(_, node)| node).collect();
-        let (_, index) = range.membership_log;
-        if index > 0 {
-            let all = ring.place(&[(range.id, u32::MAX)]).remove(&range.id).unwrap_or_default();
-            let place = |node: &NodeId| all.iter().position(|other| other == node);
-            nodes.sort_by_key(|node| place(node).unwrap_or(usize::MAX));
-        }
-        (range.id, nodes)
-    };
-    map.ranges.values().map(of_range).collect()
+fn is_draining(records: &Records, node: NodeId) -> bool {
+    let record = records.nodes.get(&node.0).map(|record| convert::node_state(&record.value));
+    record == Some(NodeState::Draining)
 }
 
-fn ring_nodes(map: &ClusterMap) -> Vec<RingNode> {
-    let node = |node: &NodeDescriptor| RingNode {
-        id: node.id,
-        zone: node.zone.clone(),
-        weight_milli: node.weight_milli,
-    };
-    map.nodes.values().map(node).collect()
+/// Returns those of the nodes `able` to lead that are not about to leave; all if there is no other.
+fn able_for_long(records: &Records, able: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let staying = able.iter().copied().filter(|node| !is_draining(records, *node));
+    let staying: BTreeSet<_> = staying.collect();
+    if staying.is_empty() { able } else { staying }
 }
 
 #[cfg(test)]
 mod tests {
     use holdfast_model::{
-        ClusterId, KeyspaceId, RangeEpoch, ReplicaDescriptor, ReplicaId, Revision, Span,
+        ClusterId, KeyspaceId, NodeDescriptor, RangeDescriptor, RangeEpoch, ReplicaDescriptor,
+        ReplicaId, ReplicaRole, Revision, Span,
     };
+    use holdfast_ring::Ring;
+    use holdfast_wire::system::v1::{NodeRecord, node_record};
 
     use super::*;
+    use crate::system_range::layout::Versioned;
 
     fn map() -> ClusterMap {
         let mut map = ClusterMap::new(ClusterId(1), Revision(1));
@@ -211,7 +270,19 @@ mod tests {
         for (index, order) in [(0, reversed), (7, preferred)] {
             range.membership_log = (2, index);
             map.ranges.insert(range.id, range.clone());
-            assert_eq!(placement(&map)[&range.id], order, "index {index}");
+            assert_eq!(leader_preferences(&map)[&range.id], order, "index {index}");
         }
+    }
+
+    #[test]
+    fn a_node_that_is_drained_leads_only_if_no_other_can() {
+        let mut records = Records::default();
+        for (id, state) in [(1, node_record::State::Draining), (2, node_record::State::Active)] {
+            let value = NodeRecord { state: state.into(), ..NodeRecord::default() };
+            records.nodes.insert(id, Versioned { value, revision: 1 });
+        }
+        let able = |ids: &[u64]| able_for_long(&records, ids.iter().copied().map(NodeId).collect());
+        assert_eq!(able(&[1, 2, 3]), [2, 3].map(NodeId).into());
+        assert_eq!(able(&[1]), [NodeId(1)].into());
     }
 }

@@ -15,8 +15,7 @@ use holdfast_replica::{Error, Hosted, LeaderInfo, ReadError, ReadLevel, ReadRequ
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1 as wire;
 
-use super::System;
-use super::steward::{is_not_leader, untaken};
+use super::{Transfers, is_not_leader, untaken};
 
 /// Longest time to hand over a leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,13 +39,13 @@ enum Answer {
     Referral(NodeId),
 }
 
-impl System {
+impl Transfers {
     /// Hands the leadership of a range to node `to` (0: any other).
     ///
     /// A leader that is asked to hand over twice at once, as by a user and to balance leaders,
     /// obeys one of the requests. The other one then goes on to the new leader, as does one that
     /// comes just after the handover.
-    pub(super) async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
+    pub(crate) async fn transfer(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let mut leader = self.leader_of(range)?;
         for _ in 0..LEADERS_ASKED_MAX {
             leader = match self.ask_to_hand_over(leader, range, to).await {
@@ -78,7 +77,7 @@ impl System {
         range: RangeId,
         to: NodeId,
     ) -> Result<Answer, ApiError> {
-        if leader == self.node() {
+        if leader == self.own.id() {
             return match self.obey(range, to).await {
                 Err(error) if to.0 != 0 => {
                     self.referral(range, &error).await.map(Answer::Referral).ok_or(error)
@@ -87,7 +86,7 @@ impl System {
             };
         }
         let request = wire::TransferLeadershipRequest {
-            cluster_id: self.cluster().to_bytes().to_vec().into(),
+            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
             range_id: range.0,
             to_node_id: to.0,
         };
@@ -104,7 +103,7 @@ impl System {
         decode(answer, leader, to)
     }
 
-    pub(super) async fn on_transfer(
+    pub(crate) async fn on_transfer(
         &self,
         request: wire::TransferLeadershipRequest,
     ) -> wire::TransferLeadershipResponse {
@@ -129,7 +128,7 @@ impl System {
         if !hosted.leads() {
             return Err(untaken(&Error::NotLeader { leader: None }));
         }
-        if to == self.node() {
+        if to == self.own.id() {
             return confirm(&hosted).await.map(|()| to);
         }
         match self.hand_over(range, to).await {

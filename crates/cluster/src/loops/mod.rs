@@ -9,6 +9,7 @@ mod verdicts;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fakes::{CLUSTER, Files, Network, NoReplicas, SEEDS};
 use futures_util::future::join;
 use holdfast_env::sim::{SimClock, SimEntropy, SimTime};
 use holdfast_gateway::MapCache;
@@ -16,9 +17,13 @@ use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::{Pool, Tasks, timeout};
 use holdfast_wire::v1::Node;
 
-use super::versions::{NEWEST, OLDEST, Versions};
-use super::{CheckOptions, Phase, System, SystemDeps};
-use fakes::{CLUSTER, Files, Network, NoReplicas, SEEDS};
+use crate::bootstrap::Joiner;
+use crate::deps::{CheckOptions, SystemDeps};
+use crate::shared::own_node::Phase;
+use crate::system::System;
+use crate::system_range::map_discovery::MapDiscovery;
+use crate::system_range::map_file::MapSaver;
+use crate::versions::{NEWEST, OLDEST, Versions};
 
 /// Time for many rounds of every loop.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -43,7 +48,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
         auth_staleness_max: None,
     });
-    system.set_state(Phase::Serving);
+    system.own.set_phase(Phase::Serving);
     system
 }
 
@@ -52,10 +57,11 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     let files = Arc::new(Files::default());
     let network = Arc::new(Network::default());
     let system = started(files.clone(), network.clone());
-    assert_eq!(system.state(), Phase::Empty);
+    assert_eq!(system.own.phase(), Phase::Empty);
 
     let tasks = Tasks::new();
-    let joining = system.clone().notice_cluster(tasks.stop_signal());
+    let joining =
+        Joiner::new(&system.deps, &system.shared, &system.bootstrap).run(tasks.stop_signal());
     assert!(timeout(PATIENCE, joining).await.is_ok(), "a member stops asking");
 
     network.asked.lock().sort();
@@ -64,7 +70,7 @@ async fn an_empty_node_asks_its_seeds_in_turn_until_one_admits_it() {
     assert_eq!(*files.writes.lock(), ["version 3", "map 9", "node 4"]);
     assert_eq!(*files.membership.lock(), Some((CLUSTER, NodeId(4))));
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
-    assert_eq!(system.state(), Phase::Serving);
+    assert_eq!(system.own.phase(), Phase::Serving);
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,12 +81,12 @@ async fn a_node_that_does_not_find_range_0_takes_the_newest_map_once_and_saves_i
     let system = started(files.clone(), network.clone());
 
     let tasks = Tasks::new();
-    let looking = system.clone().look_for_map(tasks.stop_signal());
-    let saving = system.clone().save_map(tasks.stop_signal());
+    let looking = MapDiscovery::new(&system.deps, &system.shared).run(tasks.stop_signal());
+    let saving = MapSaver::new(&system.deps).run(tasks.stop_signal());
     assert!(timeout(PATIENCE, join(looking, saving)).await.is_err(), "they run until the stop");
 
     assert_eq!(*network.asked.lock(), [SEEDS[0]]);
-    assert_eq!(system.map.revision().0, 9);
+    assert_eq!(system.deps.map.revision().0, 9);
     assert_eq!(*files.writes.lock(), ["map 9"]);
     assert_eq!(*network.nodes.lock(), [1, 2, 4].map(NodeId));
 }

@@ -12,9 +12,10 @@ use holdfast_gateway::api::{
     Header, History, ItemFound, ItemWritten, Items, Kv, Point, Reply, Scan, ScanPage, Watch,
     WatchItem, Write,
 };
+use holdfast_kv as kv;
 use holdfast_kv::command::{Compare, CompareTarget, Comparison, TxnOperation, TxnStep};
 use holdfast_kv::{
-    self as kv, Entry, Event, EventKind, Operation, Outcome, Previous, RevisionEvents, TxnOutcome,
+    Entry, Event, EventKind, Operation, Outcome, Previous, RevisionEvents, TxnOutcome,
 };
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{NodeId, RangeId, Revision};
@@ -26,10 +27,10 @@ use tokio::sync::watch;
 
 use super::fakes::{CLUSTER, Files, Network};
 use super::started;
-use crate::System;
-use crate::keyspaces::LOOK;
-use crate::layout::{self, Records};
-use crate::store::put_step;
+use crate::system::System;
+use crate::system_range::POLL;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::store::put_step;
 
 /// The keys of range 0, and all their changes.
 pub(super) struct RangeZero {
@@ -72,18 +73,18 @@ impl RangeZero {
         let files = Arc::new(Files::default());
         *files.membership.lock() = Some((CLUSTER, NodeId(1)));
         let system = started(files, self.network.clone());
-        system.versions().all_reached(common);
+        system.deps.versions.all_reached(common);
         let kv: Arc<dyn Kv> = self.clone();
-        assert!(system.kv.set(Arc::downgrade(&kv)).is_ok());
-        self.tasks.spawn(system.clone().follow(self.tasks.stop_signal()));
+        system.shared.system_range.attach(&kv);
+        self.tasks.spawn(system.shared.follower.clone().run(self.tasks.stop_signal()));
         self.deliver(&system).await;
         system
     }
 
     /// Waits until `system` has received all changes.
     pub(super) async fn deliver(&self, system: &System) {
-        while system.records.load().revision < self.revision() {
-            sleep(LOOK).await;
+        while system.shared.system_range.peek().revision < self.revision() {
+            sleep(POLL).await;
         }
     }
 

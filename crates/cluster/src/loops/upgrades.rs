@@ -12,8 +12,9 @@ use holdfast_wire::v1::Node;
 use super::PATIENCE;
 use super::fakes::STORE;
 use super::range_zero::RangeZero;
+use crate::system::System;
+use crate::system_range::layout;
 use crate::versions::NEWEST;
-use crate::{System, layout};
 
 /// The version of the cluster, and the newest one of the node that joins.
 const OLD: u32 = NEWEST - 1;
@@ -27,11 +28,14 @@ async fn cluster() -> (Arc<RangeZero>, Arc<System>) {
 
 async fn admit_old_node(system: &System) -> JoinResponse {
     let node = Some(Node { peer_address: "10.0.0.2:7411".into(), ..Node::default() });
-    system.on_join(JoinRequest { store_id: STORE.to_vec().into(), node, newest_version: OLD }).await
+    system
+        .admission
+        .on_join(JoinRequest { store_id: STORE.to_vec().into(), node, newest_version: OLD })
+        .await
 }
 
 async fn finalize(system: &System) -> Result<u32, String> {
-    let finalized = system.finalize_upgrade(&[], Deadline::after(PATIENCE)).await;
+    let finalized = system.upgrades.finalize_upgrade(&[], Deadline::after(PATIENCE)).await;
     finalized.map_err(|error| error.to_string())
 }
 
@@ -49,9 +53,11 @@ async fn finalizing_fails_if_an_older_node_is_admitted_meanwhile() {
 #[tokio::test(start_paused = true)]
 async fn finalizing_asks_a_node_that_the_map_lacks() {
     let (range, system) = cluster().await;
-    let lagging = (system.records.load_full(), system.map.load());
+    let lagging = (system.shared.system_range.load(), system.deps.map.load());
     assert_eq!(admit_old_node(&system).await.node_id, 2);
-    assert!(Arc::ptr_eq(&lagging.0, &system.records.load()) && lagging.1.nodes.len() == 1);
+    assert!(
+        Arc::ptr_eq(&lagging.0, &system.shared.system_range.peek()) && lagging.1.nodes.len() == 1
+    );
     assert!(finalize(&system).await.is_err());
     assert_eq!(range.records().cluster_version(), OLD);
 }

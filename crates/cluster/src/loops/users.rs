@@ -13,8 +13,8 @@ use holdfast_wire::v1::{self, Role};
 
 use super::PATIENCE;
 use super::range_zero::RangeZero;
-use crate::System;
-use crate::layout::{AUTH, Records};
+use crate::system::System;
+use crate::system_range::layout::{AUTH, Records};
 use crate::versions::{USER_RECORDS, USERS};
 
 /// Number of users that take three transactions to migrate.
@@ -63,11 +63,11 @@ fn edit(record: &mut AuthRecord, change: &Change) -> Result<(), ApiError> {
 
 async fn change(system: &System, change: &Change) {
     let edited = |record: &mut AuthRecord| edit(record, change);
-    system.change_users(&edited, Deadline::after(PATIENCE)).await.unwrap();
+    system.users.change_users(&edited, Deadline::after(PATIENCE)).await.unwrap();
 }
 
 async fn migrate(system: &System) -> Result<(), ApiError> {
-    system.separate_users(&system.records.load_full(), Deadline::after(PATIENCE)).await
+    system.users.separate_users(&system.shared.system_range.load(), Deadline::after(PATIENCE)).await
 }
 
 /// Returns a change of every kind.
@@ -103,7 +103,7 @@ async fn changes_have_the_same_effect_in_both_formats() {
             change(&system, &next).await;
             let records = range.records();
             assert!(records.users() == expected, "at version {common} after {next:?}");
-            assert_eq!(system.roles.revision(), expected.revision);
+            assert_eq!(system.shared.roles.revision(), expected.revision);
             // Until all nodes have reached the version, the record is the one that version 4 reads.
             assert_eq!(*records.auth.unwrap().value == expected, common == USERS);
             assert_eq!(records.user_records == <_>::default(), common == USERS);
@@ -140,7 +140,7 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
 
         *range.writes_left.lock() = 3 - writes;
         let restarted = range.follower(USER_RECORDS).await;
-        assert!(restarted.roles.are_enabled());
+        assert!(restarted.shared.roles.are_enabled());
         migrate(&restarted).await.unwrap();
         assert!(range.records().has_separate_users());
         let is_whole = |records: &Records| {
@@ -148,7 +148,7 @@ async fn an_interrupted_migration_never_shows_other_users_and_is_continued() {
         };
         assert!(range.states()[first..].iter().all(is_whole), "after {writes} writes");
 
-        let rules = range.follower(USER_RECORDS).await.roles.rules().clone().unwrap();
+        let rules = range.follower(USER_RECORDS).await.shared.roles.rules().clone().unwrap();
         assert!(rules.is_enabled() && rules.roles_of(&name(MANY - 1)) == ["staff"]);
     }
 }
@@ -195,6 +195,6 @@ async fn two_changes_of_different_records_cannot_break_a_rule_together() {
     *range.meanwhile.lock() = Some(deleted.boxed());
     let add = v1::AddUser { name: name(0), roles: vec!["sales".into()], ..v1::AddUser::default() };
     let add = |record: &mut AuthRecord| edit(record, &Change::AddUser(add.clone()));
-    let refusal = system.change_users(&add, Deadline::after(PATIENCE)).await.unwrap_err();
+    let refusal = system.users.change_users(&add, Deadline::after(PATIENCE)).await.unwrap_err();
     assert!(refusal.to_string().contains("there is no role"), "{refusal}");
 }

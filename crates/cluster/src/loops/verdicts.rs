@@ -7,10 +7,11 @@ use holdfast_wire::system::v1::{DivergenceRecord, RangeRecord};
 use holdfast_wire::v1;
 
 use super::range_zero::RangeZero;
-use crate::divergence::{Baseline, Divergence, Superseded};
-use crate::store::delete_step;
+use crate::consistency::{Baseline, Divergence, Superseded};
+use crate::system::System;
+use crate::system_range::layout;
+use crate::system_range::store::delete_step;
 use crate::versions::NEWEST;
-use crate::{System, layout};
 
 const RANGE: RangeId = RangeId(4);
 
@@ -31,14 +32,14 @@ impl Leader {
     /// Begins a comparison.
     async fn begin(&self) -> Baseline {
         self.range.deliver(&self.system).await;
-        Baseline::of(&self.system.records.load(), RANGE)
+        Baseline::of(&self.system.shared.system_range.peek(), RANGE)
     }
 
     /// Finishes a comparison in which `differing` differs, or no replica.
     async fn finish(&self, baseline: Baseline, differing: Option<u64>) -> Result<(), Superseded> {
         self.range.deliver(&self.system).await;
         let Some(replica) = differing.map(ReplicaId) else {
-            return self.system.forget_difference(&baseline).await;
+            return self.system.verdicts.forget_difference(&baseline).await;
         };
         let divergence = Divergence {
             range: RANGE,
@@ -46,9 +47,9 @@ impl Leader {
             agreeing: [ReplicaId(1), ReplicaId(2)].into(),
             differences: Vec::new(),
             remedy: Ok(replica),
-            last_replacement: self.system.has_replaced_lately().await.1,
+            last_replacement: self.system.verdicts.has_replaced_lately().await.1,
         };
-        self.system.report_difference(divergence, baseline).await.map(drop)
+        self.system.verdicts.report_difference(divergence, baseline).await.map(drop)
     }
 
     async fn check(&self, differing: Option<u64>) {

@@ -13,17 +13,19 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use holdfast_env::defect;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_placement::{Membership, Verdict, destroy};
 use holdfast_replica::GroupId;
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::ReplicaRecord;
 
-use super::deps::LocalReplicas;
-use super::keyspaces::decode;
-use super::layout::{self, Records};
-use super::store::{ACCESS_TIMEOUT, delete_if};
-use super::{System, convert};
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::store::{ACCESS_TIMEOUT, delete_if};
+use crate::system_range::{SystemRange, convert, decode};
 
 /// Pause before a node retries replicas that it failed to destroy.
 const LOOK_FOR_REMOVED: Duration = Duration::from_secs(5);
@@ -35,10 +37,27 @@ const DESTROYED_AT_ONCE: usize = 8;
 /// A removed replica, and the revision of its record.
 type Condemned = (GroupId, u64);
 
-impl System {
+/// The loop that destroys removed replicas.
+pub(crate) struct ReplicaCleanup {
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+}
+
+impl ReplicaCleanup {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
     /// Destroys removed replicas of this node whenever range 0 changes. Runs apart from the
-    /// steward's rounds, since destroying waits for the disk.
-    pub(super) async fn look_after_removed(self: Arc<Self>, stop: Stop) {
+    /// upkeep of ranges, since destroying waits for the disk.
+    pub(crate) async fn run(self, stop: Stop) {
         let mut changes = self.map.watch();
         let mut contradictions = BTreeSet::new();
         while !stop.is_wanted() {
@@ -46,7 +65,7 @@ impl System {
             if stop.or(woken).await.is_none() {
                 return;
             }
-            let records = self.records.load_full();
+            let records = self.system_range.load();
             if stop.or(self.destroy_removed(&records, &mut contradictions)).await.is_none() {
                 return;
             }
@@ -64,7 +83,7 @@ impl System {
             }
         }
         // By the records alone: the remains of a replica need neither run nor be registered.
-        let candidates = records.removed_from(self.node()).into_iter();
+        let candidates = records.removed_from(self.own.id()).into_iter();
         let read = candidates.map(|group| async move { (group, self.judge(group).await) });
         let read = stream::iter(read).buffer_unordered(READ_AT_ONCE).collect::<Vec<_>>().await;
         let mut condemned = Vec::new();
@@ -91,14 +110,15 @@ impl System {
     /// the revision of the record.
     async fn judge(&self, group: GroupId) -> Result<(Verdict, u64), ApiError> {
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let entry = self.store()?.get(layout::replica_key(group.replica), deadline).await?;
+        let entry =
+            self.system_range.store()?.get(layout::replica_key(group.replica), deadline).await?;
         let Some(entry) = entry else { return Ok((Verdict::Keep, 0)) };
         let record = convert::replica(&decode::<ReplicaRecord>(&entry.value)?);
         if record.range != group.range {
             return Ok((Verdict::Keep, 0));
         }
         let committed = committed(&*self.registry, group);
-        let verdict = destroy(self.node(), group.replica, &record, committed.as_ref());
+        let verdict = destroy(self.own.id(), group.replica, &record, committed.as_ref());
         Ok((verdict, entry.revision.0))
     }
 
@@ -124,7 +144,7 @@ impl System {
     /// Deletes the record of a replica that is gone.
     async fn forget(&self, group: GroupId, revision: u64) -> Result<(), ApiError> {
         let deletion = delete_if(layout::replica_key(group.replica), revision);
-        self.store()?.write(vec![deletion], Deadline::after(ACCESS_TIMEOUT)).await
+        self.system_range.store()?.write(vec![deletion], Deadline::after(ACCESS_TIMEOUT)).await
     }
 }
 

@@ -3,26 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_gateway::api::{ApiError, ReadLevel};
+use holdfast_env::Clock;
+use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{self as placement, Decision, NodeState, ClusterView, can_drain, can_remove};
+use holdfast_placement as placement;
+use holdfast_placement::{ClusterView, Decision, NodeState, can_drain, can_remove};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::transaction::{Transaction, transaction_for};
-use super::keyspaces::read_cluster;
-use super::layout::Records;
-use super::cluster_view::{NodeReports, cluster_view};
-use super::{System, moves, convert};
+use super::status;
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::shared::reports::Reporter;
+use crate::system_range::layout::Records;
+use crate::system_range::transaction::{Transaction, transaction_for};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
+use crate::versions::OLD_VERSION;
 
-/// Attempts to make a decision while others make theirs.
-pub(super) const ATTEMPTS_MAX: usize = 16;
-/// The refusal of a decision that others were always faster than.
-pub(super) const BUSY: &str = "too many decisions at once; try again";
-/// The remedy for a cluster whose version does not know of moves.
-pub(super) const OLD_VERSION: &str =
-    "finish the upgrade first (`holdfast cluster upgrade --finalize`)";
 /// Longest maintenance of a node. Until its end, the replicas of the node are not replaced.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -30,12 +29,27 @@ fn refused(text: impl ToString) -> ApiError {
     ApiError::FailedPrecondition(text.to_string())
 }
 
-impl System {
+/// Serves the commands that move a replica, and that drain, remove or maintain a node.
+pub(crate) struct MoveCommands {
+    clock: Arc<dyn Clock>,
+    system_range: Arc<SystemRange>,
+    reporter: Arc<Reporter>,
+}
+
+impl MoveCommands {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            system_range: shared.system_range.clone(),
+            reporter: shared.reporter.clone(),
+        }
+    }
+
     /// Plans the move of a replica to another node.
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: why it cannot, with the remedy.
-    pub(super) async fn move_replica(
+    pub(crate) async fn move_replica(
         &self,
         request: v1::MoveReplicaRequest,
         deadline: Deadline,
@@ -46,7 +60,9 @@ impl System {
         self.decide_on(deadline, |records, view| {
             let decision = placement::manual_move(view, range, from, to).map_err(refused)?;
             let told = match &decision {
-                Decision::Move { planned_move, .. } => moves::told(records, range, planned_move),
+                Decision::Move { planned_move, .. } => {
+                    status::describe_move(records, range, planned_move)
+                }
                 Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
             };
             Ok((transaction_for(records, &decision), told))
@@ -58,7 +74,7 @@ impl System {
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: some range has no other place to go, with the remedy.
-    pub(super) async fn drain(
+    pub(crate) async fn drain(
         &self,
         request: v1::DrainNodeRequest,
         deadline: Deadline,
@@ -78,7 +94,7 @@ impl System {
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: it is not drained, or still named by active records.
-    pub(super) async fn remove(
+    pub(crate) async fn remove(
         &self,
         request: v1::RemoveNodeRequest,
         deadline: Deadline,
@@ -94,7 +110,7 @@ impl System {
     ///
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: the cluster has no such node.
-    pub(super) async fn maintain(
+    pub(crate) async fn maintain(
         &self,
         request: v1::MaintainNodeRequest,
         deadline: Deadline,
@@ -119,47 +135,32 @@ impl System {
     /// view of it. An empty transaction decides nothing.
     ///
     /// # Errors
-    /// Those of `plan`, and those of range 0. If the outcome is unknown, the order can be repeated.
+    /// Those of `plan`, and those of range 0. If the outcome is unknown, the command can be
+    /// repeated.
     async fn decide_on<T>(
         &self,
         deadline: Deadline,
         plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
     ) -> Result<T, ApiError> {
-        let known = self.current_records(false, deadline).await?;
+        let known = self.system_range.current_records(false, deadline).await?;
         if !known.allows_moves() {
             return Err(refused(format!("the cluster cannot change its nodes yet: {OLD_VERSION}")));
         }
         let mut heard = NodeReports::default();
-        self.gather(&known, &mut heard).await;
+        self.reporter.gather(&known, &mut heard).await;
         for _ in 0..ATTEMPTS_MAX {
             // All of it: a move that is planned on old members ends at once.
-            let records = self.current_records(true, deadline).await?;
-            let founding = || ApiError::NotReady("the cluster is being founded".into());
-            let view = cluster_view(&records, &heard).ok_or_else(founding)?;
+            let records = self.system_range.current_records(true, deadline).await?;
+            let too_early = || ApiError::NotReady("the cluster is being founded".into());
+            let view = cluster_view(&records, &heard).ok_or_else(too_early)?;
             let (transaction, answer) = plan(&records, &view)?;
-            if transaction.is_empty() || self.commit(&records, transaction, deadline).await? {
+            if transaction.is_empty()
+                || self.system_range.commit(&records, transaction, deadline).await?
+            {
                 return Ok(answer);
             }
         }
         Err(refused(BUSY))
-    }
-
-    /// Returns a copy of range 0 with the last decision: this node's own, if it has that and the
-    /// caller does not want to have `all` that was written.
-    pub(super) async fn current_records(
-        &self,
-        all: bool,
-        deadline: Deadline,
-    ) -> Result<Arc<Records>, ApiError> {
-        let store = self.store()?;
-        if !all {
-            let (_, revision) = read_cluster(&store, deadline).await?;
-            let own = self.records.load_full();
-            if own.cluster.as_ref().is_some_and(|cluster| cluster.revision == revision) {
-                return Ok(own);
-            }
-        }
-        Ok(Arc::new(store.records(ReadLevel::Linearizable, deadline).await?))
     }
 }
 
@@ -238,7 +239,7 @@ fn dismiss(
 fn is_named(records: &Records, node: NodeId) -> bool {
     let mut replicas = records.replicas.values().map(|record| convert::replica(&record.value));
     replicas.any(|replica| replica.is_active() && replica.node == node)
-        || moves::unwritten(records, node) > 0
+        || status::unwritten(records, node) > 0
 }
 
 #[cfg(test)]
@@ -249,8 +250,8 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::transaction::tests::apply;
-    use crate::layout::{self, Versioned};
+    use crate::system_range::layout::{self, Versioned};
+    use crate::system_range::transaction::tests::apply;
 
     const LAST: NodeId = NodeId(4);
 
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_drained_then_removed_and_each_order_can_be_repeated() {
+    fn a_node_is_drained_then_removed_and_each_command_can_be_repeated() {
         let mut records = records(4);
         let early = dismiss(&records, &seen(&records), LAST).unwrap_err().to_string();
         assert!(early.contains("node 4 is not drained: `holdfast cluster drain 4`"), "{early}");

@@ -1,4 +1,4 @@
-//! The mover: takes the steps by which a range that is led here gets and loses replicas.
+//! The executor: takes the steps by which a range that is led here gets and loses replicas.
 //!
 //! [`holdfast_placement::step()`] says what comes next. This module carries it out through
 //! [`MovingRange`], so that tests can put anything in the place of Raft, network and range 0. The
@@ -12,16 +12,22 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Leading, Membership, Peer, RangeRecords, MoveStep, step};
+use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
 use holdfast_replica::Hosted;
 use holdfast_runtime::Stop;
 
-use super::led::{LocalRange, MoveMemory};
-use super::rounds::{LOOK, progress};
-use super::{Phase, System, layout};
+use super::local_range::{LocalRange, MoveMemory};
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::{LOOK, Rounds, progress};
+use crate::system_range::{SystemRange, layout};
 
 /// Pause of a range whose last step has failed.
 const RETRY: Duration = Duration::from_secs(1);
@@ -129,7 +135,9 @@ pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>,
     match next.clone() {
         MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => {}
         MoveStep::Finish(_) => change(Change::Finish).await?,
-        MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => change(Change::Voters(voters)).await?,
+        MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => {
+            change(Change::Voters(voters)).await?
+        }
         MoveStep::AddLearners(learners) => change(Change::AddLearners(learners)).await?,
         MoveStep::RemoveLearner(learner) => change(Change::RemoveLearner(learner)).await?,
         MoveStep::HandOver(to) => range.hand_over(to).await?,
@@ -146,18 +154,42 @@ pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>,
     Ok(Some(next))
 }
 
-impl System {
+/// The loop that takes the steps of moves for the ranges that this node leads.
+pub(crate) struct MoveExecutor {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    pub(super) own: Arc<OwnNode>,
+    pub(super) system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    pub(super) reporter: Arc<Reporter>,
+    waits: Arc<Waits>,
+}
+
+impl MoveExecutor {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+            waits: waits.clone(),
+        }
+    }
+
     /// Moves the replicas of the ranges that this node leads, until it stops.
     ///
     /// Each range takes its steps in a turn of its own, so that none waits for another. One with
     /// nothing to do takes no further turn until something has changed.
-    pub(super) async fn move_replicas(self: Arc<Self>, stop: Stop) {
-        let system = &*self;
+    pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut memories: BTreeMap<RangeId, Arc<MoveMemory>> = BTreeMap::new();
-        let mut known = self.records.load_full();
+        let mut known = self.system_range.load();
         let mut copies = known.by_range();
         let unknown = RangeRecords::default();
         while !stop.is_wanted() {
@@ -165,7 +197,7 @@ impl System {
             let had_turns = !busy.is_empty();
             let woken = async {
                 match had_turns {
-                    true => system.rest(LOOK).await,
+                    true => self.rounds.rest(LOOK).await,
                     false => rounds.due().await,
                 }
             };
@@ -184,7 +216,7 @@ impl System {
                 // Otherwise ranges that are written to would have each other looked at for ever.
                 continue;
             }
-            let records = self.records.load_full();
+            let records = self.system_range.load();
             if !Arc::ptr_eq(&records, &known) {
                 copies = records.by_range();
                 known = records;
@@ -205,16 +237,17 @@ impl System {
                 busy.insert(range);
                 let copy = copy.clone();
                 let memory = memory.clone();
-                let turn = take_turn(LocalRange::new(system, hosted, known.clone(), copy, memory));
+                let turn = take_turn(LocalRange::new(&self, hosted, known.clone(), copy, memory));
                 turns.push(Box::pin(turn.map(move |rests| (range, rests))));
             }
+            assert_eq!(busy.len(), turns.len(), "a range takes one step at a time");
         }
     }
 
     /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
     /// content differs from that of the others is about to hand over, and adds no replica before.
     fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
-        if self.state() != Phase::Serving || !records.allows_moves() {
+        if self.own.phase() != Phase::Serving || !records.allows_moves() {
             return BTreeMap::new();
         }
         let hosted = self.registry.hosted();
@@ -226,13 +259,13 @@ impl System {
 }
 
 /// Takes the next step of a range. Returns whether it leaves nothing for another pass.
-async fn take_turn(mut leading: LocalRange<'_>) -> bool {
-    leading.ask_hosts().await;
-    let stepped = advance(&leading).await;
+async fn take_turn(mut range: LocalRange<'_>) -> bool {
+    range.ask_hosts().await;
+    let stepped = advance(&range).await;
     // Only the next pass tells operators that the range no longer waits.
-    let was_held_up = leading.is_held_up();
-    leading.remember(&stepped);
-    drop(leading);
+    let was_held_up = range.is_held_up();
+    range.remember(&stepped);
+    drop(range);
     if stepped.is_err() {
         holdfast_runtime::sleep(RETRY).await;
     }

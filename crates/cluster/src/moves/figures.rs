@@ -4,14 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_env::Clock;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::{NodeState, Reason};
 use holdfast_replica::GroupId;
 use holdfast_runtime::Stop;
 use holdfast_wire::system::v1::NodeRecord;
 
-use super::layout::{Records, is_removed};
-use super::{System, convert};
+use super::status::MoveStatus;
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::rounds::Rounds;
+use crate::system_range::convert;
+use crate::system_range::layout::{Records, is_removed};
 
 /// Shortest pause between two looks at the memberships of the ranges that are led here.
 const ROUND: Duration = Duration::from_secs(1);
@@ -55,14 +61,31 @@ impl Joint {
     }
 }
 
-impl System {
+/// The loop that measures the age of joint memberships.
+pub(crate) struct JointMonitor {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    rounds: Arc<Rounds>,
+    waits: Arc<Waits>,
+}
+
+impl JointMonitor {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            rounds: shared.rounds.clone(),
+            waits: waits.clone(),
+        }
+    }
+
     /// Notes since when the ranges that are led here have had two sets of voters.
-    pub(super) async fn watch_memberships(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
             let joint = self.joint_memberships();
             self.waits.joint.lock().update(joint, self.clock.monotonic());
-            stop.or(self.rest(ROUND)).await;
+            stop.or(self.rounds.rest(ROUND)).await;
         }
     }
 
@@ -77,10 +100,12 @@ impl System {
         });
         joint.collect()
     }
+}
 
+impl MoveStatus {
     /// Describes the oldest joint membership if it does not end. Such a range needs majorities of
     /// two sets of voters.
-    pub(super) fn unfinished_change(&self) -> Option<String> {
+    pub(crate) fn unfinished_change(&self) -> Option<String> {
         let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
         let (range, age) = oldest.filter(|(_, age)| *age > JOINT_MAX)?;
         let seconds = age.as_secs();
@@ -90,7 +115,7 @@ impl System {
     /// Returns figures about replicas that come and go. Cost: a look at all replicas here and at
     /// the planned moves of their ranges.
     pub fn move_figures(&self) -> MoveFigures {
-        let records = self.records.load_full();
+        let records = self.system_range.load();
         let hosted = self.registry.hosted();
         let wanted = wanted(&records);
         let waiting = self.waits.moving();
@@ -178,7 +203,7 @@ mod tests {
     use holdfast_wire::v1;
 
     use super::*;
-    use crate::layout::Versioned;
+    use crate::system_range::layout::Versioned;
 
     #[test]
     fn a_joint_membership_ages_until_another_one_takes_its_place() {

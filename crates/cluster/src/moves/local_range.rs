@@ -14,7 +14,9 @@ use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_kv::LogPosition;
 use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
-use holdfast_placement::{Membership, Peer, Reason, RangeRecords, ReplicaRecord, MoveStep, room_needed};
+use holdfast_placement::{
+    Membership, MoveStep, Peer, RangeRecords, Reason, ReplicaRecord, room_needed,
+};
 use holdfast_replica::{Hosted, Role};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::{CreateReplicaRequest, NodeReport};
@@ -22,12 +24,12 @@ use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::mover::{Change, MovingRange, LeaderView};
-use super::cluster_view::ROOM_UNKNOWN;
-use super::rounds::{CALM, LOOK, ReplicaProgress, progress};
-use super::steward::is_older;
-use super::store::{ACCESS_TIMEOUT, at_revision, put_step};
-use super::{System, finish, layout, convert};
+use super::executor::{Change, LeaderView, MoveExecutor, MovingRange};
+use crate::shared::cluster_view::ROOM_UNKNOWN;
+use crate::shared::rounds::{CALM, LOOK, ReplicaProgress, progress};
+use crate::system_range::convert;
+use crate::system_range::layout::{self, forget_plan, is_older};
+use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
 
 /// Time a node has to create a replica, per attempt.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -135,7 +137,7 @@ impl Commits {
 
 /// A range that is led here, for one step.
 pub(super) struct LocalRange<'a> {
-    system: &'a System,
+    executor: &'a MoveExecutor,
     hosted: Arc<Hosted>,
     /// This node's copy of range 0 ...
     known: Arc<layout::Records>,
@@ -152,7 +154,7 @@ pub(super) struct LocalRange<'a> {
 
 impl<'a> LocalRange<'a> {
     pub(super) fn new(
-        system: &'a System,
+        executor: &'a MoveExecutor,
         hosted: Arc<Hosted>,
         known: Arc<layout::Records>,
         copy: RangeRecords,
@@ -160,7 +162,7 @@ impl<'a> LocalRange<'a> {
     ) -> Self {
         let (reports, present) = (BTreeMap::new(), OnceLock::new());
         let progress = progress(&hosted);
-        Self { system, hosted, known, copy, progress, memory, reports, present }
+        Self { executor, hosted, known, copy, progress, memory, reports, present }
     }
 
     /// Whether the range's last step had to wait, or has failed.
@@ -176,7 +178,9 @@ impl<'a> LocalRange<'a> {
         }
         *self.memory.reason.lock() = match stepped {
             // The first members of a range are not committed at once, and no move waits for that.
-            Ok(Some(MoveStep::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => None,
+            Ok(Some(MoveStep::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => {
+                None
+            }
             Ok(Some(MoveStep::Wait(reason))) => Some(*reason),
             _ => None,
         };
@@ -200,12 +204,13 @@ impl<'a> LocalRange<'a> {
         let outside = newcomers.filter(|(id, _)| !membership.members.contains_key(id));
         let hosts: BTreeSet<NodeId> = outside.map(|(_, node)| *node).collect();
         let asked = hosts.into_iter();
-        let asked = asked.map(|node| async move { (node, self.system.report_of(node).await) });
+        let asked =
+            asked.map(|node| async move { (node, self.executor.reporter.report_of(node).await) });
         join_all(asked).await.into_iter().collect()
     }
 
     fn peer(&self, node: NodeId, applied: Option<LogIndex>, is_created: bool) -> Peer {
-        let connected_for = self.system.transport.connected_for(node);
+        let connected_for = self.executor.transport.connected_for(node);
         let peer = Peer {
             connected_for,
             applied: applied.unwrap_or_default(),
@@ -228,14 +233,15 @@ impl<'a> LocalRange<'a> {
         let changed = || ApiError::FailedPrecondition("the range's records have changed".into());
         let (compares, steps) = transaction.ok_or_else(changed)?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let is_written = self.system.store()?.transact(compares, steps, deadline).await?;
+        let is_written =
+            self.executor.system_range.store()?.transact(compares, steps, deadline).await?;
         if is_written { Ok(()) } else { Err(changed()) }
     }
 
     /// Returns the range as its members are now.
     fn range(&self) -> Result<v1::Range, ApiError> {
         let changing = || ApiError::FailedPrecondition("the range's members are changing".into());
-        self.hosted.copy(self.system.node()).ok_or_else(changing)
+        self.hosted.copy(self.executor.own.id()).ok_or_else(changing)
     }
 
     /// Has `node` create a replica that `range` lists; returns the problem if it has not.
@@ -248,7 +254,7 @@ impl<'a> LocalRange<'a> {
         let descriptor = newcomer(&self.hosted.descriptor, range, replica, node);
         let cluster_id = descriptor.cluster_id.clone();
         let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor] };
-        let creating = self.system.transport.create_replicas(node, request)?;
+        let creating = self.executor.transport.create_replicas(node, request)?;
         // The node goes on after a timeout, and the next attempt finds the replica.
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
         created.unwrap_or_else(|_| Err("no answer in time".into()))
@@ -269,7 +275,7 @@ impl MovingRange for LocalRange<'_> {
         };
         let peers = others.map(peer).collect();
         let committed = status.committed.map_or(LogIndex(0), |position| position.index);
-        let now = self.system.clock.monotonic();
+        let now = self.executor.clock.monotonic();
         Some(LeaderView {
             replica: self.hosted.group.replica,
             position,
@@ -277,7 +283,7 @@ impl MovingRange for LocalRange<'_> {
             copy: self.copy.clone(),
             peers,
             committed_before: self.memory.commits.lock().note(now, committed),
-            has_slot: self.system.transport.free_slots().outgoing > 0,
+            has_slot: self.executor.transport.free_slots().outgoing > 0,
             membership: Membership {
                 position: position.index,
                 voters: status.membership.voters,
@@ -288,7 +294,7 @@ impl MovingRange for LocalRange<'_> {
 
     fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
         Box::pin(async move {
-            let store = self.system.store()?;
+            let store = self.executor.system_range.store()?;
             let deadline = Deadline::after(ACCESS_TIMEOUT);
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
             Ok(self.present.get_or_init(|| records).of_range(self.hosted.group.range))
@@ -400,7 +406,7 @@ fn newcomer(
 ///
 /// The same transaction ends the attempts to create the replica. They must not end earlier: as long
 /// as it is a member, the range counts on its vote.
-pub(super) fn evidence(
+pub(crate) fn evidence(
     read: &layout::Records,
     replica: ReplicaId,
     removed_at: LogIndex,
@@ -421,7 +427,7 @@ pub(super) fn evidence(
         let key = layout::keyspace_key(name);
         let mut next = keyspace.value.clone();
         next.unconfirmed_replicas.retain(|id| *id != replica.0);
-        finish::forget_plan(&mut next);
+        forget_plan(&mut next);
         compares.push(at_revision(key.clone(), keyspace.revision));
         steps.push(put_step(key, next.encode_to_vec()));
     }
@@ -457,7 +463,7 @@ mod tests {
     use holdfast_wire::system::v1::MoveRecord;
 
     use super::*;
-    use crate::layout::Versioned;
+    use crate::system_range::layout::Versioned;
 
     const RANGE: RangeId = RangeId(7);
     const NEWCOMER: ReplicaId = ReplicaId(1_004);

@@ -6,23 +6,30 @@
 //! * The planner keeps nothing that the next one would need: everything follows from range 0 and
 //!   from what nodes report.
 //!
-//! [`SystemStore::decide`]: super::store::SystemStore::decide
+//! [`SystemStore::decide`]: crate::system_range::store::SystemStore::decide
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::{NodeId, RangeId};
-use holdfast_placement::{Decision, NodeState, ClusterView, Plan, plan_moves};
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_placement::{ClusterView, Decision, NodeState, Plan, plan_moves};
+use holdfast_runtime::{Deadline, Pool, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
-use super::transaction::{Transaction, transaction_for};
-use super::layout::Records;
-use super::cluster_view::{NodeReports, Sizes, cluster_view};
-use super::store::ACCESS_TIMEOUT;
-use super::{Phase, System, convert};
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::Rounds;
+use crate::system_range::layout::Records;
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::transaction::{Transaction, transaction_for};
+use crate::system_range::{SystemRange, convert};
 
 /// Pause between two plans.
 const ROUND: Duration = Duration::from_secs(1);
@@ -74,12 +81,39 @@ fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Pla
     Some(plan)
 }
 
-impl System {
+/// The loop that plans the moves of all ranges.
+pub(crate) struct MovePlanner {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    pool: Pool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    reporter: Arc<Reporter>,
+    waits: Arc<Waits>,
+}
+
+impl MovePlanner {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            pool: deps.pool.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+            waits: waits.clone(),
+        }
+    }
+
     /// Plans for all ranges while this node leads range 0.
-    pub(super) async fn drive(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut tenure = Tenure::default();
-        while stop.or(self.rest(ROUND)).await.is_some() {
-            if !self.is_planner() || !self.records.load().allows_moves() {
+        while stop.or(self.rounds.rest(ROUND)).await.is_some() {
+            if !self.is_planner() || !self.system_range.peek().allows_moves() {
                 tenure = Tenure::default();
                 self.waits.set_planned(BTreeMap::new());
                 self.transport.end_reports();
@@ -94,13 +128,13 @@ impl System {
     /// Whether this node leads range 0, as far as it knows.
     fn is_planner(&self) -> bool {
         let hosted = self.registry.hosted();
-        self.state() == Phase::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
+        self.own.phase() == Phase::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
 
     async fn plan_once(&self, tenure: &mut Tenure) {
-        self.gather(&self.records.load_full(), &mut tenure.heard).await;
+        self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
         // Answers may take a while, and a plan on old members is void.
-        let records = self.records.load_full();
+        let records = self.system_range.load();
         let planned_for = tenure.plans_for(self.clock.monotonic());
         if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
             return;
@@ -141,13 +175,14 @@ impl System {
         for (id, record) in &arrived {
             all.put_node(records, id.0, record);
         }
-        let made = decisions.iter().take_while(|decision| all.append(transaction_for(records, decision)));
+        let made =
+            decisions.iter().take_while(|decision| all.append(transaction_for(records, decision)));
         let made = made.count();
         if all.is_empty() {
             return Ok(());
         }
         holdfast_runtime::stall_point("driver writes its plan").await;
-        if !self.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+        if !self.system_range.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
             tracing::debug!("range 0 has changed since the plan");
             return Ok(());
         }
@@ -232,7 +267,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::layout::{self, Versioned};
+    use crate::system_range::layout::{self, Versioned};
 
     fn records(states: &[node_record::State]) -> Records {
         let cluster = Some(Versioned { value: Cluster::default(), revision: 1 });

@@ -1,20 +1,42 @@
 //! Moves and the standing of nodes, as this node's copy of range 0 shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use holdfast_env::Clock;
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::{Cause, NodeState, PlannedMove};
 use holdfast_replica::SnapshotProgress;
 use holdfast_wire::system::v1::{NodeRecord, ReplicaRecord};
 use holdfast_wire::v1;
 
-use super::layout::{Records, Versioned, is_removed};
-use super::{System, convert};
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::system_range::layout::{Records, Versioned, is_removed};
+use crate::system_range::{SystemRange, convert};
 
-impl System {
+/// The moves in progress, and the reasons why ranges wait.
+pub struct MoveStatus {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) registry: Arc<dyn LocalReplicas>,
+    pub(super) system_range: Arc<SystemRange>,
+    pub(super) waits: Arc<Waits>,
+}
+
+impl MoveStatus {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            system_range: shared.system_range.clone(),
+            waits: waits.clone(),
+        }
+    }
+
     /// Returns the planned moves, and the state of all nodes.
-    pub(super) fn moves(&self) -> v1::MovesResponse {
-        let mut answer = moves(&self.records.load());
+    pub(crate) fn list(&self) -> v1::MovesResponse {
+        let mut answer = moves(&self.system_range.peek());
         let hosted = self.registry.hosted();
         for moved in &mut answer.moves {
             if let Some(hosted) = hosted.get(&RangeId(moved.range_id)) {
@@ -22,6 +44,11 @@ impl System {
             }
         }
         answer
+    }
+
+    /// Returns the ranges that have to wait, each with its reason.
+    pub(crate) fn waiting(&self) -> Vec<v1::RangeWait> {
+        self.waits.told()
     }
 }
 
@@ -53,7 +80,9 @@ fn moves(records: &Records) -> v1::MovesResponse {
         replicas: replicas_of(records, NodeId(*id)),
     };
     v1::MovesResponse {
-        moves: planned.map(|(range, planned_move)| told(records, range, &planned_move)).collect(),
+        moves: planned
+            .map(|(range, planned_move)| describe_move(records, range, &planned_move))
+            .collect(),
         nodes: records.nodes.iter().map(standing).collect(),
     }
 }
@@ -82,7 +111,11 @@ pub(super) fn unwritten(records: &Records, node: NodeId) -> usize {
 }
 
 /// Returns the planned move of `range` for clients.
-pub(super) fn told(records: &Records, range: RangeId, planned_move: &PlannedMove) -> v1::Move {
+pub(super) fn describe_move(
+    records: &Records,
+    range: RangeId,
+    planned_move: &PlannedMove,
+) -> v1::Move {
     let published = records.ranges.get(&range).and_then(|record| record.value.range.as_ref());
     let owner = published.map(|range| range.keyspace_id);
     let mut keyspaces = records.keyspaces.values().filter_map(|r| r.value.keyspace.as_ref());

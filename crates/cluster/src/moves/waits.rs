@@ -11,7 +11,7 @@ use super::figures::Joint;
 
 /// The reasons that this node knows. Each loop replaces its own.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(crate) struct Waits {
     /// Reasons of the planner; empty on other nodes.
     planned: Mutex<BTreeMap<RangeId, Reason>>,
     /// Reasons of the ranges led here whose move is planned.

@@ -1,8 +1,10 @@
 //! Taking in nodes, and refusing those that were removed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_env::Clock;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::{ADDRESS_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
 use holdfast_model::{NodeId, StoreId};
@@ -12,11 +14,14 @@ use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::transaction::{Transaction, revision_of};
-use super::layout::{Records, VERSION, Versioned};
-use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
-use super::store::at_revision;
-use super::{System, convert, versions};
+use crate::deps::{OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::layout::{Records, VERSION, Versioned};
+use crate::system_range::store::at_revision;
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
+use crate::versions::{self, OLD_VERSION};
 
 /// Longest time to take in a node. It asks again if it gets no answer.
 const ADMISSION_MAX: Duration = Duration::from_secs(8);
@@ -56,10 +61,27 @@ enum Admission {
     New(u64, NodeRecord),
 }
 
-impl System {
+/// Decides which nodes may take part in the cluster.
+pub(crate) struct NodeAdmission {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+}
+
+impl NodeAdmission {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
     /// Serves an empty node that asks to be taken in. Any member can decide it: looking for the
     /// store id and taking a node id are one decision.
-    pub(super) async fn on_join(&self, request: JoinRequest) -> JoinResponse {
+    pub(crate) async fn on_join(&self, request: JoinRequest) -> JoinResponse {
         let deadline = Deadline::after(ADMISSION_MAX);
         let taken = deadline.limit(self.take_in(&request, deadline)).await;
         match taken.unwrap_or_else(|_| Err(Refused::for_now("out of time; ask again"))) {
@@ -76,11 +98,11 @@ impl System {
         request: &JoinRequest,
         deadline: Deadline,
     ) -> Result<JoinResponse, Refused> {
-        if self.files.membership().is_none() {
+        if self.own.membership().is_none() {
             return Err(Refused::for_now("this node belongs to no cluster itself"));
         }
         for attempt in 0..ATTEMPTS_MAX {
-            let records = self.current_records(attempt > 0, deadline).await?;
+            let records = self.system_range.current_records(attempt > 0, deadline).await?;
             match admit(&records, request, self.clock.wall())? {
                 Admission::Known(node) => return answer(&records, node),
                 Admission::New(id, record) => {
@@ -92,7 +114,7 @@ impl System {
                     let version = revision_of(records.version.as_ref());
                     transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.
-                    if self.commit(&records, transaction, deadline).await? {
+                    if self.system_range.commit(&records, transaction, deadline).await? {
                         tracing::info!(node = id, record = ?record.node, "admitted a node");
                     }
                 }
@@ -113,14 +135,14 @@ impl System {
         Err(Refused::for_now(format!(
             "the node advertises the peer address {advertised:?}, where node {} does not reach it: \
              {problem}; correct advertise.peer on the new node and restart it",
-            self.node().0
+            self.own.id().0
         )))
     }
 
     /// Returns why `node` must never take part again; `None` if it may, and also if range 0 does
     /// not know it (yet).
-    pub(super) fn refusal_of(&self, node: NodeId) -> Option<String> {
-        let records = self.records.load();
+    pub(crate) fn refusal_of(&self, node: NodeId) -> Option<String> {
+        let records = self.system_range.peek();
         let state = convert::node_state(&records.nodes.get(&node.0)?.value);
         (state == NodeState::Removed).then(|| removed(node.0))
     }
@@ -210,7 +232,7 @@ mod tests {
     use holdfast_wire::system::v1::{Cluster, ClusterVersion};
 
     use super::*;
-    use crate::transaction::tests::apply;
+    use crate::system_range::transaction::tests::apply;
 
     const NOW: Duration = Duration::from_secs(1_700_000_000);
 

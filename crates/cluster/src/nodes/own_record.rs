@@ -5,25 +5,57 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
-use super::keyspaces::decode;
-use super::store::{ACCESS_TIMEOUT, at_revision, put_step};
-use super::{System, layout};
+use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
+use crate::system_range::{SystemRange, decode, layout};
+use crate::versions::Versions;
 
 /// Pause before another attempt to read or write the record.
 const RETRY: Duration = Duration::from_secs(1);
 
-impl System {
+/// The loop that writes this node's settings to its record.
+pub(crate) struct RecordUpdater {
+    clock: Arc<dyn Clock>,
+    files: Arc<dyn NodeFiles>,
+    transport: Arc<dyn OtherNodes>,
+    map: Arc<MapCache>,
+    versions: Versions,
+    description: v1::Node,
+    is_client_address_set: bool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+}
+
+impl RecordUpdater {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            description: deps.description.clone(),
+            is_client_address_set: deps.is_client_address_set,
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
     /// Compares the record with this start's addresses, zone, weight and version, and rewrites it
     /// once if they differ.
-    pub(super) async fn refresh_record(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         while !stop.is_wanted() {
-            if self.files.membership().is_some() {
+            if self.own.membership().is_some() {
                 match stop.or(self.refresh_once()).await {
                     None | Some(Ok(true)) => return,
                     Some(Ok(false)) => {}
@@ -36,9 +68,9 @@ impl System {
 
     /// Returns whether the record is as it should be.
     async fn refresh_once(&self) -> Result<bool, ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
-        let key = layout::node_key(self.node().0);
+        let key = layout::node_key(self.own.id().0);
         // A bootstrap that goes on has not written it yet.
         let Some(entry) = store.get(key.clone(), deadline).await? else { return Ok(false) };
         let known: NodeRecord = decode(&entry.value)?;
@@ -46,7 +78,7 @@ impl System {
         let peer_address = self.peer_address(&recorded.peer_address).await;
         let is_settled = peer_address.is_some();
         let node = v1::Node {
-            id: self.node().0,
+            id: self.own.id().0,
             client_address: self.client_address(&recorded).to_owned(),
             peer_address: peer_address.unwrap_or_else(|| recorded.peer_address.clone()),
             ..self.description.clone()
@@ -61,7 +93,7 @@ impl System {
                  set advertise.client to the one at which clients reach this node"
             );
         }
-        let next = next_record(&known, node, self.versions().newest(), self.clock.wall());
+        let next = next_record(&known, node, self.versions.newest(), self.clock.wall());
         if next == known {
             return Ok(is_settled);
         }

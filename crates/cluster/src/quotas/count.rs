@@ -6,22 +6,44 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_gateway::MapCache;
 use holdfast_kv::LiveCount;
 use holdfast_replica::Hosted;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::{Deadline, Pool, Stop};
 use holdfast_wire::peer::v1::Room;
 
-use super::System;
+use crate::deps::{CheckOptions, LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::rounds::Rounds;
 
 /// Time between two steps; each reads what the rate allows in this time.
 const STEP: Duration = Duration::from_millis(100);
 /// Longest wait until the state is in tables.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 
-impl System {
+/// The loop that makes the first count of each replica.
+pub(crate) struct LiveDataCounter {
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    pool: Pool,
+    checks: CheckOptions,
+    rounds: Arc<Rounds>,
+}
+
+impl LiveDataCounter {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            pool: deps.pool.clone(),
+            checks: deps.checks,
+            rounds: shared.rounds.clone(),
+        }
+    }
+
     /// Has the replicas of this node counted whose keyspaces have a quota, and no others, until the
     /// node stops.
-    pub(super) async fn count_live_data(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut rounds = self.rounds.follow();
         while stop.or(rounds.due()).await.is_some() {
             for hosted in self.miscounted() {

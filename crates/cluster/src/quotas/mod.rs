@@ -3,19 +3,29 @@
 //! The size of a keyspace is that of the live data of its ranges, so a deletion makes room at once.
 //! This node always knows the size of the ranges of which it has a voter. The leaders of the others
 //! report theirs whenever nodes compare their clocks, some seconds apart. Replicas that are not
-//! counted yet (`tally.rs`) go by the size of their files.
+//! counted yet (`count.rs`) go by the size of their files.
+
+mod count;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::Usage;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
 use holdfast_replica::{Hosted, ReplicationState};
 use holdfast_wire::peer::v1::RangeSize;
 
-use super::System;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::fitness::Fitness;
+use crate::shared::rounds::Rounds;
+
+pub(crate) use count::LiveDataCounter;
 
 /// A keyspace with limits, as metrics describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +39,34 @@ pub struct LimitedKeyspace {
 }
 
 /// Usage of the keyspaces with a quota.
-pub(super) type Usages = BTreeMap<KeyspaceId, Usage>;
+type Usages = BTreeMap<KeyspaceId, Usage>;
 
-impl System {
+/// The usage of keyspaces, and the refusal of writes that add data.
+pub struct Quotas {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    rounds: Arc<Rounds>,
+    fitness: Arc<Fitness>,
+    /// Usage of the keyspaces with a quota.
+    usages: ArcSwap<Usages>,
+    /// Held while keyspaces are measured and refusals follow.
+    measuring: Mutex<()>,
+}
+
+impl Quotas {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            rounds: shared.rounds.clone(),
+            fitness: shared.fitness.clone(),
+            usages: ArcSwap::default(),
+            measuring: Mutex::default(),
+        }
+    }
+
     /// Returns the usage of a keyspace with a quota, as far as this node knows.
     pub fn usage(&self, keyspace: KeyspaceId) -> Option<Usage> {
         self.usages.load().get(&keyspace).copied()
@@ -78,9 +113,9 @@ impl System {
     /// Measures the keyspaces and calls `refuse`, which makes the ranges of those over their quota
     /// refuse growth.
     ///
-    /// While refusals begin or end, [`System::usage`] reports every keyspace that was or is over
+    /// While refusals begin or end, [`Quotas::usage`] reports every keyspace that was or is over
     /// its quota, so that each refusal finds its reason there.
-    pub(super) fn with_usages(&self, refuse: impl FnOnce(&Usages)) {
+    fn with_usages(&self, refuse: impl FnOnce(&Usages)) {
         let _measuring = self.measuring.lock();
         let before = self.usages.load_full();
         let now = self.measure();
@@ -127,6 +162,27 @@ impl System {
                 _ => {}
             }
         }
+    }
+
+    /// Refuses growth of led ranges if most of their replicas have no room: the room of this node
+    /// alone would let the others' disks fill to the last byte. Also refuses it if their keyspace
+    /// has used up its quota.
+    pub(crate) fn refuse_growth_without_room(&self) {
+        self.with_usages(|usages| {
+            if usages.values().any(Usage::is_used_up) {
+                // Compactions make room without any further change.
+                self.rounds.go_on();
+            }
+            // Followers refuse nothing: one may lead again before the next round.
+            for hosted in self.registry.hosted().values() {
+                let usage = usages.get(&hosted.range.keyspace);
+                let is_used_up = usage.is_some_and(Usage::is_used_up);
+                // Refused writes no longer trigger the compactions that remove dead data.
+                hosted.want_space(is_used_up);
+                let has_room = || !is_used_up && self.fitness.has_room_for(hosted);
+                hosted.replica.refuse_growth(hosted.leads() && !has_room());
+            }
+        });
     }
 }
 

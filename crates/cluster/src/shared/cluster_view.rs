@@ -4,28 +4,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
-use holdfast_placement::{DEAD_AFTER_DEFAULT, Membership, Node, NodeState, ClusterView, Range};
+use holdfast_placement::{ClusterView, DEAD_AFTER_DEFAULT, Membership, Node, NodeState, Range};
 use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::NodeRecord;
 
-use super::layout::Records;
-use super::convert;
-use super::refound::has_published_leader;
+use crate::system_range::convert;
+use crate::system_range::layout::{Records, has_published_leader};
 
 /// Room of a node that has not reported any: enough. The leader of a range asks it before it sends.
-pub(super) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
+pub(crate) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
 
 /// Everything that a node hears of the others and of itself.
 #[derive(Clone, Debug)]
-pub(super) struct NodeReports {
+pub(crate) struct NodeReports {
     /// The latest report of each node, this one included. Those of silent nodes are old.
-    pub(super) reports: BTreeMap<NodeId, NodeReport>,
+    pub(crate) reports: BTreeMap<NodeId, NodeReport>,
     /// The nodes that do not answer, and for how long.
-    pub(super) silences: BTreeMap<NodeId, Duration>,
+    pub(crate) silences: BTreeMap<NodeId, Duration>,
     /// The time, since the Unix epoch.
-    pub(super) now: Duration,
+    pub(crate) now: Duration,
     /// Silence after which a node counts as dead.
-    pub(super) dead_after: Duration,
+    pub(crate) dead_after: Duration,
 }
 
 impl Default for NodeReports {
@@ -92,11 +91,11 @@ impl NodeReports {
 
 /// The last known size of each range: one that has no leader now is as large as before.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sizes(BTreeMap<RangeId, u64>);
+pub(crate) struct Sizes(BTreeMap<RangeId, u64>);
 
 impl Sizes {
     /// Adds the sizes that `view` lacks, and keeps those that it has.
-    pub(super) fn complete(&mut self, view: &mut ClusterView) {
+    pub(crate) fn complete(&mut self, view: &mut ClusterView) {
         for (id, range) in &mut view.ranges {
             range.bytes = range.bytes.or_else(|| self.0.get(id).copied());
         }
@@ -107,7 +106,7 @@ impl Sizes {
 
 /// Returns the view of `records` and of what was `heard`; `None` before the cluster is
 /// bootstrapped. A decision on it is written only if `sys/cluster` is still as in `records`.
-pub(super) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
+pub(crate) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
     let cluster = &records.cluster.as_ref()?.value;
     let nodes = records.nodes.iter().map(|(id, record)| {
         let id = NodeId(*id);
@@ -127,7 +126,9 @@ pub(super) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<Clu
 fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
     let keyspaces = records.keyspaces.values().map(|record| &record.value);
     let creating = keyspaces.filter(|record| record.creating && !record.dropping);
-    let leaderless = creating.flat_map(|record| &record.planned).filter(|range| !has_published_leader(records, range));
+    let leaderless = creating
+        .flat_map(|record| &record.planned)
+        .filter(|range| !has_published_leader(records, range));
     leaderless.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
 }
 
@@ -154,8 +155,9 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let Some(replicas_wanted) = replicas_wanted.get(&published.keyspace_id) else { continue };
         let copy = convert::membership(published);
         let leading = leaders.get(id);
-        let caught_up =
-            leading.map(|(_, leading)| leading.caught_up_replica_ids.as_slice()).unwrap_or_default();
+        let caught_up = leading
+            .map(|(_, leading)| leading.caught_up_replica_ids.as_slice())
+            .unwrap_or_default();
         let of_range = by_range.remove(id).unwrap_or_default();
         // Newcomers have a record before they are members.
         let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
@@ -172,7 +174,9 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
         let (wrong, is_doubtful) = differing(records, *id, &copy);
         let range = Range {
             replicas_wanted: *replicas_wanted as usize,
-            leader: leading.map(|(node, _)| *node).filter(|node| !heard.silences.contains_key(node)),
+            leader: leading
+                .map(|(node, _)| *node)
+                .filter(|node| !heard.silences.contains_key(node)),
             bytes: leading.map(|(_, leading)| leading.bytes),
             retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
             wrong,
@@ -220,7 +224,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::layout;
+    use crate::system_range::layout;
 
     /// A cluster of `nodes` bootstrapped by an earlier release, with one range on the first three.
     fn records(nodes: u64) -> Records {
@@ -259,7 +263,10 @@ mod tests {
             let leading = if id == 1 { vec![leading] } else { Vec::new() };
             let connected_node_ids = (1..=nodes).filter(|other| *other != id).collect();
             let room_bytes = 1 << 40;
-            (NodeId(id), NodeReport { room_bytes, connected_node_ids, led: leading, ..<_>::default() })
+            (
+                NodeId(id),
+                NodeReport { room_bytes, connected_node_ids, led: leading, ..<_>::default() },
+            )
         };
         NodeReports { reports: (1..=nodes).map(report).collect(), ..NodeReports::default() }
     }
@@ -298,8 +305,9 @@ mod tests {
     fn a_node_is_silent_for_the_planner_and_may_still_be_heard_by_others() {
         let mut heard = heard(4);
         heard.silences.insert(NodeId(4), Duration::from_secs(400));
-        let node =
-            |heard: &NodeReports| cluster_view(&records(4), heard).unwrap().nodes[&NodeId(4)].clone();
+        let node = |heard: &NodeReports| {
+            cluster_view(&records(4), heard).unwrap().nodes[&NodeId(4)].clone()
+        };
         assert!(node(&heard).is_heard_by_others);
         for report in heard.reports.values_mut() {
             report.connected_node_ids.retain(|id| *id != 4);
@@ -376,7 +384,8 @@ mod tests {
             let record = DivergenceRecord { replica_ids, distrusted_replica_id, ..<_>::default() };
             let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
             records.set(&key, Some(&value), 6).unwrap();
-            let range = cluster_view(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            let range =
+                cluster_view(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
             (range.wrong, range.is_doubtful)
         };
         assert_eq!(differing(&[1_001], 1_001), ([ReplicaId(1_001)].into(), false));
@@ -438,7 +447,10 @@ mod tests {
         assert_eq!(planned_move.add, [(ReplicaId(1_003), NodeId(4))].into());
         let draining = node_record::State::Draining.into();
         records.nodes.get_mut(&4).unwrap().value.state = draining;
-        assert_eq!(cluster_view(&records, &heard).unwrap().nodes[&NodeId(4)].state, NodeState::Draining);
+        assert_eq!(
+            cluster_view(&records, &heard).unwrap().nodes[&NodeId(4)].state,
+            NodeState::Draining
+        );
         records.keyspaces.get_mut("default").unwrap().value.dropping = true;
         assert!(cluster_view(&records, &heard).unwrap().ranges.is_empty());
     }

@@ -1,22 +1,24 @@
-//! Pure planning: the initial ranges of a cluster or keyspace, and their placement.
+//! The first ranges of a new cluster or keyspace, and the nodes that they start on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use holdfast_env::buggify::{self, Variant};
 use holdfast_gateway::api::ApiError;
+use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
 use holdfast_model::{
     DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span,
-    limits::RANGES_PER_KEYSPACE_DEFAULT,
 };
-use holdfast_placement::{Node, NodeState, ClusterView, homes};
+use holdfast_placement::{ClusterView, Node, NodeState, homes};
 use holdfast_ring::{Placement, Ring, RingNode};
+use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
 
-use super::layout::{REPLICA_ID_MIN, system_keyspace};
+use crate::system_range::layout::{REPLICA_ID_MIN, system_keyspace};
 
 /// Replication factor if none is given.
-pub(super) const REPLICATION_FACTOR_DEFAULT: u32 = 3;
+pub(crate) const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 /// Replicas of range 0 in a cluster of five nodes and more.
 const SYSTEM_REPLICAS_MAX: u32 = 5;
 /// Silence after which a node counts as dead. One that restarts is back before.
@@ -24,20 +26,20 @@ const DEAD_AFTER: Duration = Duration::from_secs(300);
 
 /// The initial keyspaces and ranges of a cluster.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Beginning {
-    pub(super) keyspaces: Vec<v1::Keyspace>,
+pub(crate) struct InitialRanges {
+    pub(crate) keyspaces: Vec<v1::Keyspace>,
     /// `leader_node_id` is the founder.
-    pub(super) ranges: Vec<v1::Range>,
+    pub(crate) ranges: Vec<v1::Range>,
 }
 
 /// The next ids to allocate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NextIds {
-    pub(super) range: u64,
-    pub(super) replica: u64,
+pub(crate) struct NextIds {
+    pub(crate) range: u64,
+    pub(crate) replica: u64,
 }
 
-pub(super) fn ring(nodes: &[v1::Node]) -> Ring {
+fn ring(nodes: &[v1::Node]) -> Ring {
     let node = |n: &v1::Node| RingNode {
         id: NodeId(n.id),
         zone: n.zone.clone(),
@@ -51,7 +53,7 @@ pub(super) fn ring(nodes: &[v1::Node]) -> Ring {
 ///
 /// # Errors
 /// [`ApiError::FailedPrecondition`]: no node takes replicas.
-pub(super) fn hosts(
+pub(crate) fn hosts(
     nodes: Vec<v1::Node>,
     replicas: u32,
     silence: impl Fn(NodeId) -> Duration,
@@ -72,7 +74,7 @@ pub(super) fn hosts(
 
 /// Plans the ranges of `keyspace`: places them on `nodes` beside `existing` and takes ids from
 /// `next`. Leaders are chosen among `healthy`, so that all nodes together lead evenly.
-pub(super) fn ranges(
+pub(crate) fn ranges(
     keyspace: &v1::Keyspace,
     nodes: &[v1::Node],
     existing: &Placement,
@@ -91,12 +93,12 @@ pub(super) fn ranges(
 }
 
 /// Returns the ids that the ranges of a new keyspace will take.
-pub(super) fn next_ranges(keyspace: &v1::Keyspace, next: NextIds) -> Vec<RangeId> {
+pub(crate) fn next_ranges(keyspace: &v1::Keyspace, next: NextIds) -> Vec<RangeId> {
     (next.range..).take(keyspace.ranges as usize).map(RangeId).collect()
 }
 
 /// Plans the ranges of `keyspace` as [`ranges`] does, with their nodes given in `homes`.
-pub(super) fn ranges_at(
+pub(crate) fn ranges_at(
     keyspace: &v1::Keyspace,
     homes: &Placement,
     existing: &Placement,
@@ -145,7 +147,7 @@ fn range(
 }
 
 /// Plans the initial keyspaces and ranges of a cluster of `nodes`, which have their ids already.
-pub(super) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Beginning, NextIds) {
+pub(crate) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (InitialRanges, NextIds) {
     let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
     let keyspace = |id: u64, name: &str, ranges: u32, history: History| v1::Keyspace {
         id: KeyspaceId(id).0,
@@ -183,7 +185,7 @@ pub(super) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Beginni
     for keyspace in &keyspaces {
         all.extend(ranges_at(keyspace, &homes, &Placement::new(), &healthy, &mut next));
     }
-    (Beginning { keyspaces, ranges: all }, next)
+    (InitialRanges { keyspaces, ranges: all }, next)
 }
 
 /// Returns the view of a cluster of `nodes`, which all answer, without ranges.
@@ -211,7 +213,7 @@ fn empty(nodes: &[v1::Node]) -> ClusterView {
 }
 
 /// Groups the replicas of `ranges` by the node that will host them.
-pub(super) fn by_node(ranges: &[v1::Range]) -> BTreeMap<NodeId, Vec<(&v1::Range, u64)>> {
+pub(crate) fn by_node(ranges: &[v1::Range]) -> BTreeMap<NodeId, Vec<(&v1::Range, u64)>> {
     let mut nodes: BTreeMap<NodeId, Vec<(&v1::Range, u64)>> = BTreeMap::new();
     for range in ranges {
         for replica in &range.replicas {
@@ -219,6 +221,31 @@ pub(super) fn by_node(ranges: &[v1::Range]) -> BTreeMap<NodeId, Vec<(&v1::Range,
         }
     }
     nodes
+}
+
+/// Returns the descriptors of `node`'s replicas of `ranges`, whose leader hints name the founders.
+pub(crate) fn descriptors(
+    cluster: &Bytes,
+    keyspaces: &[v1::Keyspace],
+    ranges: &[v1::Range],
+    node: NodeId,
+) -> Vec<ReplicaDescriptor> {
+    let mine = by_node(ranges).remove(&node).unwrap_or_default();
+    mine.into_iter()
+        .map(|(range, replica)| {
+            let keyspace = keyspaces.iter().find(|k| k.id == range.keyspace_id);
+            ReplicaDescriptor {
+                cluster_id: cluster.clone(),
+                range: Some(range.clone()),
+                replica_id: replica,
+                node_id: node.0,
+                history: keyspace.and_then(|k| k.history),
+                compaction: keyspace.map_or(0, |k| k.compaction),
+                keyspace: keyspace.map(|k| k.name.clone()).unwrap_or_default(),
+                founder: range.leader_node_id == node.0,
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]

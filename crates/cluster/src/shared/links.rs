@@ -24,8 +24,8 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_model::NodeId;
 
-use super::System;
-use super::deps::Reach;
+use super::fitness::Fitness;
+use crate::deps::Reach;
 
 /// Time for which a link must be broken to count against its ends.
 const BROKEN_MIN: Duration = Duration::from_millis(1_500);
@@ -89,28 +89,28 @@ fn broken_links(own: NodeId, reach: &Reach) -> BTreeSet<Link> {
     links
 }
 
-impl System {
+impl Fitness {
     /// Updates what this node knows of the links between nodes.
     pub(super) fn look_at_links(&self) {
-        let (node, reach) = (self.node(), self.transport.reach());
+        let (node, reach) = (self.own.id(), self.transport.reach());
         self.links.lock().update(node, &reach, self.clock.monotonic());
     }
 
     /// Whether `node` has lost more links than another node that could lead its ranges.
-    pub(super) fn is_poorly_connected(&self, node: NodeId) -> bool {
+    pub(crate) fn is_poorly_connected(&self, node: NodeId) -> bool {
         self.links.lock().poor.contains(&node) && !defect!(UNREACHABLE_LEADER_STAYS)
     }
 
     /// Whether this node has to refuse leaderships: it is poorly connected, and a node of an
     /// earlier release, which does not know that, would transfer them back to it.
-    pub(super) fn repels_leaderships(&self) -> bool {
-        self.is_poorly_connected(self.node())
+    pub(crate) fn repels_leaderships(&self) -> bool {
+        self.is_poorly_connected(self.own.id())
             && self.transport.reach().reported.values().any(Option::is_none)
     }
 
     /// Describes the broken links of this node if it is poorly connected.
-    pub(super) fn poor_connection(&self) -> Option<String> {
-        let node = self.node();
+    pub(crate) fn poor_connection(&self) -> Option<String> {
+        let node = self.own.id();
         if !self.is_poorly_connected(node) {
             return None;
         }

@@ -1,25 +1,46 @@
 //! The reports of nodes to each other, on which decisions about replicas rest.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use holdfast_env::Clock;
 use holdfast_model::{NodeId, ReplicaId};
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest};
 
-use super::System;
-use super::deps::Slots;
-use super::layout::Records;
 use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
+use super::own_node::OwnNode;
+use crate::deps::{LocalReplicas, OtherNodes, Slots, SystemDeps};
+use crate::system_range::layout::Records;
 
 /// Longest wait for the report of a node.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-impl System {
+/// Makes this node's report, and gathers those of the others.
+pub(crate) struct Reporter {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    dead_after: Duration,
+    own: Arc<OwnNode>,
+}
+
+impl Reporter {
+    pub(crate) fn new(deps: &SystemDeps, own: &Arc<OwnNode>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            dead_after: deps.dead_after,
+            own: own.clone(),
+        }
+    }
+
     /// Returns what this node knows of itself and of the ranges that it leads. Cost: a look at the
     /// replicas that it hosts.
-    pub(super) fn own_report(&self) -> NodeReport {
+    pub(crate) fn own_report(&self) -> NodeReport {
         let connected: BTreeSet<NodeId> = self.transport.connected().into_iter().collect();
         let hosted = self.registry.hosted();
         let leading = hosted.values().filter(|hosted| hosted.leads());
@@ -44,21 +65,21 @@ impl System {
     }
 
     /// Asks `node` for its report; `None` if it does not answer now.
-    pub(super) async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
-        if node == self.node() {
+    pub(crate) async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
+        if node == self.own.id() {
             return Some(self.own_report());
         }
         if !self.transport.is_connected(node) {
             return None;
         }
-        let request = ReportRequest { cluster_id: self.cluster().to_bytes().to_vec().into() };
+        let request = ReportRequest { cluster_id: self.own.cluster().to_bytes().to_vec().into() };
         let report = self.transport.report(node, request).ok()?;
         holdfast_runtime::timeout(ANSWER_MAX, report).await.ok()?.ok()
     }
 
     /// Asks all nodes of `records` for their reports, and notes which are silent. A node's old
     /// report stays if no new one arrives.
-    pub(super) async fn gather(&self, records: &Records, heard: &mut NodeReports) {
+    pub(crate) async fn gather(&self, records: &Records, heard: &mut NodeReports) {
         let nodes: Vec<NodeId> = records.nodes.keys().copied().map(NodeId).collect();
         let asked = nodes.iter().copied();
         let asked = asked.map(|node| async move { Some((node, self.report_of(node).await?)) });

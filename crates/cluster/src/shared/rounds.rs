@@ -15,32 +15,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
 use holdfast_kv::{LiveData, LogPosition, RangeConfig};
 use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
 use holdfast_replica::{GroupId, Hosted, LeaderInfo};
 use holdfast_runtime::{Deadline, Stop};
 use tokio::sync::watch;
 
-use super::leaders::SETTLED;
-use super::room::Strain;
-use super::{Phase, System};
+use super::Shared;
+use super::fitness::{Fitness, Strain};
+use super::own_node::{OwnNode, Phase};
+use super::preferences::SETTLED;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::system_range::SystemRange;
+use crate::versions::Versions;
 
 /// Interval between two looks. Loops of this crate and the keepers of replicas wake up at multiples
 /// of it, so that an idle node wakes up once for all of them.
-pub(super) const LOOK: Duration = Duration::from_millis(250);
+pub(crate) const LOOK: Duration = Duration::from_millis(250);
 /// Time for which rounds follow every look after the last change.
 const RESTLESS: Duration = Duration::from_secs(10);
 /// Longest pause between two rounds.
-pub(super) const CALM: Duration = Duration::from_secs(5);
+pub(crate) const CALM: Duration = Duration::from_secs(5);
 
 const _: () = assert!(RESTLESS.as_secs() > SETTLED.as_secs());
 
 /// The progress of a replica. Its members, its settings and its leader change only with an entry or
 /// a term, so nothing about the range has changed while this is the same.
-pub(super) type ReplicaProgress = (LeaderInfo, LogIndex);
+pub(crate) type ReplicaProgress = (LeaderInfo, LogIndex);
 
 /// Returns the progress of a replica. Cost: two short reads in memory.
-pub(super) fn progress(hosted: &Hosted) -> ReplicaProgress {
+pub(crate) fn progress(hosted: &Hosted) -> ReplicaProgress {
     (hosted.replica.leader(), hosted.replica.reader().point().index)
 }
 
@@ -112,40 +118,43 @@ struct Sight {
 }
 
 /// The rounds of all loops.
-#[derive(Debug)]
-pub(super) struct Rounds {
+pub(crate) struct Rounds {
+    clock: Arc<dyn Clock>,
     due: watch::Sender<()>,
     /// Whether something was left to do since the last look.
     goes_on: AtomicBool,
 }
 
-impl Default for Rounds {
-    fn default() -> Self {
-        Self { due: watch::Sender::new(()), goes_on: AtomicBool::new(false) }
-    }
-}
-
 impl Rounds {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, due: watch::Sender::new(()), goes_on: AtomicBool::new(false) }
+    }
+
     /// Returns the rounds of one loop.
-    pub(super) fn follow(&self) -> Following {
+    pub(crate) fn follow(&self) -> Following {
         Following(self.due.subscribe())
     }
 
     /// Has further rounds follow, since there is something left to do that may become possible
     /// without a change that a look shows.
-    pub(super) fn go_on(&self) {
+    pub(crate) fn go_on(&self) {
         self.goes_on.store(true, Ordering::Release);
+    }
+
+    /// Waits for about `time`, a multiple of [`LOOK`], until the node wakes up anyway.
+    pub(crate) async fn rest(&self, time: Duration) {
+        holdfast_runtime::sleep(until_look(self.clock.monotonic(), time)).await;
     }
 }
 
 /// The rounds of one loop.
 #[derive(Debug)]
-pub(super) struct Following(watch::Receiver<()>);
+pub(crate) struct Following(watch::Receiver<()>);
 
 impl Following {
     /// Waits until a round is due; returns at once if one has become due since the last call.
     /// Cancel safe.
-    pub(super) async fn due(&mut self) {
+    pub(crate) async fn due(&mut self) {
         if self.0.changed().await.is_err() {
             // The system part has ended, and its loops with it.
             std::future::pending().await
@@ -181,14 +190,39 @@ impl Pace {
     }
 }
 
-impl System {
+/// The loop that decides when the other loops have a round.
+pub(crate) struct RoundTimer {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    fitness: Arc<Fitness>,
+}
+
+impl RoundTimer {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            fitness: shared.fitness.clone(),
+        }
+    }
+
     /// Has rounds begin when they are due, until the node stops.
-    pub(super) async fn time_rounds(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let (mut pace, mut standings) = (Pace::new(), Standings::default());
-        while stop.or(self.rest(LOOK)).await.is_some() {
+        while stop.or(self.rounds.rest(LOOK)).await.is_some() {
             // Cleared before the look, so that work left over afterwards counts for the next one.
             let goes_on = self.rounds.goes_on.swap(false, Ordering::AcqRel);
-            self.look_at_links();
+            self.fitness.look_at_links();
             let has_changed = self.look_at_replicas(&mut standings);
             if pace.is_due(self.sight(), goes_on || has_changed) {
                 self.rounds.due.send_replace(());
@@ -204,20 +238,15 @@ impl System {
     }
 
     fn sight(&self) -> Sight {
-        let answering = self.answering();
+        let answering = self.fitness.answering();
         Sight {
-            state: self.state(),
-            revision: self.records.load().revision,
+            state: self.own.phase(),
+            revision: self.system_range.peek().revision,
             map: self.map.peek().revision,
-            apply_version: self.versions().apply_version(),
-            nodes: answering.into_iter().map(|node| (node, self.strain(node))).collect(),
+            apply_version: self.versions.apply_version(),
+            nodes: answering.into_iter().map(|node| (node, self.fitness.strain(node))).collect(),
             sizes: self.transport.sizes(),
         }
-    }
-
-    /// Waits for about `time`, a multiple of [`LOOK`], until the node wakes up anyway.
-    pub(super) async fn rest(&self, time: Duration) {
-        holdfast_runtime::sleep(until_look(self.clock.monotonic(), time)).await;
     }
 }
 
@@ -312,7 +341,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_loop_that_is_busy_misses_no_round() {
-        let rounds = Rounds::default();
+        let rounds = Rounds::new(Arc::new(holdfast_env::sim::SimClock::default()));
         let mut following = rounds.follow();
         rounds.due.send_replace(());
         rounds.due.send_replace(());

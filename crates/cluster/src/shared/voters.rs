@@ -13,7 +13,7 @@ pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
 
 /// Whether a replica has a vote and keeps it. One that was created to bootstrap its range counts as
 /// a voter before it has heard of the bootstrap; a newcomer waits for its turn and has none.
-pub(super) fn votes(hosted: &Hosted) -> bool {
+pub(crate) fn votes(hosted: &Hosted) -> bool {
     let own = hosted.group.replica;
     let created = hosted.range.replicas.iter().find(|replica| replica.id == own);
     let is_founder = created.is_some_and(|replica| replica.role == ReplicaRole::Voter);

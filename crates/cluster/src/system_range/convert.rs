@@ -1,4 +1,4 @@
-//! The records of range 0 as the decisions of `placement` see them, and back.
+//! Conversions between the records of range 0 and the types of `placement`.
 //!
 //! An absent field means what was true before the field existed: a node is active, a replica was
 //! there when its range began, and one that is marked as removed belonged to a dropped keyspace.
@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_placement::{Cause, Membership, NodeState, PlannedMove, RangeRecords, ReplicaRecord};
-use holdfast_wire::system::v1::{self as system, move_record, node_record, replica_record};
+use holdfast_wire::system::v1 as system;
+use holdfast_wire::system::v1::{move_record, node_record, replica_record};
 use holdfast_wire::v1;
 
 use super::layout;
@@ -16,7 +17,7 @@ use super::layout;
 /// The position of evidence against every replica of a dropped keyspace.
 const NEVER_AGAIN: LogIndex = LogIndex(u64::MAX);
 
-pub(super) fn node_state(record: &system::NodeRecord) -> NodeState {
+pub(crate) fn node_state(record: &system::NodeRecord) -> NodeState {
     match record.state() {
         node_record::State::Unspecified | node_record::State::Active => NodeState::Active,
         node_record::State::Joining => NodeState::Joining,
@@ -25,7 +26,7 @@ pub(super) fn node_state(record: &system::NodeRecord) -> NodeState {
     }
 }
 
-pub(super) fn replica(record: &system::ReplicaRecord) -> ReplicaRecord {
+pub(crate) fn replica(record: &system::ReplicaRecord) -> ReplicaRecord {
     let removed_at = record.removed_at.map_or(NEVER_AGAIN, LogIndex);
     ReplicaRecord {
         range: RangeId(record.range_id),
@@ -35,7 +36,7 @@ pub(super) fn replica(record: &system::ReplicaRecord) -> ReplicaRecord {
     }
 }
 
-pub(super) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
+pub(crate) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
     let state = match replica.removed_at {
         Some(_) => replica_record::State::Removed,
         None => replica_record::State::Active,
@@ -49,7 +50,7 @@ pub(super) fn replica_record(replica: &ReplicaRecord) -> system::ReplicaRecord {
     }
 }
 
-pub(super) fn planned_move(record: &system::MoveRecord) -> PlannedMove {
+pub(crate) fn planned_move(record: &system::MoveRecord) -> PlannedMove {
     use move_record::Cause as Recorded;
     PlannedMove {
         add: record.add.iter().map(|r| (ReplicaId(r.id), NodeId(r.node_id))).collect(),
@@ -68,7 +69,7 @@ pub(super) fn planned_move(record: &system::MoveRecord) -> PlannedMove {
     }
 }
 
-pub(super) fn move_record(planned_move: &PlannedMove) -> system::MoveRecord {
+pub(crate) fn move_record(planned_move: &PlannedMove) -> system::MoveRecord {
     use move_record::Cause as Recorded;
     let replica =
         |(id, node): (&ReplicaId, &NodeId)| v1::Replica { id: id.0, node_id: node.0, voter: false };
@@ -91,7 +92,7 @@ pub(super) fn move_record(planned_move: &PlannedMove) -> system::MoveRecord {
 }
 
 /// Returns the members of a range as its leader published them.
-pub(super) fn membership(range: &v1::Range) -> Membership {
+pub(crate) fn membership(range: &v1::Range) -> Membership {
     let voters: BTreeSet<_> =
         range.replicas.iter().filter(|r| r.voter).map(|r| ReplicaId(r.id)).collect();
     Membership {
@@ -103,7 +104,7 @@ pub(super) fn membership(range: &v1::Range) -> Membership {
 
 impl layout::Records {
     /// Returns the records of one range. Cost: a look at the records of all replicas.
-    pub(super) fn of_range(&self, range: RangeId) -> RangeRecords {
+    pub(crate) fn of_range(&self, range: RangeId) -> RangeRecords {
         let replicas = self.replicas.iter().map(|(id, record)| (*id, replica(&record.value)));
         RangeRecords {
             planned_move: self.moves.get(&range).map(|record| planned_move(&record.value)),
@@ -112,7 +113,7 @@ impl layout::Records {
     }
 
     /// Returns the records of all ranges that have any.
-    pub(super) fn by_range(&self) -> BTreeMap<RangeId, RangeRecords> {
+    pub(crate) fn by_range(&self) -> BTreeMap<RangeId, RangeRecords> {
         let mut ranges: BTreeMap<RangeId, RangeRecords> = BTreeMap::new();
         for (id, record) in &self.replicas {
             let record = replica(&record.value);
@@ -129,7 +130,7 @@ impl layout::Records {
     /// Records of earlier releases have the number that was possible at the creation. Such a
     /// keyspace had as many replicas as there were nodes: its creator may have wanted the cluster's
     /// default. If it had fewer, that was on purpose.
-    pub(super) fn replicas_wanted(&self, record: &system::KeyspaceRecord) -> u32 {
+    pub(crate) fn replicas_wanted(&self, record: &system::KeyspaceRecord) -> u32 {
         if record.replicas_wanted > 0 {
             return record.replicas_wanted;
         }
@@ -143,7 +144,7 @@ impl layout::Records {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::Versioned;
+    use crate::system_range::layout::Versioned;
 
     #[test]
     fn records_without_the_new_fields_mean_what_was_true_before() {

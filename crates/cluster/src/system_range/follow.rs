@@ -1,32 +1,72 @@
 //! Keeps the node's copy of range 0 current: reads it once, then follows its changes.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, ReadLevel, WatchItem};
+use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
 use holdfast_model::{ClusterMap, Revision};
 use holdfast_runtime::{Deadline, Stop};
-use holdfast_wire::v1::MapResponse;
+use tokio::sync::Notify;
 
-use super::System;
 use super::layout::{self, Records};
 use super::store::ACCESS_TIMEOUT;
+use super::{OTHERS_MAX, POLL, SystemRange};
+use crate::deps::{OtherNodes, SystemDeps};
+use crate::shared::own_node::OwnNode;
 
 /// Wait before range 0 is read again after the watch has ended.
 const RETRY: Duration = Duration::from_millis(200);
 /// Maximum number of further changes applied before the map is published.
 const CHANGES_PER_MAP: usize = 256;
-/// Shortest time between two writes of the copy on disk, and so its greatest lag.
-const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-impl System {
+/// The only writer of this node's copies of range 0: the records, the map and the users.
+pub(crate) struct Follower {
+    transport: Arc<dyn OtherNodes>,
+    map: Arc<MapCache>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    roles: Arc<Roles>,
+    /// Whether the watch of range 0 is open.
+    is_following: AtomicBool,
+    /// Held while the copies of range 0 are replaced.
+    publishing: Mutex<()>,
+    /// Held by the one request that reads range 0 because the copy lacks something.
+    catching_up: tokio::sync::Mutex<()>,
+    /// Notified when the copy changes.
+    changed: Notify,
+}
+
+impl Follower {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        own: &Arc<OwnNode>,
+        system_range: &Arc<SystemRange>,
+        roles: &Arc<Roles>,
+    ) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            map: deps.map.clone(),
+            own: own.clone(),
+            system_range: system_range.clone(),
+            roles: roles.clone(),
+            is_following: AtomicBool::new(false),
+            publishing: Mutex::default(),
+            catching_up: tokio::sync::Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
     /// Follows range 0 until the node stops.
-    pub(super) async fn follow(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self: Arc<Self>, stop: Stop) {
         while !stop.is_wanted() {
-            if self.files.membership().is_some()
+            if self.own.membership().is_some()
                 && let Some(Err(error)) = stop.or(self.follow_once()).await
             {
                 tracing::debug!(%error, "range 0 cannot be followed now");
@@ -37,7 +77,7 @@ impl System {
     }
 
     async fn follow_once(&self) -> Result<(), ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let mut records = store.records(ReadLevel::Follower, deadline).await?;
         self.publish(&records);
@@ -63,12 +103,12 @@ impl System {
     ///
     /// # Errors
     /// Those of reading range 0; whether the keyspace exists is then unknown.
-    pub(super) async fn look_for_keyspace(
+    pub(crate) async fn look_for_keyspace(
         &self,
         name: &str,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let store = self.store()?;
+        let store = self.system_range.store()?;
         if store.get(layout::keyspace_key(name), deadline).await?.is_none() {
             return Ok(());
         }
@@ -84,19 +124,19 @@ impl System {
 
     /// Replaces this node's copy with `records`, unless the copy is newer. The map of the bootstrap
     /// stays until range 0 says that the cluster is bootstrapped.
-    pub(super) fn publish(&self, records: &Records) {
+    pub(crate) fn publish(&self, records: &Records) {
         let _one_at_a_time = self.publishing.lock();
-        let known = self.records.load();
+        let known = self.system_range.peek();
         let is_older = records.revision < known.revision;
         if records.cluster.is_none() || is_older || *records == **known {
             return;
         }
         match records.map() {
-            Ok(map) if self.files.membership().is_some_and(|(c, _)| c == map.cluster) => {
+            Ok(map) if self.own.membership().is_some_and(|(c, _)| c == map.cluster) => {
                 // Before the map: a node that shows it acts by the users of the same revision.
                 self.publish_users(records);
                 self.map.publish(map);
-                self.records.store(Arc::new(records.clone()));
+                self.system_range.copy.store(Arc::new(records.clone()));
                 self.connect();
                 self.changed.notify_one();
             }
@@ -109,7 +149,7 @@ impl System {
     }
 
     /// Replaces this node's copy of the map alone, unless it is newer than `map`.
-    pub(super) fn take_map(&self, map: ClusterMap) {
+    pub(crate) fn take_map(&self, map: ClusterMap) {
         // The nodes that the transport gets must be those of the newest map, too.
         let _one_at_a_time = self.publishing.lock();
         self.map.publish(map);
@@ -117,38 +157,48 @@ impl System {
     }
 
     /// Passes the map's nodes to the transport.
-    pub(super) fn connect(&self) {
+    pub(crate) fn connect(&self) {
         let map = self.map.load();
         let nodes = map.nodes.values().map(|n| (n.id, n.peer_address.clone())).collect();
         self.transport.set_nodes(&nodes);
     }
 
-    /// Keeps a copy of the map on disk, for the next start.
-    pub(super) async fn save_map(self: Arc<Self>, stop: Stop) {
-        let mut changes = self.map.watch();
-        while let Some(Ok(())) = stop.or(changes.changed()).await {
-            let map = changes.borrow_and_update().clone();
-            let files = self.files.clone();
-            let has_users = map.has_users;
-            let saved = self.pool.run(move || files.save_map(&MapResponse::from(&*map)));
-            match saved.await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(
-                    %error,
-                    "cannot save the cluster map; a restart uses the old copy until a later change \
-                     is saved; check the disk"
-                ),
-                Err(error) => tracing::warn!(
-                    %error,
-                    "cannot save the cluster map; a restart uses the old copy until a later change \
-                     is saved"
-                ),
+    /// Has this node judge callers by the users in `records`, unless it knows newer ones.
+    fn publish_users(&self, records: &Records) {
+        // Most changes of range 0 are not about users, and must not cost a copy of them.
+        let changes = records.auth.as_ref().map_or(0, |auth| auth.value.revision);
+        let is_newer = !self.roles.are_known() || self.roles.revision() < changes;
+        self.roles.publish(is_newer.then(|| records.users()).as_ref(), records.revision);
+    }
+
+    /// Waits until the map of every connected node is as new as this node's: a client that was told
+    /// that a keyspace exists must not hear the opposite from the next node. Slow nodes are waited
+    /// for at most [`OTHERS_MAX`].
+    pub(crate) async fn await_others(&self, deadline: Deadline) {
+        let map = self.map.load();
+        let connected = self.transport.connected();
+        let others = connected.iter().filter_map(|node| map.nodes.get(node));
+        let seen = others.map(async |node| {
+            let sees = async || {
+                let answer = self.transport.probe(&node.peer_address).await;
+                answer.is_ok_and(|answer| answer.map_revision >= map.revision.0)
+            };
+            while !sees().await {
+                holdfast_runtime::sleep(POLL).await;
             }
-            // That callers have to be users must not be forgotten in a crash.
-            let mut later = changes.clone();
-            let switched = async { later.wait_for(|map| map.has_users != has_users).await.is_ok() };
-            let _ = stop.or(holdfast_runtime::timeout(SAVE_INTERVAL, switched)).await;
-        }
+        });
+        // A node that takes longer learns of the change later; that is not an error.
+        let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(join_all(seen)).await;
+    }
+
+    /// Whether the watch of range 0 is open.
+    pub(super) fn is_following(&self) -> bool {
+        self.is_following.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the copy has changed since the last call. Only one task may wait. Cancel safe.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
     }
 }
 

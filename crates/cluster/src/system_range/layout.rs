@@ -25,7 +25,8 @@ use holdfast_model::{
     ClusterId, ClusterMap, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId, RangeDescriptor,
     RangeId, ReplicaId, Revision, SYSTEM_KEYSPACE,
 };
-use holdfast_placement::{self as placement, NodeState};
+use holdfast_placement as placement;
+use holdfast_placement::NodeState;
 use holdfast_replica::GroupId;
 use holdfast_wire::system::v1::{
     AuthRecord, Cluster, ClusterVersion, DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord,
@@ -36,20 +37,21 @@ use prost::Message;
 
 use super::convert;
 use super::user_records::{ROLES, USERS, UserRecords};
+use crate::versions::{self, OLDEST};
 
 /// Prefix of every key of the layout.
 pub(super) const PREFIX: &[u8] = b"sys/";
 /// The record that says that the cluster is bootstrapped.
-pub(super) const CLUSTER: &[u8] = b"sys/cluster";
+pub(crate) const CLUSTER: &[u8] = b"sys/cluster";
 /// The record that says which version the cluster is at.
-pub(super) const VERSION: &[u8] = b"sys/version";
+pub(crate) const VERSION: &[u8] = b"sys/version";
 /// The record with the users and roles of the cluster, or their head.
-pub(super) const AUTH: &[u8] = b"sys/auth";
+pub(crate) const AUTH: &[u8] = b"sys/auth";
 /// The record of the last replica that was replaced because it differed from the others. Only who
 /// decides about the next one reads it.
-pub(super) const REPLACEMENT: &[u8] = b"sys/replacement";
+pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
 /// The record whose revision is that of the last deletion of a divergence record by a check.
-pub(super) const AGREEMENT: &[u8] = b"sys/agreement";
+pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
 const NODES: &str = "sys/nodes/";
 const KEYSPACES: &str = "sys/keyspaces/";
 const RANGES: &str = "sys/ranges/";
@@ -57,64 +59,64 @@ const REPLICAS: &str = "sys/replicas/";
 const MOVES: &str = "sys/moves/";
 const DIVERGENCES: &str = "sys/divergences/";
 /// First id given to a replica.
-pub(super) const REPLICA_ID_MIN: u64 = 1_000;
+pub(crate) const REPLICA_ID_MIN: u64 = 1_000;
 
 fn numbered(prefix: &str, id: u64) -> Bytes {
     Bytes::from(format!("{prefix}{id:020}"))
 }
 
-pub(super) fn node_key(id: u64) -> Bytes {
+pub(crate) fn node_key(id: u64) -> Bytes {
     numbered(NODES, id)
 }
 
-pub(super) fn keyspace_key(name: &str) -> Bytes {
+pub(crate) fn keyspace_key(name: &str) -> Bytes {
     Bytes::from(format!("{KEYSPACES}{name}"))
 }
 
-pub(super) fn range_key(id: RangeId) -> Bytes {
+pub(crate) fn range_key(id: RangeId) -> Bytes {
     numbered(RANGES, id.0)
 }
 
-pub(super) fn replica_key(id: ReplicaId) -> Bytes {
+pub(crate) fn replica_key(id: ReplicaId) -> Bytes {
     numbered(REPLICAS, id.0)
 }
 
-pub(super) fn move_key(range: RangeId) -> Bytes {
+pub(crate) fn move_key(range: RangeId) -> Bytes {
     numbered(MOVES, range.0)
 }
 
-pub(super) fn divergence_key(range: RangeId) -> Bytes {
+pub(crate) fn divergence_key(range: RangeId) -> Bytes {
     numbered(DIVERGENCES, range.0)
 }
 
 /// A value with the revision it was written at.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Versioned<T> {
-    pub(super) value: T,
-    pub(super) revision: u64,
+pub(crate) struct Versioned<T> {
+    pub(crate) value: T,
+    pub(crate) revision: u64,
 }
 
 /// Everything in range 0, decoded, as of one revision.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Records {
+pub(crate) struct Records {
     /// Revision of range 0 it reflects.
-    pub(super) revision: u64,
-    pub(super) cluster: Option<Versioned<Cluster>>,
-    pub(super) version: Option<Versioned<ClusterVersion>>,
-    pub(super) auth: Option<Versioned<Arc<AuthRecord>>>,
-    pub(super) user_records: UserRecords,
-    pub(super) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
-    pub(super) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
-    pub(super) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
-    pub(super) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
-    pub(super) moves: BTreeMap<RangeId, Versioned<MoveRecord>>,
-    pub(super) divergences: BTreeMap<RangeId, Versioned<DivergenceRecord>>,
+    pub(crate) revision: u64,
+    pub(crate) cluster: Option<Versioned<Cluster>>,
+    pub(crate) version: Option<Versioned<ClusterVersion>>,
+    pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
+    pub(crate) user_records: UserRecords,
+    pub(crate) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
+    pub(crate) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
+    pub(crate) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
+    pub(crate) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
+    pub(crate) moves: BTreeMap<RangeId, Versioned<MoveRecord>>,
+    pub(crate) divergences: BTreeMap<RangeId, Versioned<DivergenceRecord>>,
 }
 
 /// A key or value of range 0 that does not decode; written by another version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("range 0 holds a record this version cannot read: {0}")]
-pub(super) struct Unreadable(String);
+pub(crate) struct Unreadable(String);
 
 enum Name<'a> {
     Cluster,
@@ -177,7 +179,7 @@ fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, Unreadabl
 
 impl Records {
     /// Applies the change of one key; `value` is `None` if the key was deleted.
-    pub(super) fn set(
+    pub(crate) fn set(
         &mut self,
         key: &[u8],
         value: Option<&[u8]>,
@@ -244,7 +246,7 @@ impl Records {
 
     /// Builds the map from these records. It has the nodes that were not removed, and the keyspaces
     /// that serve and are not dropped. The ranges of dropped keyspaces are left out.
-    pub(super) fn map(&self) -> Result<ClusterMap, Unreadable> {
+    pub(crate) fn map(&self) -> Result<ClusterMap, Unreadable> {
         let unreadable = |e: holdfast_wire::WireError| Unreadable(e.to_string());
         let cluster = self.cluster.as_ref().map(|c| c.value.cluster_id.clone());
         let cluster = ClusterId::from_bytes(&cluster.unwrap_or_default()).unwrap_or_default();
@@ -283,13 +285,13 @@ impl Records {
     }
 
     /// Returns the replica of `range` that is replaced because it differs from the others.
-    pub(super) fn distrusted(&self, range: RangeId) -> Option<ReplicaId> {
+    pub(crate) fn distrusted(&self, range: RangeId) -> Option<ReplicaId> {
         let record = &self.divergences.get(&range)?.value;
         Some(ReplicaId(record.distrusted_replica_id)).filter(|replica| replica.0 != 0)
     }
 
     /// Returns the replicas of `node` that range 0 marks as removed.
-    pub(super) fn removed_from(&self, node: NodeId) -> Vec<GroupId> {
+    pub(crate) fn removed_from(&self, node: NodeId) -> Vec<GroupId> {
         let of_node = self.replicas.iter().filter(|(_, record)| record.value.node_id == node.0);
         let removed = of_node.filter(|(_, record)| is_removed(&record.value));
         let group = |(&replica, record): (&ReplicaId, &Versioned<ReplicaRecord>)| GroupId {
@@ -298,15 +300,26 @@ impl Records {
         };
         removed.map(group).collect()
     }
+
+    /// The version that the cluster is at.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        self.version.as_ref().map_or(OLDEST, |record| record.value.version.max(OLDEST))
+    }
+
+    /// Whether nodes may join and leave, and replicas move: whether every program that can take
+    /// part knows the records and calls for it. Nodes that are away do not matter.
+    pub(crate) fn allows_moves(&self) -> bool {
+        self.cluster_version() >= versions::MOVES
+    }
 }
 
 /// Whether the record is the evidence that a replica may be destroyed.
-pub(super) fn is_removed(record: &ReplicaRecord) -> bool {
+pub(crate) fn is_removed(record: &ReplicaRecord) -> bool {
     record.state() == replica_record::State::Removed
 }
 
 /// The keyspace of range 0.
-pub(super) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
+pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
     v1::Keyspace {
         id: KeyspaceId(0).0,
         name: SYSTEM_KEYSPACE.into(),
@@ -321,7 +334,7 @@ pub(super) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
 }
 
 /// Returns the initial records of a range's replicas.
-pub(super) fn replica_records(range: &v1::Range) -> Vec<(Bytes, Bytes)> {
+pub(crate) fn replica_records(range: &v1::Range) -> Vec<(Bytes, Bytes)> {
     let record = |replica: &v1::Replica| {
         let founder = placement::ReplicaRecord {
             range: RangeId(range.id),
@@ -333,6 +346,27 @@ pub(super) fn replica_records(range: &v1::Range) -> Vec<(Bytes, Bytes)> {
         (replica_key(ReplicaId(replica.id)), record.encode_to_vec().into())
     };
     range.replicas.iter().map(record).collect()
+}
+
+/// Whether a leader of a planned range has published itself.
+pub(crate) fn has_published_leader(records: &Records, planned: &v1::Range) -> bool {
+    let published = records.ranges.get(&RangeId(planned.id));
+    let published = published.and_then(|record| record.value.range.as_ref());
+    // The plan is written without leaders; a leader adds itself when it publishes its range.
+    published.is_some_and(|range| range.leader_node_id != 0)
+}
+
+/// Empties the plan of a keyspace that does not need it any more.
+pub(crate) fn forget_plan(record: &mut KeyspaceRecord) {
+    if !record.creating && record.unconfirmed_replicas.is_empty() {
+        record.planned.clear();
+    }
+}
+
+/// Whether publishing `new` would go back in (epoch, membership).
+pub(crate) fn is_older(new: &v1::Range, old: &v1::Range) -> bool {
+    let order = |r: &v1::Range| (r.epoch, r.membership_term, r.membership_index);
+    order(new) < order(old)
 }
 
 #[cfg(test)]

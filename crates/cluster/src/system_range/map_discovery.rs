@@ -6,15 +6,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::Stop;
 use holdfast_wire::peer::v1::ReadMapRequest;
+use holdfast_wire::v1;
 
-use super::{Phase, System};
+use super::follow::Follower;
+use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
 
 /// Interval between two looks at the own map. One that follows range 0 is never behind for longer.
 const LOOK: Duration = Duration::from_secs(2);
@@ -23,15 +28,40 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// Addresses asked at once.
 const ASKED_AT_ONCE: usize = 64;
 
-impl System {
+/// The loop that asks other nodes for their maps.
+pub(crate) struct MapDiscovery {
+    files: Arc<dyn NodeFiles>,
+    transport: Arc<dyn OtherNodes>,
+    map: Arc<MapCache>,
+    description: v1::Node,
+    seeds: Vec<String>,
+    own: Arc<OwnNode>,
+    follower: Arc<Follower>,
+    rounds: Arc<Rounds>,
+}
+
+impl MapDiscovery {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            map: deps.map.clone(),
+            description: deps.description.clone(),
+            seeds: deps.seeds.clone(),
+            own: shared.own.clone(),
+            follower: shared.follower.clone(),
+            rounds: shared.rounds.clone(),
+        }
+    }
+
     /// Takes a newer map whenever this node's own has stood still between two looks.
-    pub(super) async fn look_for_map(self: Arc<Self>, stop: Stop) {
+    pub(crate) async fn run(self, stop: Stop) {
         let mut last = None;
-        while stop.or(self.rest(LOOK)).await.is_some() {
+        while stop.or(self.rounds.rest(LOOK)).await.is_some() {
             let revision = self.map.peek().revision;
             let stands_still = last.replace(revision) == Some(revision);
             if stands_still
-                && self.state() == Phase::Serving
+                && self.own.phase() == Phase::Serving
                 && let Some(Err(problem)) = stop.or(self.take_newer_map()).await
             {
                 tracing::debug!(problem, "no map from another node");
@@ -42,14 +72,14 @@ impl System {
     async fn take_newer_map(&self) -> Result<(), String> {
         let own = self.map.peek().revision.0;
         let told = self.transport.maps().into_iter().max();
-        let is_cut_off = told.is_none() || !self.is_following.load(Ordering::Relaxed);
+        let is_cut_off = told.is_none() || !self.follower.is_following();
         let is_newer = |(revision, _): &(u64, String)| *revision > own;
         let newest = match told.filter(is_newer) {
             None if is_cut_off => self.ask_around().await.filter(is_newer),
             newest => newest,
         };
         let Some((revision, address)) = newest else { return Ok(()) };
-        let cluster = self.cluster();
+        let cluster = self.own.cluster();
         let request = ReadMapRequest { cluster_id: cluster.to_bytes().to_vec().into() };
         let read = self.transport.read_map(&address, request)?;
         let read = holdfast_runtime::timeout(ANSWER_MAX, read).await;
@@ -59,7 +89,7 @@ impl System {
             return Err(format!("{address} belongs to cluster {}", map.cluster));
         }
         tracing::info!(address, revision, "adopted the cluster map of another node");
-        self.take_map(map);
+        self.follower.take_map(map);
         Ok(())
     }
 
@@ -69,7 +99,7 @@ impl System {
         let mut addresses: BTreeSet<String> = self.files.known_addresses().into_iter().collect();
         addresses.extend(self.seeds.iter().cloned());
         addresses.remove(&self.description.peer_address);
-        let cluster = self.cluster().to_bytes();
+        let cluster = self.own.cluster().to_bytes();
         let asked = addresses.into_iter().map(|address| async move {
             let answer = self.transport.probe(&address).await.ok()?;
             if answer.cluster_id != cluster.as_slice() {

@@ -13,10 +13,11 @@ use holdfast_gateway::api::{
     Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
+use holdfast_kv as kv;
 use holdfast_kv::command::{
     Compare, CompareTarget, Comparison, Condition, Delete, Put, Txn, TxnOperation, TxnStep,
 };
-use holdfast_kv::{self as kv, Operation, Outcome};
+use holdfast_kv::{Operation, Outcome};
 use holdfast_model::limits::BATCH_OPERATIONS_MAX;
 use holdfast_model::{RangeId, Revision, SYSTEM_KEYSPACE};
 use holdfast_runtime::Deadline;
@@ -26,27 +27,27 @@ use prost::Message;
 use super::layout::{CLUSTER, PREFIX, Records};
 
 /// One access to range 0 takes at most this long.
-pub(super) const ACCESS_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ACCESS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Range 0.
 #[derive(Clone)]
-pub(super) struct SystemStore {
+pub(crate) struct SystemStore {
     kv: Arc<dyn Kv>,
 }
 
 /// A put of `value` under `key` that applies only if `condition` holds.
-pub(super) fn put(key: Bytes, value: Vec<u8>, condition: Option<Condition>) -> Operation {
+pub(crate) fn put(key: Bytes, value: Vec<u8>, condition: Option<Condition>) -> Operation {
     Operation::Put(Put { key, value: value.into(), condition, ..Put::default() })
 }
 
 /// A delete of `key` that applies only if the key is at `revision`.
-pub(super) fn delete_if(key: Bytes, revision: u64) -> Operation {
+pub(crate) fn delete_if(key: Bytes, revision: u64) -> Operation {
     let condition = Some(Condition::IfRevision(revision));
     Operation::Delete(Delete { key, condition, ..Delete::default() })
 }
 
 /// A comparison of a key's revision; 0 = it does not exist.
-pub(super) fn at_revision(key: Bytes, revision: u64) -> Compare {
+pub(crate) fn at_revision(key: Bytes, revision: u64) -> Compare {
     Compare {
         key,
         end: Bytes::new(),
@@ -56,23 +57,23 @@ pub(super) fn at_revision(key: Bytes, revision: u64) -> Compare {
 }
 
 /// A comparison that holds if a key exists.
-pub(super) fn exists(key: Bytes) -> Compare {
+pub(crate) fn exists(key: Bytes) -> Compare {
     Compare { comparison: Comparison::Greater.into(), ..at_revision(key, 0) }
 }
 
 /// A comparison that holds unless a key was written after `revision`.
-pub(super) fn not_after(key: Bytes, revision: u64) -> Compare {
+pub(crate) fn not_after(key: Bytes, revision: u64) -> Compare {
     Compare { comparison: Comparison::Less.into(), ..at_revision(key, revision + 1) }
 }
 
 /// A step of a transaction that stores a value.
-pub(super) fn put_step(key: Bytes, value: Vec<u8>) -> TxnStep {
+pub(crate) fn put_step(key: Bytes, value: Vec<u8>) -> TxnStep {
     let put = Put { key, value: value.into(), ..Put::default() };
     TxnStep { operation: Some(TxnOperation::Put(put)) }
 }
 
 /// A step of a transaction that deletes a key.
-pub(super) fn delete_step(key: Bytes) -> TxnStep {
+pub(crate) fn delete_step(key: Bytes) -> TxnStep {
     TxnStep { operation: Some(TxnOperation::Delete(Delete { key, ..Delete::default() })) }
 }
 
@@ -90,7 +91,7 @@ fn one_by_one(
 }
 
 impl SystemStore {
-    pub(super) fn new(kv: Arc<dyn Kv>) -> Self {
+    pub(crate) fn new(kv: Arc<dyn Kv>) -> Self {
         Self { kv }
     }
 
@@ -100,7 +101,7 @@ impl SystemStore {
     }
 
     /// Reads one key, linearizably.
-    pub(super) async fn get(
+    pub(crate) async fn get(
         &self,
         key: Bytes,
         deadline: Deadline,
@@ -111,7 +112,7 @@ impl SystemStore {
 
     /// Returns the revision of a key, linearizably and without reading its value; 0 if it does not
     /// exist.
-    pub(super) async fn revision(&self, key: Bytes, deadline: Deadline) -> Result<u64, ApiError> {
+    pub(crate) async fn revision(&self, key: Bytes, deadline: Deadline) -> Result<u64, ApiError> {
         let scan = Scan {
             keyspace: SYSTEM_KEYSPACE.into(),
             prefix: key.clone(),
@@ -127,7 +128,7 @@ impl SystemStore {
 
     /// Carries out independent writes. A condition that does not hold is not an error: another node
     /// was faster, and the watch delivers its change.
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &self,
         operations: Vec<Operation>,
         deadline: Deadline,
@@ -147,7 +148,7 @@ impl SystemStore {
     }
 
     /// Runs `success` if all compares hold; returns whether they did.
-    pub(super) async fn transact(
+    pub(crate) async fn transact(
         &self,
         compares: Vec<Compare>,
         success: Vec<TxnStep>,
@@ -169,7 +170,7 @@ impl SystemStore {
     /// hold and there was no other decision since the cluster's record was read. `cluster` is its
     /// next value with the revision that was read. Returns whether it was written; if not, plan
     /// again.
-    pub(super) async fn decide(
+    pub(crate) async fn decide(
         &self,
         cluster: (&Cluster, u64),
         compares: Vec<Compare>,
@@ -181,7 +182,7 @@ impl SystemStore {
     }
 
     /// Returns all records, read at `level`, and the revision they reflect.
-    pub(super) async fn records(
+    pub(crate) async fn records(
         &self,
         level: ReadLevel,
         deadline: Deadline,
@@ -210,7 +211,7 @@ impl SystemStore {
     }
 
     /// Changes from `from` on.
-    pub(super) fn watch(&self, from: Revision) -> Items<WatchItem> {
+    pub(crate) fn watch(&self, from: Revision) -> Items<WatchItem> {
         let watch = Watch {
             keyspace: SYSTEM_KEYSPACE.into(),
             key: Bytes::from_static(PREFIX),

@@ -3,18 +3,16 @@
 //! records.
 
 use bytes::Bytes;
-use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Compare, TxnStep};
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_placement::{Decision, PlannedMove, ReplicaRecord};
-use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, NodeRecord};
 use prost::Message;
 
+use super::convert;
 use super::layout::{self, Records, Versioned};
 use super::store::{at_revision, delete_step, put_step};
-use super::{System, convert};
 
 /// Maximum number of compares and steps of a transaction. The cluster's own record takes one of
 /// each.
@@ -22,29 +20,29 @@ const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 
 /// The writes of one or more decisions: all or none.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Transaction {
+pub(crate) struct Transaction {
     /// The next value of the cluster's own record, which every decision rewrites.
-    pub(super) cluster: Cluster,
+    pub(crate) cluster: Cluster,
     /// One comparison for each record that is written or deleted, or must not have changed.
-    pub(super) compares: Vec<Compare>,
+    pub(crate) compares: Vec<Compare>,
     /// The puts and deletes.
-    pub(super) steps: Vec<TxnStep>,
+    pub(crate) steps: Vec<TxnStep>,
 }
 
 /// Returns the revision of a record; 0 if there is none.
-pub(super) fn revision_of<T>(record: Option<&Versioned<T>>) -> u64 {
+pub(crate) fn revision_of<T>(record: Option<&Versioned<T>>) -> u64 {
     record.map_or(0, |record| record.revision)
 }
 
 impl Transaction {
     /// Returns a transaction that changes nothing yet.
-    pub(super) fn new(records: &Records) -> Self {
+    pub(crate) fn new(records: &Records) -> Self {
         let cluster = records.cluster.as_ref().map(|cluster| cluster.value.clone());
         Self { cluster: cluster.unwrap_or_default(), ..Self::default() }
     }
 
     /// Writes a record that is at `revision`; 0 = there is none.
-    pub(super) fn put(&mut self, key: Bytes, revision: u64, record: &impl Message) {
+    pub(crate) fn put(&mut self, key: Bytes, revision: u64, record: &impl Message) {
         self.compares.push(at_revision(key.clone(), revision));
         self.steps.push(put_step(key, record.encode_to_vec()));
     }
@@ -55,7 +53,7 @@ impl Transaction {
     }
 
     /// Writes the record of a node.
-    pub(super) fn put_node(&mut self, records: &Records, id: u64, record: &NodeRecord) {
+    pub(crate) fn put_node(&mut self, records: &Records, id: u64, record: &NodeRecord) {
         self.put(layout::node_key(id), revision_of(records.nodes.get(&id)), record);
     }
 
@@ -78,7 +76,7 @@ impl Transaction {
     /// Adds the writes of `other`, which was made of the same records. Returns false, and adds
     /// nothing, if they do not fit or write a record that this one writes: both have to wait for
     /// the result of the first.
-    pub(super) fn append(&mut self, other: Self) -> bool {
+    pub(crate) fn append(&mut self, other: Self) -> bool {
         let operations = |transaction: &Self| transaction.compares.len() + transaction.steps.len();
         let is_written = |compare: &Compare| self.compares.iter().any(|own| own.key == compare.key);
         let fits = operations(self) + operations(&other) <= OPERATIONS_MAX;
@@ -95,13 +93,13 @@ impl Transaction {
     }
 
     /// Whether nothing is written.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.steps.is_empty()
     }
 }
 
 /// Returns the writes of a decision that was planned on `records`.
-pub(super) fn transaction_for(records: &Records, decision: &Decision) -> Transaction {
+pub(crate) fn transaction_for(records: &Records, decision: &Decision) -> Transaction {
     let mut transaction = Transaction::new(records);
     match decision {
         Decision::Move { range, planned_move, records: replicas } => {
@@ -122,24 +120,8 @@ pub(super) fn transaction_for(records: &Records, decision: &Decision) -> Transac
     transaction
 }
 
-impl System {
-    /// Writes a transaction that was made of `records`. Returns false if range 0 has changed since:
-    /// plan again.
-    pub(super) async fn commit(
-        &self,
-        records: &Records,
-        transaction: Transaction,
-        deadline: Deadline,
-    ) -> Result<bool, ApiError> {
-        let founding = || ApiError::NotReady("the cluster is being founded".into());
-        let revision = records.cluster.as_ref().ok_or_else(founding)?.revision;
-        let Transaction { cluster, compares, steps } = transaction;
-        self.store()?.decide((&cluster, revision), compares, steps, deadline).await
-    }
-}
-
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use std::time::Duration;
 
     use holdfast_kv::command::TxnOperation;
@@ -211,7 +193,10 @@ pub(super) mod tests {
         let records = records();
         let mut all = Transaction::new(&records);
         assert!(all.append(transaction_for(&records, &planned_move(1, 1_003, 1_001))));
-        assert!(!all.append(transaction_for(&records, &planned_move(1, 1_004, 1_002))), "the same range");
+        assert!(
+            !all.append(transaction_for(&records, &planned_move(1, 1_004, 1_002))),
+            "the same range"
+        );
         let joined = (3..100).take_while(|range| {
             all.append(transaction_for(&records, &planned_move(*range, 1_001 + range, 900)))
         });

@@ -35,7 +35,7 @@ pub(super) const ROLES: &str = "sys/auth/roles/";
 
 /// The records of single users and roles, by name. Clones share them until one changes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct UserRecords {
+pub(crate) struct UserRecords {
     users: Arc<BTreeMap<String, AuthUser>>,
     roles: Arc<BTreeMap<String, Role>>,
 }
@@ -54,12 +54,12 @@ impl UserRecords {
 
 impl Records {
     /// Whether each user and role has its own record.
-    pub(super) fn has_separate_users(&self) -> bool {
+    pub(crate) fn has_separate_users(&self) -> bool {
         self.auth.as_ref().is_some_and(|auth| auth.value.is_head)
     }
 
     /// Returns all users and roles as a single record, whatever their format. Cost: a copy of them.
-    pub(super) fn users(&self) -> AuthRecord {
+    pub(crate) fn users(&self) -> AuthRecord {
         let stored = self.auth.as_ref().map(|auth| (*auth.value).clone()).unwrap_or_default();
         if !stored.is_head {
             return stored;
@@ -72,7 +72,7 @@ impl Records {
 
     /// Returns the writes that store `next` as separate records: those of the users and roles that
     /// differ from their records here, and last that of the head.
-    pub(super) fn writes_of_users(&self, mut next: AuthRecord) -> Vec<TxnStep> {
+    pub(crate) fn writes_of_users(&self, mut next: AuthRecord) -> Vec<TxnStep> {
         let users = std::mem::take(&mut next.users);
         let roles = std::mem::take(&mut next.roles);
         // A change that invalidates all tokens raises this bound instead of rewriting every user.

@@ -1,40 +1,68 @@
 //! Reads, changes and migrates the users of the cluster. Every change is made of one state of them.
-//! `user_records.rs` describes how range 0 stores them.
+//! `system_range/user_records.rs` describes how range 0 stores them.
+
+mod confirmation;
+mod migration;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, ReadLevel};
-use holdfast_gateway::roles::UserChange;
+use holdfast_gateway::roles::{Roles, UserChange};
 use holdfast_kv::command::TxnStep;
-use holdfast_model::RangeId;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
-use holdfast_runtime::{Deadline, Stop};
+use holdfast_runtime::Deadline;
 use prost::Message;
 
-use super::System;
-use super::transaction::revision_of;
-use super::keyspaces::{LOOK, OTHERS_MAX};
-use super::layout::{AUTH, Records};
-use super::orders::{ATTEMPTS_MAX, BUSY, OLD_VERSION};
-use super::store::{at_revision, put_step};
-use crate::versions::{USER_RECORDS, USERS};
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{AUTH, Records};
+use crate::system_range::store::{at_revision, put_step};
+use crate::system_range::transaction::revision_of;
+use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL, SystemRange};
+use crate::versions::{OLD_VERSION, USER_RECORDS, USERS, Versions};
+
+pub(crate) use confirmation::UserConfirmation;
+pub(crate) use migration::UserMigration;
 
 /// Longest time for which a starting node serves no clients because it may not know the users.
 const KNOWN_MAX: Duration = Duration::from_secs(5);
-/// Attempts to confirm the users while the last confirmation counts.
-const CONFIRMATIONS: u32 = 4;
-/// Pause after an attempt that failed.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
 /// Longest wait for the watch of range 0 to deliver a change of the users, before all are read.
 const DELIVERY_MAX: Duration = Duration::from_millis(500);
-/// Longest time for one attempt to migrate the users. The next attempt continues it.
-const MIGRATION_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of writes in a transaction that also compares one record.
 const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
 
-impl System {
+/// Reads and changes the users of the cluster.
+pub struct Users {
+    map: Arc<MapCache>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    roles: Arc<Roles>,
+    follower: Arc<Follower>,
+}
+
+impl Users {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            roles: shared.roles.clone(),
+            follower: shared.follower.clone(),
+        }
+    }
+
+    /// Returns the node's copy of the cluster's users.
+    pub fn roles(&self) -> &Arc<Roles> {
+        &self.roles
+    }
+
     /// Waits until this node knows the users as well as the nodes that it has met, for some seconds
     /// at most. It may have been away while users were enabled: by its own map, callers might do
     /// everything. And clients that show a key or a token are recognized only from then on.
@@ -43,12 +71,12 @@ impl System {
     pub async fn know_users(&self, met: u64) {
         let is_current = || self.map.peek().revision.0 >= met;
         let is_open = !self.map.peek().has_users && is_current();
-        if self.files.membership().is_none() || is_open {
+        if self.own.membership().is_none() || is_open {
             return;
         }
         let known = async {
             while !(self.roles.are_known() && is_current()) {
-                holdfast_runtime::sleep(LOOK).await;
+                holdfast_runtime::sleep(POLL).await;
             }
         };
         if Deadline::after(KNOWN_MAX).limit(known).await.is_err() {
@@ -56,62 +84,24 @@ impl System {
         }
     }
 
-    /// Confirms again and again that this node knows the newest users, if they count only for a
-    /// limited time without that.
-    pub(super) async fn confirm_users(self: Arc<Self>, stop: Stop) {
-        let Some(most) = self.roles.staleness_max() else { return };
-        let interval = most / CONFIRMATIONS;
-        while !stop.is_wanted() {
-            let confirmed = stop.or(self.confirm_users_once(Deadline::after(interval))).await;
-            if self.roles.is_stale(self.clock.monotonic()) {
-                self.roles.judge_again();
-            }
-            let pause = match confirmed {
-                Some(Err(error)) => {
-                    tracing::debug!(%error, "range 0 does not confirm the users");
-                    ASK_AGAIN.min(interval)
-                }
-                _ => interval,
-            };
-            stop.or(holdfast_runtime::sleep(pause)).await;
-        }
-    }
-
-    async fn confirm_users_once(&self, deadline: Deadline) -> Result<(), ApiError> {
-        let asked = self.clock.monotonic();
-        let newest = revision_of(self.current_users(deadline).await?.auth.as_ref());
-        if self.roles.are_known() && revision_of(self.records.load().auth.as_ref()) >= newest {
-            self.roles.confirm(asked);
-        }
-        Ok(())
-    }
-
-    /// Has this node judge callers by the users in `records`, unless it knows newer ones.
-    pub(super) fn publish_users(&self, records: &Records) {
-        // Most changes of range 0 are not about users, and must not cost a copy of them.
-        let changes = records.auth.as_ref().map_or(0, |auth| auth.value.revision);
-        let is_newer = !self.roles.are_known() || self.roles.revision() < changes;
-        self.roles.publish(is_newer.then(|| records.users()).as_ref(), records.revision);
-    }
-
     /// Returns a copy of range 0 with every change of the users that was complete before this call.
     /// Cost: a linearizable read of one revision; of all of range 0 only if this node's copy lags.
-    pub(super) async fn current_users(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
-        let store = self.store()?;
+    pub(crate) async fn current_users(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
+        let store = self.system_range.store()?;
         let newest = store.revision(Bytes::from_static(AUTH), deadline).await?;
         let delivered = Deadline::after(DELIVERY_MAX.min(deadline.remaining() / 2));
         loop {
-            let own = self.records.load_full();
+            let own = self.system_range.load();
             if own.cluster.is_some() && revision_of(own.auth.as_ref()) >= newest {
                 return Ok(own);
             }
             if delivered.has_passed() {
                 break;
             }
-            holdfast_runtime::sleep(LOOK.min(delivered.remaining())).await;
+            holdfast_runtime::sleep(POLL.min(delivered.remaining())).await;
         }
         let records = store.records(ReadLevel::Linearizable, deadline).await?;
-        self.publish(&records);
+        self.follower.publish(&records);
         Ok(Arc::new(records))
     }
 
@@ -121,12 +111,12 @@ impl System {
     /// # Errors
     /// [`ApiError::FailedPrecondition`]: a program that can take part does not know of users; and
     /// the errors of `change`, after which nothing has changed.
-    pub(super) async fn change_users(
+    pub(crate) async fn change_users(
         &self,
         change: UserChange<'_>,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let records = self.records.load_full();
+        let records = self.system_range.load();
         if records.cluster.is_none() {
             return Err(ApiError::NotReady("this node has not read range 0 yet".into()));
         }
@@ -157,33 +147,14 @@ impl System {
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
 
-    /// Migrates the users to separate records once all nodes can read them. The leader of range 0
-    /// does it, so that not every node writes the same copies.
-    pub(super) async fn migrate_users(self: Arc<Self>, stop: Stop) {
-        let mut rounds = self.rounds.follow();
-        while stop.or(rounds.due()).await.is_some() {
-            let records = self.records.load_full();
-            if records.has_separate_users() {
-                return;
-            }
-            let leads = || self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if records.auth.is_some() && self.allows_separate_users() && leads() {
-                let migrated = self.separate_users(&records, Deadline::after(MIGRATION_MAX));
-                if let Some(Err(error)) = stop.or(migrated).await {
-                    tracing::warn!(%error, "cannot migrate the users yet; will retry");
-                }
-            }
-        }
-    }
-
     /// Whether all nodes have reached the version in which each user has its own record.
     fn allows_separate_users(&self) -> bool {
-        self.versions().common() >= USER_RECORDS
+        self.versions.common() >= USER_RECORDS
     }
 
     /// Replaces the single record of users in `records` by separate ones. Stops without an error if
     /// that record has changed. The users are the same whether or not this finishes.
-    pub(super) async fn separate_users(
+    pub(crate) async fn separate_users(
         &self,
         records: &Records,
         deadline: Deadline,
@@ -207,23 +178,23 @@ impl System {
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
         let unchanged = at_revision(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
-        self.store()?.transact(vec![unchanged], steps, deadline).await
+        self.system_range.store()?.transact(vec![unchanged], steps, deadline).await
     }
 
     /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are
     /// waited for some seconds at most.
     async fn await_users(&self, revision: u64, deadline: Deadline) {
         let is_known = || {
-            let records = self.records.load();
+            let records = self.system_range.peek();
             records.auth.as_ref().is_some_and(|auth| auth.value.revision >= revision)
         };
         let known = async {
             while !is_known() {
-                holdfast_runtime::sleep(LOOK).await;
+                holdfast_runtime::sleep(POLL).await;
             }
         };
         // A node that takes longer learns of the change later; that is not an error.
         let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(known).await;
-        self.await_others(deadline).await;
+        self.follower.await_others(deadline).await;
     }
 }

@@ -10,11 +10,13 @@ use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Term};
-use holdfast_placement::{Cause, Membership, PlannedMove, RangeRecords, MoveStep, can_drain, can_remove};
+use holdfast_placement::{
+    Cause, Membership, MoveStep, PlannedMove, RangeRecords, can_drain, can_remove,
+};
 use holdfast_wire::system::v1::node_record::State;
-
-use super::mover::{Change, MovingRange, LeaderView, advance};
 use world::{RANGES, World, round};
+
+use super::executor::{Change, LeaderView, MovingRange, advance};
 
 /// Number of schedules.
 const SEEDS: u64 = 40;

@@ -11,18 +11,17 @@ use holdfast_gateway::api::ApiError;
 use holdfast_kv::LogPosition;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId, Term};
 use holdfast_placement::{
-    Decision, Membership, Peer, ClusterView, PlannedMove, RangeRecords, MoveStep, Verdict, destroy, may_create,
-    plan_moves,
+    ClusterView, Decision, Membership, MoveStep, Peer, PlannedMove, RangeRecords, Verdict, destroy,
+    may_create, plan_moves,
 };
 use holdfast_wire::peer::v1::{LedRange, NodeReport};
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord, NodeRecord, RangeRecord, node_record};
 use holdfast_wire::v1;
 use prost::Message;
 
-use crate::layout;
-use crate::mover::{Change, MovingRange, LeaderView, advance};
-use crate::cluster_view::{NodeReports, cluster_view};
-use crate::convert;
+use crate::moves::executor::{Change, LeaderView, MovingRange, advance};
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::system_range::{convert, layout};
 
 /// Ranges, the system range included.
 pub(super) const RANGES: u64 = 4;
@@ -520,7 +519,8 @@ pub(super) async fn round(world: &Mutex<World>) -> BTreeSet<RangeId> {
         world.lock().elect(range);
         // A step that fails is chosen again in the next round.
         let stepped = advance(&InMemory { world, range }).await;
-        if !matches!(stepped, Ok(None | Some(MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read))) {
+        if !matches!(stepped, Ok(None | Some(MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read)))
+        {
             moving.insert(range);
         }
         let mut world = world.lock();

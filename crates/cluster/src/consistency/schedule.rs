@@ -1,0 +1,160 @@
+//! Compares each range that is led here once per interval, each at its own time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_model::RangeId;
+use holdfast_runtime::Stop;
+
+use super::check::{Checker, Progress, is_repeated};
+use crate::deps::{CheckOptions, LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
+
+/// Pause between two looks for ranges that are due.
+const ROUND: Duration = Duration::from_secs(1);
+/// Pause after a range that is due could not be compared.
+const RETRY: Duration = Duration::from_secs(600);
+
+/// The loop that starts the periodic checks.
+pub(crate) struct CheckScheduler {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    checks: CheckOptions,
+    own: Arc<OwnNode>,
+    rounds: Arc<Rounds>,
+    checker: Arc<Checker>,
+}
+
+impl CheckScheduler {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, checker: &Arc<Checker>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            checks: deps.checks,
+            own: shared.own.clone(),
+            rounds: shared.rounds.clone(),
+            checker: checker.clone(),
+        }
+    }
+
+    /// Compares each range that is led here once per interval, until the node stops.
+    pub(crate) async fn run(self, stop: Stop) {
+        let interval = self.checks.interval;
+        if interval.is_zero() {
+            return;
+        }
+        let mut schedule = Schedule::default();
+        while stop.or(self.rounds.rest(ROUND)).await.is_some() {
+            if self.own.phase() != Phase::Serving {
+                continue;
+            }
+            for range in schedule.due(&self.leading_ranges(), interval, self.clock.wall()) {
+                let progress = Progress::default();
+                let check = self.checker.check_range(range, false, &progress);
+                let Some(checked) = stop.or(check).await else { return };
+                let obstacle = match checked {
+                    Ok(result) => result.obstacle,
+                    Err(error) => error.to_string(),
+                };
+                if is_repeated(&obstacle, &progress) {
+                    tracing::debug!(%range, obstacle, "replicas are compared later");
+                    schedule.postpone(range, self.clock.wall() + RETRY.min(interval));
+                }
+            }
+        }
+    }
+
+    fn leading_ranges(&self) -> BTreeSet<RangeId> {
+        let hosted = self.registry.hosted();
+        hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, _)| *range).collect()
+    }
+}
+
+/// The next comparison of each range: each has its own moment in every interval, so that they are
+/// spread.
+#[derive(Debug, Default)]
+struct Schedule(BTreeMap<RangeId, Slot>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Slot {
+    /// The number of the interval for which the range was compared.
+    number: u128,
+    /// The earliest time of the next attempt.
+    not_before: Duration,
+}
+
+impl Schedule {
+    /// Returns those of the ranges led here whose turn has come, and takes them for done. A range
+    /// that is new here waits for its next turn.
+    fn due(
+        &mut self,
+        leading: &BTreeSet<RangeId>,
+        interval: Duration,
+        now: Duration,
+    ) -> Vec<RangeId> {
+        self.0.retain(|range, _| leading.contains(range));
+        let mut due = Vec::new();
+        for range in leading {
+            let number = number(*range, interval, now);
+            let first = Slot { number, not_before: Duration::ZERO };
+            let turn = self.0.entry(*range).or_insert(first);
+            if turn.number < number && turn.not_before <= now {
+                *turn = first;
+                due.push(*range);
+            }
+        }
+        due
+    }
+
+    /// Has a range that was due come again, not before `time`.
+    fn postpone(&mut self, range: RangeId, time: Duration) {
+        if let Some(turn) = self.0.get_mut(&range) {
+            *turn = Slot { number: turn.number.saturating_sub(1), not_before: time };
+        }
+    }
+}
+
+/// Returns the number of the interval that a range is in; it changes at the range's own moment.
+fn number(range: RangeId, interval: Duration, now: Duration) -> u128 {
+    let interval = interval.as_millis().max(1);
+    let position = u128::from(holdfast_model::position(&range.0.to_le_bytes()));
+    (now.as_millis() + ((interval * position) >> 64)) / interval
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    #[test]
+    fn each_range_is_due_once_a_day_and_they_are_spread_over_it() {
+        let leading: BTreeSet<RangeId> = (0..96).map(RangeId).collect();
+        let (mut schedule, begin) = (Schedule::default(), DAY * 20_000);
+        assert_eq!(schedule.due(&leading, DAY, begin), [], "nothing right after a start");
+        let mut due: BTreeMap<RangeId, usize> = BTreeMap::new();
+        for hour in 1..=48u32 {
+            let now = schedule.due(&leading, DAY, begin + DAY / 24 * hour);
+            assert!(now.len() < 16, "{} at once", now.len());
+            now.into_iter().for_each(|range| *due.entry(range).or_default() += 1);
+        }
+        assert!(due.len() == 96 && due.values().all(|times| *times == 2), "{due:?}");
+    }
+
+    #[test]
+    fn a_range_that_could_not_be_compared_comes_again_on_the_same_day() {
+        let (range, mut now) = (RangeId(7), DAY * 20_000);
+        let (mut schedule, leading) = (Schedule::default(), BTreeSet::from([range]));
+        while schedule.due(&leading, DAY, now).is_empty() {
+            now += DAY / 48;
+        }
+        schedule.postpone(range, now + RETRY);
+        assert_eq!(schedule.due(&leading, DAY, now), []);
+        assert_eq!(schedule.due(&leading, DAY, now + RETRY), [range]);
+        assert_eq!(schedule.due(&leading, DAY, now + 2 * RETRY), []);
+    }
+}

@@ -1,0 +1,103 @@
+//! Creates replicas on this node, for a new keyspace or for a move.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use holdfast_gateway::api::ApiError;
+use holdfast_model::ReplicaId;
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
+
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::{SystemRange, decode};
+
+/// Creates the replicas that range 0 still wants.
+pub(crate) struct ReplicaCreator {
+    registry: Arc<dyn LocalReplicas>,
+    system_range: Arc<SystemRange>,
+}
+
+impl ReplicaCreator {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self { registry: deps.registry.clone(), system_range: shared.system_range.clone() }
+    }
+
+    /// Creates replicas on this node, unless they were removed or their keyspace was dropped: the
+    /// asking node may not know that yet.
+    pub(crate) async fn create_here(&self, replicas: Vec<ReplicaDescriptor>) -> Result<(), String> {
+        // Begun before range 0 is read: a replica destroyed after that read is not created again.
+        let _creating = self.registry.begin_creation();
+        let keyspace = |d: &ReplicaDescriptor| {
+            (d.keyspace.clone(), d.range.as_ref().map_or(0, |range| range.keyspace_id))
+        };
+        let keyspaces: BTreeSet<_> = replicas.iter().map(keyspace).collect();
+        for (name, id) in keyspaces {
+            if !self.is_wanted(&name, id).await.map_err(|error| error.to_string())? {
+                return Err(format!("keyspace {name:?} was dropped"));
+            }
+        }
+        check_not_removed(&self.system_range.peek(), &replicas)?;
+        holdfast_runtime::stall_point("node creates replicas").await;
+        self.registry.create(replicas).await
+    }
+
+    /// Whether range 0 has keyspace `id` under this name and is not dropping it.
+    async fn is_wanted(&self, name: &str, id: u64) -> Result<bool, ApiError> {
+        let key = layout::keyspace_key(name);
+        let Some(entry) =
+            self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?
+        else {
+            return Ok(false);
+        };
+        let record = decode::<KeyspaceRecord>(&entry.value)?;
+        Ok(!record.dropping && record.keyspace.is_some_and(|keyspace| keyspace.id == id))
+    }
+}
+
+/// Checks that this node's copy of range 0 marks none of the replicas as removed. On a full disk,
+/// such a replica is destroyed although its id cannot be noted. A missing record proves nothing:
+/// the copy may be older than the replica, and the record stays until the id is noted.
+fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Result<(), String> {
+    if records.cluster.is_none() {
+        return Err("the node has not read range 0 yet".into());
+    }
+    let is_removed = |replica: &&ReplicaDescriptor| {
+        let record = records.replicas.get(&ReplicaId(replica.replica_id));
+        record.is_some_and(|record| layout::is_removed(&record.value))
+    };
+    match replicas.iter().find(is_removed) {
+        Some(removed) => Err(format!("replica {} was removed for good", removed.replica_id)),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{LogIndex, NodeId, RangeId};
+    use holdfast_placement as placement;
+
+    use super::*;
+    use crate::system_range::convert;
+    use crate::system_range::layout::Versioned;
+
+    #[test]
+    fn a_removed_replica_is_not_created_again_although_its_id_was_not_noted() {
+        let (late, range) = (ReplicaId(1_001), RangeId(7));
+        let wanted = [ReplicaDescriptor { replica_id: late.0, ..Default::default() }];
+        let mut records = Records::default();
+        assert!(check_not_removed(&records, &wanted).is_err(), "range 0 was not read yet");
+        let cluster = holdfast_wire::system::v1::Cluster::default();
+        records.cluster = Some(Versioned { value: cluster, revision: 1 });
+        assert_eq!(check_not_removed(&records, &wanted), Ok(()), "it may be new");
+        for removed_at in [None, Some(LogIndex(9))] {
+            let node = NodeId(1);
+            let record = placement::ReplicaRecord { range, node, planned_on: None, removed_at };
+            let value = convert::replica_record(&record);
+            records.replicas.insert(late, Versioned { value, revision: 2 });
+            assert_eq!(check_not_removed(&records, &wanted).is_ok(), removed_at.is_none());
+        }
+    }
+}

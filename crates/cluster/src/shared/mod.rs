@@ -1,0 +1,51 @@
+//! The services and the pure functions that several parts use.
+
+pub(crate) mod cluster_view;
+pub(crate) mod first_placement;
+pub(crate) mod fitness;
+mod links;
+pub(crate) mod own_node;
+pub(crate) mod preferences;
+pub(crate) mod reports;
+pub(crate) mod rounds;
+pub(crate) mod voters;
+
+use std::sync::Arc;
+
+use holdfast_gateway::roles::Roles;
+
+use self::fitness::Fitness;
+use self::own_node::OwnNode;
+use self::reports::Reporter;
+use self::rounds::Rounds;
+use crate::deps::SystemDeps;
+use crate::system_range::SystemRange;
+use crate::system_range::follow::Follower;
+
+/// The services, for the constructors of the parts. A part clones those that it needs.
+pub(crate) struct Shared {
+    pub(crate) own: Arc<OwnNode>,
+    pub(crate) system_range: Arc<SystemRange>,
+    pub(crate) roles: Arc<Roles>,
+    pub(crate) follower: Arc<Follower>,
+    pub(crate) rounds: Arc<Rounds>,
+    pub(crate) fitness: Arc<Fitness>,
+    pub(crate) reporter: Arc<Reporter>,
+}
+
+impl Shared {
+    pub(crate) fn new(deps: &SystemDeps) -> Self {
+        let own = Arc::new(OwnNode::new(deps));
+        let system_range = Arc::new(SystemRange::new());
+        let roles = Arc::new(Roles::new(deps.auth_staleness_max));
+        Self {
+            follower: Arc::new(Follower::new(deps, &own, &system_range, &roles)),
+            rounds: Arc::new(Rounds::new(deps.clock.clone())),
+            fitness: Arc::new(Fitness::new(deps, &own)),
+            reporter: Arc::new(Reporter::new(deps, &own)),
+            own,
+            system_range,
+            roles,
+        }
+    }
+}

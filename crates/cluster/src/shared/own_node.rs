@@ -1,0 +1,76 @@
+//! The identity of this node, and the phase of its life.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use holdfast_model::{ClusterId, NodeId};
+
+use crate::deps::{NodeFiles, SystemDeps};
+
+/// The phases of a node's life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Phase {
+    /// Opening its data.
+    Starting = 0,
+    /// Belongs to no cluster.
+    Empty = 1,
+    /// Takes requests.
+    Serving = 2,
+    /// Hands over and ends.
+    Stopping = 3,
+}
+
+impl Phase {
+    /// Its name in status answers, where the last phase is called draining.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Empty => "empty",
+            Self::Serving => "serving",
+            Self::Stopping => "draining",
+        }
+    }
+}
+
+/// The identity and the phase of this node.
+pub struct OwnNode {
+    files: Arc<dyn NodeFiles>,
+    phase: AtomicU8,
+}
+
+impl OwnNode {
+    pub(crate) fn new(deps: &SystemDeps) -> Self {
+        Self { files: deps.files.clone(), phase: AtomicU8::new(Phase::Starting as u8) }
+    }
+
+    /// Returns the phase the node is in.
+    pub fn phase(&self) -> Phase {
+        match self.phase.load(Ordering::Acquire) {
+            0 => Phase::Starting,
+            3 => Phase::Stopping,
+            _ if self.files.membership().is_none() => Phase::Empty,
+            _ => Phase::Serving,
+        }
+    }
+
+    /// Sets the phase. [`Phase::Empty`] need not be set: it follows from the missing membership.
+    pub fn set_phase(&self, phase: Phase) {
+        self.phase.store(phase as u8, Ordering::Release);
+    }
+
+    /// This node's cluster; 0 before it belongs to one.
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.files.membership().map(|(cluster, _)| cluster).unwrap_or_default()
+    }
+
+    /// This node's id; 0 before it belongs to a cluster.
+    pub fn id(&self) -> NodeId {
+        self.files.membership().map(|(_, node)| node).unwrap_or_default()
+    }
+
+    /// Returns the cluster and the id of this node; `None` before it belongs to a cluster.
+    pub(crate) fn membership(&self) -> Option<(ClusterId, NodeId)> {
+        self.files.membership()
+    }
+}

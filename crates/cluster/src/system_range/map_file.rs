@@ -1,0 +1,54 @@
+//! Keeps a copy of the cluster map on disk, for the next start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_gateway::MapCache;
+use holdfast_runtime::{Pool, Stop};
+use holdfast_wire::v1::MapResponse;
+
+use crate::deps::{NodeFiles, SystemDeps};
+
+/// Shortest time between two writes of the copy on disk, and so its greatest lag.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The loop that saves the map.
+pub(crate) struct MapSaver {
+    files: Arc<dyn NodeFiles>,
+    map: Arc<MapCache>,
+    pool: Pool,
+}
+
+impl MapSaver {
+    pub(crate) fn new(deps: &SystemDeps) -> Self {
+        Self { files: deps.files.clone(), map: deps.map.clone(), pool: deps.pool.clone() }
+    }
+
+    /// Saves the map whenever it changes, until the node stops.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut changes = self.map.watch();
+        while let Some(Ok(())) = stop.or(changes.changed()).await {
+            let map = changes.borrow_and_update().clone();
+            let files = self.files.clone();
+            let has_users = map.has_users;
+            let saved = self.pool.run(move || files.save_map(&MapResponse::from(&*map)));
+            match saved.await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::warn!(
+                    %error,
+                    "cannot save the cluster map; a restart uses the old copy until a later change \
+                     is saved; check the disk"
+                ),
+                Err(error) => tracing::warn!(
+                    %error,
+                    "cannot save the cluster map; a restart uses the old copy until a later change \
+                     is saved"
+                ),
+            }
+            // That callers have to be users must not be forgotten in a crash.
+            let mut later = changes.clone();
+            let switched = async { later.wait_for(|map| map.has_users != has_users).await.is_ok() };
+            let _ = stop.or(holdfast_runtime::timeout(SAVE_INTERVAL, switched)).await;
+        }
+    }
+}

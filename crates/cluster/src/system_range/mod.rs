@@ -1,0 +1,133 @@
+//! Range 0 as all parts see it: its records, this node's copy of them, and reads and writes.
+//!
+//! Range 0 is reached through the node's own gateway, which in turn depends on this crate.
+//! [`SystemRange`] is the only holder of that back reference, and only `follow.rs` writes the copy.
+
+pub(crate) mod convert;
+pub(crate) mod follow;
+pub(crate) mod layout;
+pub(crate) mod map_discovery;
+pub(crate) mod map_file;
+pub(crate) mod store;
+pub(crate) mod transaction;
+mod user_records;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
+use holdfast_gateway::api::{ApiError, Kv, ReadLevel};
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::Cluster;
+use prost::Message;
+
+use self::layout::{CLUSTER, Records};
+use self::store::SystemStore;
+use self::transaction::Transaction;
+
+/// Attempts to make a decision while others make theirs.
+pub(crate) const ATTEMPTS_MAX: usize = 16;
+/// The refusal of a decision that others were always faster than.
+pub(crate) const BUSY: &str = "too many decisions at once; try again";
+/// Pause between two checks while a caller waits for a change.
+pub(crate) const POLL: Duration = Duration::from_millis(25);
+/// Longest wait for other nodes to learn of a change.
+pub(crate) const OTHERS_MAX: Duration = Duration::from_secs(2);
+
+/// Range 0, and this node's copy of it.
+pub(crate) struct SystemRange {
+    /// The node's own gateway. Weak, because the gateway holds this crate's parts: a reference
+    /// cycle would keep everything that a dropped node owned in memory.
+    kv: OnceLock<Weak<dyn Kv>>,
+    copy: ArcSwap<Records>,
+}
+
+impl SystemRange {
+    pub(crate) fn new() -> Self {
+        Self { kv: OnceLock::new(), copy: ArcSwap::default() }
+    }
+
+    /// Sets the gateway through which range 0 is reached.
+    ///
+    /// # Panics
+    /// On a second call.
+    pub(crate) fn attach(&self, kv: &Arc<dyn Kv>) {
+        assert!(self.kv.set(Arc::downgrade(kv)).is_ok(), "the system part is started once");
+    }
+
+    /// Returns range 0 itself, for reads and writes.
+    pub(crate) fn store(&self) -> Result<SystemStore, ApiError> {
+        let starting = || ApiError::NotReady("the node is starting".into());
+        let kv = self.kv.get().ok_or_else(starting)?.upgrade();
+        kv.map(SystemStore::new).ok_or_else(|| ApiError::NotReady("the node has ended".into()))
+    }
+
+    /// Returns this node's copy, which may lag. Cost: a reference count.
+    pub(crate) fn load(&self) -> Arc<Records> {
+        self.copy.load_full()
+    }
+
+    /// Returns the copy without a reference count, for lookups that do not cross an await.
+    pub(crate) fn peek(&self) -> Guard<Arc<Records>> {
+        self.copy.load()
+    }
+
+    /// Returns a copy of range 0 with the last decision: this node's own, if it has that and the
+    /// caller does not want to have `all` that was written.
+    pub(crate) async fn current_records(
+        &self,
+        all: bool,
+        deadline: Deadline,
+    ) -> Result<Arc<Records>, ApiError> {
+        let store = self.store()?;
+        if !all {
+            let (_, revision) = read_cluster(&store, deadline).await?;
+            let own = self.load();
+            if own.cluster.as_ref().is_some_and(|cluster| cluster.revision == revision) {
+                return Ok(own);
+            }
+        }
+        Ok(Arc::new(store.records(ReadLevel::Linearizable, deadline).await?))
+    }
+
+    /// Writes a transaction that was made of `records`. Returns false if range 0 has changed since:
+    /// plan again.
+    pub(crate) async fn commit(
+        &self,
+        records: &Records,
+        transaction: Transaction,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let too_early = || ApiError::NotReady("the cluster is being founded".into());
+        let known = records.cluster.as_ref().ok_or_else(too_early)?;
+        let Transaction { cluster, compares, steps } = transaction;
+        let next_ids = |of: &Cluster| {
+            [of.next_node_id, of.next_keyspace_id, of.next_range_id, of.next_replica_id]
+        };
+        let mut ids = next_ids(&known.value).into_iter().zip(next_ids(&cluster));
+        assert!(ids.all(|(old, new)| old <= new), "a decision would reuse ids: {cluster:?}");
+        self.store()?.decide((&cluster, known.revision), compares, steps, deadline).await
+    }
+}
+
+/// Reads the cluster's own record. A bootstrap writes it last, so this waits until it exists.
+pub(crate) async fn read_cluster(
+    store: &SystemStore,
+    deadline: Deadline,
+) -> Result<(Cluster, u64), ApiError> {
+    loop {
+        if let Some(entry) = store.get(Bytes::from_static(CLUSTER), deadline).await? {
+            return Ok((decode(&entry.value)?, entry.revision.0));
+        }
+        if deadline.has_passed() {
+            return Err(ApiError::NotReady("the cluster is being founded".into()));
+        }
+        holdfast_runtime::sleep(POLL).await;
+    }
+}
+
+/// Decodes a record of range 0.
+pub(crate) fn decode<M: Message + Default>(value: &[u8]) -> Result<M, ApiError> {
+    M::decode(value).map_err(|e| ApiError::Internal(format!("record of range 0: {e}")))
+}

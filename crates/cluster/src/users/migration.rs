@@ -1,0 +1,54 @@
+//! Migrates the users from a single record to separate ones after an upgrade.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_model::RangeId;
+use holdfast_runtime::{Deadline, Stop};
+
+use super::Users;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
+
+/// Longest time for one attempt to migrate the users. The next attempt continues it.
+const MIGRATION_MAX: Duration = Duration::from_secs(60);
+
+/// The loop that starts the migration.
+pub(crate) struct UserMigration {
+    registry: Arc<dyn LocalReplicas>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    users: Arc<Users>,
+}
+
+impl UserMigration {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, users: &Arc<Users>) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            users: users.clone(),
+        }
+    }
+
+    /// Migrates the users to separate records once all nodes can read them. The leader of range 0
+    /// does it, so that not every node writes the same copies.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut rounds = self.rounds.follow();
+        while stop.or(rounds.due()).await.is_some() {
+            let records = self.system_range.load();
+            if records.has_separate_users() {
+                return;
+            }
+            let leads = || self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
+            if records.auth.is_some() && self.users.allows_separate_users() && leads() {
+                let migrated = self.users.separate_users(&records, Deadline::after(MIGRATION_MAX));
+                if let Some(Err(error)) = stop.or(migrated).await {
+                    tracing::warn!(%error, "cannot migrate the users yet; will retry");
+                }
+            }
+        }
+    }
+}
