@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_cluster::{State, System};
+use holdfast_cluster::{Phase, System};
 use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
@@ -27,7 +27,7 @@ impl std::fmt::Debug for ThisNode {
 
 impl LocalNode for ThisNode {
     fn node(&self) -> NodeId {
-        self.system.node()
+        self.system.own.id()
     }
 
     fn replica(&self, range: RangeId) -> Option<Replica> {
@@ -40,9 +40,9 @@ impl LocalNode for ThisNode {
     }
 
     fn admit(&self) -> Result<(), ApiError> {
-        match self.system.state() {
-            State::Serving => Ok(()),
-            State::Empty => {
+        match self.system.own.phase() {
+            Phase::Serving => Ok(()),
+            Phase::Empty => {
                 Err(ApiError::NotReady("this node does not belong to a cluster yet".into()))
             }
             state => Err(ApiError::NotReady(format!("this node is {}", state.name()))),
@@ -50,7 +50,7 @@ impl LocalNode for ThisNode {
     }
 
     fn version(&self) -> u32 {
-        self.system.cluster_version()
+        self.system.upgrades.cluster_version()
     }
 
     fn is_disk_silent(&self) -> bool {
@@ -58,19 +58,19 @@ impl LocalNode for ThisNode {
     }
 
     fn is_leaving_for_room(&self, range: RangeId) -> bool {
-        self.system.is_leaving_for_room(range)
+        self.system.transfers.is_leaving_for_room(range)
     }
 
     fn full_disks(&self, range: RangeId) -> Vec<NodeId> {
-        self.system.full_disks(range)
+        self.system.fitness.full_disks(range)
     }
 
     fn usage(&self, keyspace: KeyspaceId) -> Option<Usage> {
-        self.system.usage(keyspace)
+        self.system.quotas.usage(keyspace)
     }
 
     fn has_room_again(&self, range: RangeId) -> bool {
-        self.system.has_room_again(range)
+        self.system.quotas.has_room_again(range)
     }
 
     fn ports(&self, node: NodeId) -> Option<Vec<KeyspacePort>> {

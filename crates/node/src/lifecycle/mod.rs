@@ -148,14 +148,14 @@ pub struct Node {
 
 impl std::fmt::Debug for Node {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Node").field("id", &self.system.node()).finish_non_exhaustive()
+        f.debug_struct("Node").field("id", &self.system.own.id()).finish_non_exhaustive()
     }
 }
 
 impl Node {
     /// Returns the node's identity, replicas and connections.
     pub fn status(&self) -> v1::StatusResponse {
-        self.system.status()
+        self.system.health.status()
     }
 
     /// Whether it can be used.
@@ -163,17 +163,17 @@ impl Node {
     /// # Errors
     /// The problem of the first check that fails.
     pub fn readiness(&self) -> Result<(), String> {
-        self.system.readiness()
+        self.system.health.readiness()
     }
 
     /// Returns the checks behind [`Node::readiness`] by name, each with its problem if it fails.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
-        self.system.checks()
+        self.system.health.checks()
     }
 
     /// Returns the problems that keep it from doing all of its work, a sentence each.
     pub fn problems(&self) -> Vec<String> {
-        self.system.problems()
+        self.system.health.problems()
     }
 
     /// Whether its reactors answer: replicas and connections run on them.

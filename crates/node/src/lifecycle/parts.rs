@@ -172,7 +172,7 @@ pub(super) fn gateway(
         map: map.clone(),
         forward: Arc::new(transport.clone()),
         admin: Arc::new(Admin(system.clone())),
-        roles: system.roles().clone(),
+        roles: system.users.roles().clone(),
         observer: metrics.clone(),
         audit: prepared.audit.clone(),
         limits: prepared.config.limits.clone(),

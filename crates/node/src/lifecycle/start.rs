@@ -62,7 +62,7 @@ impl Node {
         self.system.start(&self.kv, &self.tasks);
         self.tasks.spawn(self.registry.clone().tend(self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
-        self.system.know_users(self.transport.newest_map()).await;
+        self.system.users.know_users(self.transport.newest_map()).await;
         clients.into_iter().try_for_each(|port| self.serve_clients(port, &places))
     }
 
@@ -83,7 +83,7 @@ impl Node {
         if self.identity.membership().is_some() {
             return Ok(());
         }
-        let founding = self.system.found_alone(Deadline::after(SINGLE_TIMEOUT));
+        let founding = self.system.bootstrap.init_alone(Deadline::after(SINGLE_TIMEOUT));
         founding.await.map_err(|e| StartError::Single(e.to_string()))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_cluster::{State, other_voters};
+use holdfast_cluster::{Phase, other_voters};
 use holdfast_runtime::{Deadline, Pool};
 
 use super::Node;
@@ -20,7 +20,7 @@ impl Node {
     /// its own thread, so that the caller may end the process instead.
     pub async fn shutdown(&self, patience: Duration) {
         let deadline = Deadline::after(patience);
-        self.system.set_state(State::Stopping);
+        self.system.own.set_phase(Phase::Stopping);
         tracing::info!("stopping: handing over leaderships and completing requests");
         self.hand_over(deadline).await;
         self.stop_clients(deadline).await;

@@ -275,7 +275,7 @@ impl Sources {
     }
 
     fn moves(&self, page: &mut Page<'_>) -> Encoded {
-        let figures = self.system.move_figures();
+        let figures = self.system.moves.move_figures();
         let states = [("moving", figures.moving), ("waiting", figures.waiting)];
         let states = states.map(|(state, count)| ([("state", state)], count));
         page.gauges("moves", "Led ranges with a planned move of replicas", states)?;
@@ -283,7 +283,7 @@ impl Sources {
         page.gauge("underreplicated_ranges", help, figures.underreplicated)?;
         let help = "Age of the oldest membership of a led range with two sets of voters";
         page.gauge("joint_membership_seconds", help, figures.joint_for.as_secs())?;
-        let divergent = self.system.divergent_ranges().len() as u64;
+        let divergent = self.system.verdicts.divergent_ranges().len() as u64;
         page.gauge("divergent_ranges", "Led ranges whose replicas differ", divergent)?;
         let help = "Replicas here that are unknown to the cluster or were removed";
         page.gauge("unrecorded_replicas", help, figures.unrecorded)
@@ -291,7 +291,7 @@ impl Sources {
 
     /// Writes the limits of keyspaces, and how much of their quotas is used.
     fn limits(&self, page: &mut Page<'_>) -> Encoded {
-        let limited = self.system.limited_keyspaces();
+        let limited = self.system.quotas.limited_keyspaces();
         let mut gauges = |name: &str, help: &str, of: fn(&Limited) -> [u64; 2]| {
             let limited = limited.iter().map(|one| (one, of(one)));
             let given = limited.filter(|(_, [limit, _])| *limit > 0);
