@@ -37,7 +37,7 @@ pub(super) fn successors(world: &World, scenario: &Scenario, with_labels: bool) 
     successors.raft();
     successors.messages();
     successors.evidence();
-    successors.driver();
+    successors.planner();
     if let Some(leader) = world.leader.filter(|_| world.tail.is_none()) {
         successors.lead(leader, &world.committed, true);
     }
@@ -201,7 +201,7 @@ impl Successors<'_> {
         }
     }
 
-    fn driver(&mut self) {
+    fn planner(&mut self) {
         let view = self.world.cluster_view(self.scenario);
         let is_last = self.world.phase + 1 == self.scenario.phases.len();
         for node in view.nodes.keys().filter(|_| self.scenario.removes_nodes && is_last) {
@@ -213,7 +213,7 @@ impl Successors<'_> {
         }
         for decision in plan_moves(&view).decisions {
             let lagging = self.scenario.lagging;
-            self.add(format_args!("the driver decides: {decision:?}"), |next| {
+            self.add(format_args!("the planner decides: {decision:?}"), |next| {
                 match decision.clone() {
                     Decision::Move { planned_move, records, .. } => {
                         set_move(next, Some(planned_move), lagging);
