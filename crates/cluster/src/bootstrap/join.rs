@@ -1,0 +1,133 @@
+//! The way of an empty node into the cluster of its seeds.
+//!
+//! The node asks any member, with the id of its data directory. The member looks for that id
+//! first, so a node that asks again, or somewhere else, is given the same node id. It may end at
+//! any moment: it belongs to the cluster once its identity says so, and asks again until then.
+
+use std::time::Duration;
+
+use holdfast_model::{ClusterId, ClusterMap, NodeId};
+use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
+use holdfast_wire::system::v1::FoundingPlan;
+use holdfast_wire::v1;
+
+use super::seeds::{Joiner, Seed};
+
+/// Longest wait for the answer of a seed.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The reason why the cluster does not admit this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Refusal {
+    /// A sentence, with the remedy if there is one.
+    pub(super) reason: String,
+    /// Whether an operator has to act first.
+    pub(super) is_final: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Self { reason, is_final: false }
+    }
+}
+
+impl Joiner {
+    /// Asks a seed to take this empty node in, and becomes a member of its cluster.
+    ///
+    /// # Errors
+    /// [`Refusal`]: the node is still empty, or becomes a member if it asks again.
+    pub(super) async fn join_through(&self, seed: &Seed) -> Result<(), Refusal> {
+        if let Some(plan) = self.bootstrap.load_plan().await.map_err(|error| error.to_string())? {
+            return Err(begun(&plan, seed.cluster));
+        }
+        let (map, node) = accepted(self.ask_to_join(&seed.address).await?, seed.cluster)?;
+        // From the moment it belongs to the cluster, others write to it what this version allows.
+        let files = self.files.clone();
+        let version = seed.version;
+        let raised = self.pool.run(move || files.raise(version)).await;
+        raised.map_err(|error| error.to_string())??;
+        self.bootstrap.become_member(map, node).await?;
+        tracing::info!(cluster = %seed.cluster, %node, seed = seed.address, "joined the cluster");
+        Ok(())
+    }
+
+    async fn ask_to_join(&self, seed: &str) -> Result<JoinResponse, String> {
+        let request = JoinRequest {
+            store_id: self.files.store().to_bytes().to_vec().into(),
+            node: Some(v1::Node { id: 0, ..self.description.clone() }),
+            newest_version: self.versions.newest(),
+        };
+        let answer = holdfast_runtime::timeout(ANSWER_MAX, self.transport.join(seed, request)?);
+        answer.await.map_err(|_| format!("{seed} does not answer"))?
+    }
+}
+
+/// Returns the reason why a node on which a bootstrap was begun does not join `cluster`.
+fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
+    let reason = if plan.cluster_id == cluster.to_bytes().as_slice() {
+        "founding this cluster was begun here and is not finished: repeat `holdfast cluster init`"
+    } else {
+        "founding another cluster was begun on this node; to let it join, start it with an empty \
+         directory"
+    };
+    Refusal { reason: reason.into(), is_final: true }
+}
+
+/// Returns the map and the node id in the answer of a member of `cluster`.
+fn accepted(answer: JoinResponse, cluster: ClusterId) -> Result<(ClusterMap, NodeId), Refusal> {
+    if !answer.refusal.is_empty() {
+        return Err(Refusal { reason: answer.refusal, is_final: answer.is_final });
+    }
+    let node = NodeId(answer.node_id);
+    let map = ClusterMap::try_from(answer.map.unwrap_or_default());
+    let map = map.map_err(|error| error.to_string())?;
+    if answer.cluster_id != cluster.to_bytes().as_slice() || map.cluster != cluster {
+        return Err(format!("the answer is not from cluster {cluster}").into());
+    }
+    if !map.nodes.contains_key(&node) {
+        return Err(format!("the map in the answer does not have node {}", node.0).into());
+    }
+    Ok((map, node))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(cluster: u128, node_id: u64) -> JoinResponse {
+        let cluster_id = bytes::Bytes::copy_from_slice(&ClusterId(cluster).to_bytes());
+        let nodes = [1, 4].map(|id| v1::Node { id, ..v1::Node::default() }).to_vec();
+        let map = v1::MapResponse {
+            cluster_id: cluster_id.clone(),
+            revision: 9,
+            nodes,
+            ..v1::MapResponse::default()
+        };
+        JoinResponse { cluster_id, node_id, map: Some(map), ..JoinResponse::default() }
+    }
+
+    #[test]
+    fn a_founder_finishes_its_own_cluster_and_keeps_its_directory() {
+        let cluster_id = ClusterId(7).to_bytes().to_vec().into();
+        let plan = FoundingPlan { cluster_id, ..FoundingPlan::default() };
+        assert!(begun(&plan, ClusterId(7)).reason.contains("repeat `holdfast cluster init`"));
+        assert!(begun(&plan, ClusterId(8)).reason.contains("empty directory"));
+    }
+
+    #[test]
+    fn an_answer_is_followed_only_if_its_map_has_this_node_in_the_cluster_of_the_seed() {
+        let cluster = ClusterId(7);
+        let (map, node) = accepted(answer(7, 4), cluster).unwrap();
+        assert_eq!((map.cluster, map.revision.0, node), (cluster, 9, NodeId(4)));
+        for other in [answer(8, 4), answer(7, 5), answer(7, 0), JoinResponse::default()] {
+            assert!(!accepted(other, cluster).unwrap_err().is_final);
+        }
+        let refusal = Refusal { reason: "finish the upgrade first".into(), is_final: true };
+        let refused = JoinResponse {
+            refusal: refusal.reason.clone(),
+            is_final: true,
+            ..JoinResponse::default()
+        };
+        assert_eq!(accepted(refused, cluster), Err(refusal));
+    }
+}

@@ -1,0 +1,249 @@
+//! The content of this node's replicas, in digests, for the leader that compares a range.
+//!
+//! The state is held from the entry on that the leader has chosen, and read at a byte rate. One
+//! replica of a node is read at a time. Everything ends when the leader drops the answers.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, Entropy};
+use holdfast_kv::Digester;
+use holdfast_model::{LogIndex, RangeId, ReplicaId};
+use holdfast_replica::Hosted;
+use holdfast_runtime::Pool;
+use holdfast_wire::peer::v1::digest_response::State;
+use holdfast_wire::peer::v1::{DigestRequest, DigestResponse, Room};
+
+use crate::deps::{CheckOptions, Digests, LocalReplicas, SystemDeps};
+use crate::versions::VERSION;
+
+/// Longest wait for the choice of an entry, and then for the entry: a replica that needs longer is
+/// too far behind.
+const ENTRY_MAX: Duration = Duration::from_secs(60);
+/// Longest wait until the state is in tables.
+const FLUSH_MAX: Duration = Duration::from_secs(300);
+/// Time between two steps; each reads what the rate allows in this time.
+const STEP: Duration = Duration::from_millis(100);
+/// Longest time for which a state is held. Files that were replaced meanwhile take up space.
+const HELD_MAX: Duration = Duration::from_secs(4 * 3600);
+
+/// The right of a replica to be read. It lasts until its last holder is dropped.
+#[derive(Debug)]
+struct Turn(ReplicaId);
+
+/// The current turn: one replica of a node is read at a time.
+#[derive(Default)]
+struct Turns(Mutex<Weak<Turn>>);
+
+impl Turns {
+    /// Gives a replica its turn; `None` while another turn lasts.
+    fn begin_turn(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
+        let mut present = self.0.lock();
+        if present.strong_count() > 0 {
+            return None;
+        }
+        let turn = Arc::new(Turn(replica));
+        *present = Arc::downgrade(&turn);
+        Some(turn)
+    }
+
+    /// Returns the current turn if it is that of `replica`.
+    fn turn_of(&self, replica: ReplicaId) -> Option<Arc<Turn>> {
+        self.0.lock().upgrade().filter(|turn| turn.0 == replica)
+    }
+}
+
+/// One request, as far as it was served.
+enum Stage {
+    Asked(Arc<DigestReader>, DigestRequest),
+    /// The leader asks for an entry as soon as all members have their turns.
+    Reserved(Arc<Turn>),
+    /// The replica has not applied the entry yet.
+    Waiting(Reading, BoxFuture<'static, Option<Digester>>),
+    Reading(Reading, Box<Digester>),
+    Over,
+}
+
+/// A replica that is being read.
+struct Reading {
+    reader: Arc<DigestReader>,
+    hosted: Arc<Hosted>,
+    _turn: Arc<Turn>,
+    lineage: u64,
+    since: Duration,
+    read_bytes: u64,
+}
+
+/// The next answer, and what comes after it.
+type Next = Result<(DigestResponse, Stage), String>;
+
+/// The last answer to a leader that has to ask again.
+fn again(state: State) -> Next {
+    Ok((DigestResponse { state: state.into(), ..DigestResponse::default() }, Stage::Over))
+}
+
+/// Reads this node's replicas for the leaders that compare them.
+pub(crate) struct DigestReader {
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    registry: Arc<dyn LocalReplicas>,
+    pool: Pool,
+    checks: CheckOptions,
+    turns: Turns,
+    /// A number for this run of the node, drawn when it is first needed.
+    run: OnceLock<u64>,
+}
+
+impl DigestReader {
+    pub(crate) fn new(deps: &SystemDeps) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            entropy: deps.entropy.clone(),
+            registry: deps.registry.clone(),
+            pool: deps.pool.clone(),
+            checks: deps.checks,
+            turns: Turns::default(),
+            run: OnceLock::new(),
+        }
+    }
+
+    /// Returns the progress of reading a replica of this node, and last its digests.
+    pub(crate) fn digest_here(self: Arc<Self>, request: DigestRequest) -> Digests {
+        let next = |stage: Stage| async move {
+            match stage {
+                Stage::Asked(reader, request) => begin(reader, &request).map(Some),
+                Stage::Reserved(turn) => expire(turn).await.map(Some),
+                Stage::Waiting(reading, captured) => reading.wait(captured).await.map(Some),
+                Stage::Reading(reading, digester) => reading.read_on(digester).await.map(Some),
+                Stage::Over => Ok(None),
+            }
+        };
+        Box::pin(stream::try_unfold(Stage::Asked(self, request), next))
+    }
+
+    /// Returns a number that is another one after each start of this node, which may have copied
+    /// data before, and after each snapshot that the replica installs.
+    fn lineage(&self, hosted: &Hosted) -> u64 {
+        let run = *self.run.get_or_init(|| self.entropy.u64());
+        run.wrapping_add(hosted.replica.snapshots_installed())
+    }
+}
+
+/// Ends a turn for which the leader has chosen no entry. Once it has, the turn goes on without it.
+async fn expire(_turn: Arc<Turn>) -> Next {
+    holdfast_runtime::sleep(ENTRY_MAX).await;
+    Err("its leader has chosen no entry".into())
+}
+
+/// Checks that there is room for the files that a held state keeps from being deleted.
+fn check_room(reader: &DigestReader) -> Result<(), String> {
+    match reader.registry.room() {
+        Room::Unspecified => Ok(()),
+        Room::Scarce | Room::None => Err("its disk has no room for what a check holds".into()),
+    }
+}
+
+/// Gives the replica its turn, or has it hold its state after the entry.
+fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
+    // Before the others hold and flush their states for a comparison without this one.
+    check_room(&reader)?;
+    let range = RangeId(request.range_id);
+    let replica = ReplicaId(request.replica_id);
+    let hosted = reader.registry.hosted().get(&range).cloned();
+    let hosted = hosted.filter(|hosted| hosted.group.replica == replica);
+    let hosted = hosted.ok_or("its replica does not run")?;
+    let answer = DigestResponse { version: VERSION.into(), ..DigestResponse::default() };
+    if request.index == 0 {
+        let turn = reader.turns.begin_turn(replica);
+        return turn.map_or_else(|| again(State::Busy), |turn| Ok((answer, Stage::Reserved(turn))));
+    }
+    let Some(turn) = reader.turns.turn_of(replica) else {
+        return again(State::Busy);
+    };
+    let Some(captured) = hosted.replica.capture(LogIndex(request.index)) else {
+        return again(State::Passed);
+    };
+    let reading = Reading {
+        // After the question: no state is captured that came with a later snapshot.
+        lineage: reader.lineage(&hosted),
+        since: reader.clock.monotonic(),
+        reader,
+        hosted,
+        _turn: turn,
+        read_bytes: 0,
+    };
+    Ok((answer, Stage::Waiting(reading, captured)))
+}
+
+impl Reading {
+    fn progress(&self) -> DigestResponse {
+        let total_bytes = self.hosted.data_bytes();
+        let read_bytes = self.read_bytes.min(total_bytes);
+        DigestResponse { read_bytes, total_bytes, ..DigestResponse::default() }
+    }
+
+    async fn wait(self, captured: BoxFuture<'static, Option<Digester>>) -> Next {
+        match holdfast_runtime::timeout(ENTRY_MAX, captured).await {
+            Ok(Some(digester)) => Ok((self.progress(), Stage::Reading(self, Box::new(digester)))),
+            Ok(None) => again(State::Passed),
+            Err(_) => Err("its replica is too far behind".into()),
+        }
+    }
+
+    async fn read_on(mut self, mut digester: Box<Digester>) -> Next {
+        let begin = self.reader.clock.monotonic();
+        check_room(&self.reader)?;
+        if begin.saturating_sub(self.since) > HELD_MAX {
+            return Err("reading it takes too long: raise engine.check_bytes_per_second".into());
+        }
+        // Memtables that are read stay in memory until the end, and new writes need the room.
+        if !digester.leave_memory() {
+            if begin.saturating_sub(self.since) > FLUSH_MAX {
+                return Err("its memtables are not being flushed".into());
+            }
+            holdfast_runtime::sleep(STEP).await;
+            return Ok((self.progress(), Stage::Reading(self, digester)));
+        }
+        let bytes = self.reader.checks.bytes_in(STEP);
+        let job = move || {
+            let read = digester.read_on(usize::try_from(bytes).unwrap_or(usize::MAX));
+            (digester, read)
+        };
+        let done = self.reader.pool.run(job).await.map_err(|error| error.to_string())?;
+        let (digester, read) = done;
+        if let Some(digests) = read.map_err(|error| error.to_string())? {
+            let state = State::Done.into();
+            let version = VERSION.into();
+            let lineage = self.lineage;
+            let answer = DigestResponse { state, digests, version, lineage, ..self.progress() };
+            return Ok((answer, Stage::Over));
+        }
+        self.read_bytes += bytes;
+        let took = self.reader.clock.monotonic().saturating_sub(begin);
+        holdfast_runtime::sleep(STEP.saturating_sub(took)).await;
+        Ok((self.progress(), Stage::Reading(self, digester)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_gives_one_turn_at_a_time_and_all_requests_for_its_replica_share_it() {
+        let turns = Turns::default();
+        let (one, other) = (ReplicaId(1), ReplicaId(2));
+        assert!(turns.turn_of(one).is_none(), "no state is held without a turn");
+        let turn = turns.begin_turn(one).unwrap();
+        assert!(turns.begin_turn(other).is_none() && turns.begin_turn(one).is_none());
+        let shared = turns.turn_of(one);
+        assert!(shared.is_some() && turns.turn_of(other).is_none());
+        drop(turn);
+        assert!(turns.begin_turn(other).is_none(), "the replica is being read");
+        drop(shared);
+        assert!(turns.begin_turn(other).is_some());
+    }
+}

@@ -1,0 +1,138 @@
+//! Bootstraps planned ranges through another replica if their founder does not do it.
+//!
+//! The founder may have lost its disk before the others heard of it, or its disk may hang. Several
+//! replicas may bootstrap the same range: all of them begin with the same members, and nothing is
+//! committed before a majority has elected one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_env::lock::Mutex;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_wire::system::v1::KeyspaceRecord;
+use holdfast_wire::v1;
+
+use super::reconciler::KeyspaceReconciler;
+use crate::shared::first_placement::descriptors;
+use crate::system_range::layout::{Records, has_published_leader};
+
+/// Time that each founder has before the next replica bootstraps the range as well.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// The keyspaces that wait for the leaders of their ranges.
+#[derive(Debug, Default)]
+pub(super) struct Leaderless(Mutex<BTreeMap<u64, Waiting>>);
+
+#[derive(Debug)]
+struct Waiting {
+    since: Duration,
+    /// Number of founders that were given up.
+    given_up: u32,
+}
+
+impl Leaderless {
+    /// Returns how many founders of `keyspace` have been given up, each time that it is one more.
+    fn given_up(&self, keyspace: u64, now: Duration) -> Option<u32> {
+        let mut all = self.0.lock();
+        let waiting = all.entry(keyspace).or_insert(Waiting { since: now, given_up: 0 });
+        let is_due = now.saturating_sub(waiting.since) >= PATIENCE * (waiting.given_up + 1);
+        waiting.given_up += u32::from(is_due);
+        is_due.then_some(waiting.given_up)
+    }
+
+    /// Forgets a keyspace that waits no longer.
+    pub(super) fn forget(&self, keyspace: u64) {
+        self.0.lock().remove(&keyspace);
+    }
+
+    /// Forgets all keyspaces: another node looks after them.
+    pub(super) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
+
+/// Whether a planned range has no leader although it is written. A replica that is created before
+/// its record would outlive a drop of the keyspace, which removes replicas by their records.
+fn needs_founder(records: &Records, planned: &v1::Range) -> bool {
+    records.ranges.contains_key(&RangeId(planned.id)) && !has_published_leader(records, planned)
+}
+
+/// Returns a planned range whose founder is the one after `given_up` others.
+fn with_next_founder(planned: &v1::Range, given_up: u32) -> v1::Range {
+    let nodes = planned.replicas.iter().map(|replica| replica.node_id);
+    let first = nodes.clone().position(|node| node == planned.leader_node_id).unwrap_or_default();
+    let next = nodes.cycle().nth(first + given_up as usize);
+    v1::Range { leader_node_id: next.unwrap_or_default(), ..planned.clone() }
+}
+
+impl KeyspaceReconciler {
+    /// Has other replicas bootstrap those ranges of a new keyspace that have been without a leader
+    /// for long.
+    pub(super) async fn bootstrap_elsewhere(&self, records: &Records, record: &KeyspaceRecord) {
+        let Some(keyspace) = &record.keyspace else { return };
+        let now = self.clock.monotonic();
+        let Some(given_up) = self.leaderless.given_up(keyspace.id, now) else { return };
+        let leaderless = record.planned.iter().filter(|range| needs_founder(records, range));
+        let ranges: Vec<_> = leaderless.map(|range| with_next_founder(range, given_up)).collect();
+        let founders: BTreeSet<_> = ranges.iter().map(|r| NodeId(r.leader_node_id)).collect();
+        let (cluster, _) = self.own.membership().unwrap_or_default();
+        let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
+        let asked = founders.into_iter().map(|node| {
+            let mut replicas = descriptors(&cluster, slice::from_ref(keyspace), &ranges, node);
+            replicas.retain(|replica| replica.founder);
+            let count = replicas.len();
+            async move { (node, count, self.create_on(node, replicas).await) }
+        });
+        for (node, ranges, founded) in join_all(asked).await {
+            let keyspace = &keyspace.name;
+            match founded {
+                Ok(()) if given_up == 1 => tracing::warn!(
+                    keyspace,
+                    %node,
+                    ranges,
+                    "new ranges have no leader yet; asked another node to found them as well"
+                ),
+                Ok(()) => tracing::debug!(keyspace, %node, ranges, "another founder was asked"),
+                Err(problem) => tracing::debug!(keyspace, %node, problem, "cannot found ranges"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::system::v1::RangeRecord;
+
+    use super::*;
+    use crate::system_range::layout::Versioned;
+
+    #[test]
+    fn no_replica_is_created_before_its_range_is_written() {
+        let planned = v1::Range { id: 7, leader_node_id: 1, ..<_>::default() };
+        let mut records = Records::default();
+        assert!(!needs_founder(&records, &planned));
+        for (leader_node_id, is_needed) in [(0, true), (1, false)] {
+            let range = Some(v1::Range { leader_node_id, ..planned.clone() });
+            let record = Versioned { value: RangeRecord { range }, revision: 1 };
+            records.ranges.insert(RangeId(7), record);
+            assert_eq!(needs_founder(&records, &planned), is_needed);
+        }
+    }
+
+    #[test]
+    fn each_replica_gets_its_turn_to_bootstrap_a_range() {
+        let replica = |node_id| v1::Replica { id: 1_000 + node_id, node_id, voter: true };
+        let replicas = vec![replica(4), replica(7), replica(9)];
+        let planned = v1::Range { replicas, leader_node_id: 7, ..v1::Range::default() };
+        let leaderless = Leaderless::default();
+        let founder = |seconds| {
+            let given_up = leaderless.given_up(3, Duration::from_secs(seconds))?;
+            Some(with_next_founder(&planned, given_up).leader_node_id)
+        };
+        let founders = [10, 14, 15, 16, 20, 25].map(founder);
+        assert_eq!(founders, [None, None, Some(9), None, Some(4), Some(7)]);
+    }
+}

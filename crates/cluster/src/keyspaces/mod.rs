@@ -1,0 +1,374 @@
+//! Creation and change of keyspaces, through records that any node can take up.
+//!
+//! A creation takes these steps, each idempotent: one transaction allocates ids and writes the plan
+//! into the keyspace's record; the range and replica records follow; the nodes create their
+//! replicas; once every range has a leader, the record loses its `creating` mark and the map shows
+//! the keyspace.
+
+mod creation;
+mod dropping;
+mod first_leader;
+mod reconciler;
+
+use std::sync::Arc;
+
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::History;
+use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
+use holdfast_placement::{ClusterView, homes};
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
+use holdfast_wire::v1;
+use prost::Message;
+
+use self::dropping::still_dropping;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::shared::first_placement::{self, NextIds};
+use crate::shared::fitness::Fitness;
+use crate::shared::preferences::leader_preferences;
+use crate::shared::reports::Reporter;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::store::{SystemStore, at_revision, put_step};
+use crate::system_range::transaction::Transaction;
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
+use crate::versions::{LIMITS, OLD_VERSION, QUOTAS};
+
+pub(crate) use creation::ReplicaCreator;
+pub(crate) use reconciler::KeyspaceReconciler;
+
+/// Serves the requests that create, alter and drop keyspaces.
+pub(crate) struct Keyspaces {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    fitness: Arc<Fitness>,
+    reporter: Arc<Reporter>,
+}
+
+impl Keyspaces {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            fitness: shared.fitness.clone(),
+            reporter: shared.reporter.clone(),
+        }
+    }
+
+    /// Plans a keyspace and waits until all of its ranges have a leader.
+    pub(crate) async fn create(
+        &self,
+        request: v1::CreateKeyspaceRequest,
+        deadline: Deadline,
+    ) -> Result<v1::Keyspace, ApiError> {
+        self.can_see_changes()?;
+        self.check_limits(request.quota_bytes, request.limits)?;
+        let keyspace = self.decide_keyspace(&request, deadline).await?;
+        loop {
+            if self.map.peek().keyspaces.contains_key(&keyspace.name) {
+                self.follower.await_others(deadline).await;
+                return Ok(keyspace);
+            }
+            if deadline.has_passed() {
+                let name = &keyspace.name;
+                let reason = format!("keyspace {name:?} is still being created");
+                return Err(ApiError::OutcomeUnknown { reason, deadline: true });
+            }
+            holdfast_runtime::sleep(POLL).await;
+        }
+    }
+
+    /// Refuses changes that this node could begin but not see the end of: while its disk hangs, its
+    /// copy of range 0 does not advance. Another node can make them.
+    fn can_see_changes(&self) -> Result<(), ApiError> {
+        match self.registry.space().does_disk_hang {
+            true => Err(ApiError::NotReady("the disk of this node does not answer".into())),
+            false => Ok(()),
+        }
+    }
+
+    async fn decide_keyspace(
+        &self,
+        request: &v1::CreateKeyspaceRequest,
+        deadline: Deadline,
+    ) -> Result<v1::Keyspace, ApiError> {
+        // Range 0 itself accepts writes when disks are full, so that keyspaces can be dropped.
+        self.fitness.check_room()?;
+        let store = self.system_range.store()?;
+        let mut heard = NodeReports::default();
+        if self.system_range.peek().allows_moves() {
+            self.reporter.gather(&self.system_range.load(), &mut heard).await;
+        }
+        for attempt in 0..ATTEMPTS_MAX {
+            let key = layout::keyspace_key(&request.name);
+            if let Some(entry) = store.get(key.clone(), deadline).await? {
+                let name = &request.name;
+                return Err(match decode::<KeyspaceRecord>(&entry.value)?.dropping {
+                    true => ApiError::FailedPrecondition(still_dropping(
+                        &self.system_range.peek(),
+                        name,
+                    )),
+                    false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
+                });
+            }
+            let records = self.system_range.current_records(attempt > 0, deadline).await?;
+            let mut transaction = Transaction::new(&records);
+            let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
+            transaction.put(key, 0, &record);
+            if self.system_range.commit(&records, transaction, deadline).await? {
+                return Ok(record.keyspace.unwrap_or_default());
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    /// Refuses a quota or other limits before the cluster version that has them: nodes of the
+    /// earlier release would lose them when they rewrite the record.
+    fn check_limits(
+        &self,
+        quota_bytes: u64,
+        limits: Option<v1::KeyspaceLimits>,
+    ) -> Result<(), ApiError> {
+        let version = self.system_range.peek().cluster_version();
+        let has_limits = with_limits(None, limits).is_some();
+        let asked = [(quota_bytes > 0, "a quota", QUOTAS), (has_limits, "such a limit", LIMITS)];
+        match asked.into_iter().find(|(is_asked, _, needed)| *is_asked && version < *needed) {
+            None => Ok(()),
+            Some((_, what, needed)) => Err(ApiError::FailedPrecondition(format!(
+                "{what} needs cluster version {needed}: finish the upgrade first \
+                 (`holdfast cluster upgrade --finalize`)"
+            ))),
+        }
+    }
+
+    /// Returns how many of the replicas wanted for each range the current nodes could hold.
+    fn possible_replicas(&self, wanted: u32) -> u32 {
+        let most = u32::try_from(self.map.load().nodes.len()).unwrap_or(u32::MAX);
+        wanted.clamp(1, most.max(1))
+    }
+
+    /// Plans a keyspace with its ranges, and takes their ids from `cluster`.
+    fn plan_keyspace(
+        &self,
+        request: &v1::CreateKeyspaceRequest,
+        records: &Records,
+        heard: &NodeReports,
+        cluster: &mut Cluster,
+    ) -> Result<KeyspaceRecord, ApiError> {
+        let factor = match request.replication_factor {
+            0 => cluster.replication_factor,
+            given => given,
+        };
+        let (ranges, history) = match request.kind() {
+            v1::KeyspaceKind::Etcd => (1, History::Manual),
+            _ => (RANGES_PER_KEYSPACE_DEFAULT, History::default()),
+        };
+        let keyspace = v1::Keyspace {
+            id: cluster.next_keyspace_id,
+            name: request.name.clone(),
+            ranges: match request.ranges {
+                0 => ranges,
+                given => given,
+            },
+            replication_factor: self.possible_replicas(factor),
+            history: Some(request.history.unwrap_or_else(|| history.into())),
+            compaction: request.compaction,
+            kind: request.kind,
+            quota_bytes: request.quota_bytes,
+            limits: with_limits(None, request.limits),
+        };
+        let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
+        let allows_moves = records.allows_moves();
+        let planned = match cluster_view(records, heard).filter(|_| allows_moves) {
+            Some(view) => self.place(&keyspace, factor, &view, &mut next)?,
+            None => self.place_for_good(&keyspace, &mut next)?,
+        };
+        cluster.next_keyspace_id += 1;
+        (cluster.next_range_id, cluster.next_replica_id) = (next.range, next.replica);
+        let replicas = planned.iter().flat_map(|r| r.replicas.iter().map(|r| r.id)).collect();
+        Ok(KeyspaceRecord {
+            keyspace: Some(keyspace),
+            dropping: false,
+            creating: true,
+            planned,
+            unconfirmed_replicas: replicas,
+            replicas_wanted: if allows_moves { factor } else { 0 },
+        })
+    }
+
+    /// Plans the ranges of a keyspace on the nodes that take replicas and have the least load.
+    fn place(
+        &self,
+        keyspace: &v1::Keyspace,
+        factor: u32,
+        view: &ClusterView,
+        next: &mut NextIds,
+    ) -> Result<Vec<v1::Range>, ApiError> {
+        let ids = first_placement::next_ranges(keyspace, *next);
+        let wanted: Vec<_> = ids.iter().map(|id| (*id, factor.max(1) as usize)).collect();
+        let homes = homes(view, &wanted);
+        if homes.len() < ids.len() {
+            let text = "no node takes replicas: each has node.weight 0, is leaving, does not \
+                        answer or has no room";
+            return Err(ApiError::FailedPrecondition(text.into()));
+        }
+        let existing = leader_preferences(&self.map.load());
+        let able = self.fitness.able_to_lead();
+        Ok(first_placement::ranges_at(keyspace, &homes, &existing, &able, next))
+    }
+
+    /// Plans the ranges of a keyspace in a cluster whose version does not let replicas move.
+    fn place_for_good(
+        &self,
+        keyspace: &v1::Keyspace,
+        next: &mut NextIds,
+    ) -> Result<Vec<v1::Range>, ApiError> {
+        let map = self.map.load();
+        let nodes: Vec<v1::Node> = map.nodes.values().map(Into::into).collect();
+        let silence = |node| self.transport.silence(node).unwrap_or_default();
+        let nodes = first_placement::hosts(nodes, keyspace.replication_factor, silence)?;
+        let existing = leader_preferences(&map);
+        let able = self.fitness.able_to_lead();
+        Ok(first_placement::ranges(keyspace, &nodes, &existing, &able, next))
+    }
+
+    /// Changes the given settings; the leaders of the ranges apply them when they see the record.
+    pub(crate) async fn alter(
+        &self,
+        request: &v1::AlterKeyspaceRequest,
+        deadline: Deadline,
+    ) -> Result<v1::Keyspace, ApiError> {
+        self.check_limits(request.quota_bytes.unwrap_or_default(), request.limits)?;
+        if request.replication_factor.is_some() && !self.system_range.peek().allows_moves() {
+            let text = format!("the replication factor cannot change yet: {OLD_VERSION}");
+            return Err(ApiError::FailedPrecondition(text));
+        }
+        let change = |record: &mut KeyspaceRecord| -> Result<(), ApiError> {
+            // Two nodes show 2 although 3 replicas are wanted; to repeat it changes nothing.
+            let shown = record.keyspace.as_ref().map_or(0, |k| k.replication_factor);
+            let factor = request.replication_factor.filter(|factor| [*factor, shown] != [2, 2]);
+            if let Some(factor) = factor {
+                check_factor(factor, self.system_range.peek().replicas_wanted(record))?;
+            }
+            let keyspace = record.keyspace.get_or_insert_default();
+            keyspace.history = request.history.or(keyspace.history);
+            keyspace.quota_bytes = request.quota_bytes.unwrap_or(keyspace.quota_bytes);
+            keyspace.limits = with_limits(keyspace.limits, request.limits);
+            if let Some(factor) = factor {
+                keyspace.replication_factor = self.possible_replicas(factor);
+                record.replicas_wanted = factor;
+            }
+            Ok(())
+        };
+        let record = self.update_keyspace(&request.name, deadline, change).await?;
+        Ok(record.keyspace.unwrap_or_default())
+    }
+
+    async fn update_keyspace(
+        &self,
+        name: &str,
+        deadline: Deadline,
+        change: impl Fn(&mut KeyspaceRecord) -> Result<(), ApiError>,
+    ) -> Result<KeyspaceRecord, ApiError> {
+        let store = self.system_range.store()?;
+        let key = layout::keyspace_key(name);
+        for _ in 0..ATTEMPTS_MAX {
+            let Versioned { value: mut record, revision } =
+                read_keyspace(&store, name, deadline).await?;
+            change(&mut record)?;
+            let compares = vec![at_revision(key.clone(), revision)];
+            let steps = vec![put_step(key.clone(), record.encode_to_vec())];
+            if store.transact(compares, steps, deadline).await? {
+                return Ok(record);
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+}
+
+/// Returns the limits in `old` with those that `change` names, 0 being none; `None` if nothing is
+/// limited then.
+fn with_limits(
+    old: Option<v1::KeyspaceLimits>,
+    change: Option<v1::KeyspaceLimits>,
+) -> Option<v1::KeyspaceLimits> {
+    let limit = |of: fn(v1::KeyspaceLimits) -> Option<u64>| {
+        change.and_then(of).or_else(|| old.and_then(of)).filter(|limit| *limit > 0)
+    };
+    let limits = v1::KeyspaceLimits {
+        keys: limit(|limits| limits.keys),
+        operations_per_second: limit(|limits| limits.operations_per_second),
+        bytes_per_second: limit(|limits| limits.bytes_per_second),
+    };
+    (limits != v1::KeyspaceLimits::default()).then_some(limits)
+}
+
+/// Refuses a change to two replicas: both would have to vote, and a range with two voters needs
+/// both. A keyspace that was created with two keeps them.
+fn check_factor(wanted: u32, present: u32) -> Result<(), ApiError> {
+    if wanted == 2 && present != 2 {
+        let text = "a range with 2 voters stops if either of them does, so 2 replicas are less \
+                    available than 1: choose 1 or 3";
+        return Err(ApiError::FailedPrecondition(text.into()));
+    }
+    Ok(())
+}
+
+/// Reads the record of a keyspace that is not being dropped.
+async fn read_keyspace(
+    store: &SystemStore,
+    name: &str,
+    deadline: Deadline,
+) -> Result<Versioned<KeyspaceRecord>, ApiError> {
+    let unknown = || ApiError::UnknownKeyspace(name.into());
+    let entry = store.get(layout::keyspace_key(name), deadline).await?.ok_or_else(unknown)?;
+    let value = decode::<KeyspaceRecord>(&entry.value)?;
+    if value.dropping {
+        return Err(unknown());
+    }
+    Ok(Versioned { value, revision: entry.revision.0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_keyspace_is_altered_to_two_replicas_unless_it_has_them() {
+        for (wanted, present) in [(1, 2), (1, 3), (2, 2), (3, 1), (3, 2), (4, 3)] {
+            assert_eq!(check_factor(wanted, present), Ok(()));
+        }
+        for present in [1, 3] {
+            let refusal = check_factor(2, present).unwrap_err().to_string();
+            assert!(refusal.contains("choose 1 or 3"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn limits_stay_until_they_are_changed_and_end_with_0() {
+        let limits = |keys, operations_per_second| v1::KeyspaceLimits {
+            keys,
+            operations_per_second,
+            ..v1::KeyspaceLimits::default()
+        };
+        let old = limits(Some(7), None);
+        for (change, expected) in [
+            (None, Some(old)),
+            (Some(limits(None, Some(9))), Some(limits(Some(7), Some(9)))),
+            (Some(limits(Some(0), Some(9))), Some(limits(None, Some(9)))),
+            (Some(limits(Some(0), None)), None),
+        ] {
+            assert_eq!(with_limits(Some(old), change), expected);
+        }
+        assert_eq!(with_limits(None, Some(limits(Some(0), Some(0)))), None);
+    }
+}

@@ -1,0 +1,474 @@
+//! Completes unfinished creations and removals of keyspaces, on the node that leads range 0.
+//!
+//! Invariants:
+//! * Every step of every keyspace proceeds independently: a node whose disk hangs delays only its
+//!   own replicas.
+//! * A node that does not know yet that it no longer leads range 0 cannot bring back a dropped
+//!   keyspace: ranges are written only while the keyspace's record is unchanged, and every node
+//!   asks range 0 before it creates replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::Condition;
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_runtime::{Deadline, Stop};
+use holdfast_wire::peer::v1::CreateReplicaRequest;
+use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord, ReplicaDescriptor};
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::creation::ReplicaCreator;
+use super::first_leader::Leaderless;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::first_placement::{self, descriptors};
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
+use crate::system_range::layout::{self, Records, Versioned, forget_plan, has_published_leader};
+use crate::system_range::store::{ACCESS_TIMEOUT, SystemStore, at_revision, put, put_step};
+
+/// The shortest pause between two passes.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Maximum number of steps of one kind in progress at once.
+const STEPS_MAX: usize = 64;
+/// Time a node has to create its replicas, per attempt.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The next step of an unfinished keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum KeyspaceStep {
+    /// Create its ranges and replicas.
+    Create,
+    /// See to it that all of its ranges are bootstrapped.
+    Bootstrap,
+    /// Open it for use: all of its ranges have a leader.
+    Open,
+    /// Close its ranges and free its name.
+    Drop,
+}
+
+/// Returns the steps that a keyspace needs.
+fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
+    if record.dropping {
+        return vec![KeyspaceStep::Drop];
+    }
+    let is_bootstrapped = record.planned.iter().all(|range| has_published_leader(records, range));
+    let mut steps = Vec::new();
+    if record.creating && is_bootstrapped {
+        steps.push(KeyspaceStep::Open);
+    }
+    if !record.unconfirmed_replicas.is_empty() {
+        steps.push(KeyspaceStep::Create);
+    }
+    if record.creating && !is_bootstrapped {
+        steps.push(KeyspaceStep::Bootstrap);
+    }
+    steps
+}
+
+/// Returns the steps to begin, in order: first those that a caller waits for, then the late
+/// replicas of keyspaces already in use. The keyspaces start after `last`, so that each gets its
+/// turn however many hang.
+fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
+    let behind = (Bound::Excluded(last), Bound::Unbounded);
+    let before = (Bound::Unbounded, Bound::Included(last));
+    let around = records.keyspaces.range::<str, _>(behind);
+    let around = around.chain(records.keyspaces.range::<str, _>(before));
+    let mut due = Vec::new();
+    for (name, Versioned { value: record, .. }) in around {
+        let id = record.keyspace.as_ref().map_or(0, |keyspace| keyspace.id);
+        for step in steps(records, record) {
+            // A keyspace in use can wait for its last replicas.
+            due.push((step == KeyspaceStep::Create && !record.creating, (name.clone(), id, step)));
+        }
+    }
+    due.sort_by_key(|(can_wait, _)| *can_wait);
+    due.into_iter().map(|(_, step)| step).collect()
+}
+
+/// The loop that completes creations and drops of keyspaces.
+pub(crate) struct KeyspaceReconciler {
+    pub(super) clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    pub(super) lease_max: Duration,
+    pub(super) own: Arc<OwnNode>,
+    pub(super) system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    creator: Arc<ReplicaCreator>,
+    /// The last logged reason why a node has not created its replicas of a keyspace.
+    uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
+    pub(super) leaderless: Leaderless,
+}
+
+impl KeyspaceReconciler {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, creator: &Arc<ReplicaCreator>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            lease_max: deps.lease_max,
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            creator: creator.clone(),
+            uncreated: Mutex::default(),
+            leaderless: Leaderless::default(),
+        }
+    }
+
+    /// Completes unfinished keyspaces while this node leads range 0.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut changes = self.map.watch();
+        let mut rounds = self.rounds.follow();
+        let mut under_way: FuturesUnordered<BoxFuture<'_, (u64, KeyspaceStep)>> =
+            FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
+        let mut last = String::new();
+        while !stop.is_wanted() {
+            let woken = async {
+                holdfast_runtime::sleep(PAUSE).await;
+                tokio::select! {
+                    biased;
+                    // A new map does not wait for the next look.
+                    _ = changes.changed() => {}
+                    () = rounds.due() => {}
+                }
+            };
+            let mut woken = pin!(stop.or(woken));
+            loop {
+                tokio::select! {
+                    _ = &mut woken => break,
+                    Some(done) = under_way.next() => drop(busy.remove(&done)),
+                }
+            }
+            let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
+            if !leads || self.own.phase() != Phase::Serving {
+                under_way.clear();
+                busy.clear();
+                self.leaderless.clear();
+                continue;
+            }
+            let records = self.system_range.load();
+            self.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
+            for (name, id, step) in due(&records, &last) {
+                let of_kind = busy.iter().filter(|(_, other)| *other == step).count();
+                if of_kind >= STEPS_MAX || !busy.insert((id, step)) {
+                    continue;
+                }
+                if step == KeyspaceStep::Create {
+                    last.clone_from(&name);
+                }
+                let taken = self.take_step(records.clone(), name, step);
+                under_way.push(Box::pin(async move {
+                    taken.await;
+                    (id, step)
+                }));
+            }
+            assert_eq!(busy.len(), under_way.len(), "each step of a keyspace runs once at a time");
+            if !busy.is_empty() {
+                // A step that fails is taken again.
+                self.rounds.go_on();
+            }
+        }
+    }
+
+    async fn take_step(&self, records: Arc<Records>, name: String, step: KeyspaceStep) {
+        let Some(record) = records.keyspaces.get(&name) else { return };
+        if matches!(step, KeyspaceStep::Open | KeyspaceStep::Drop) {
+            self.leaderless.forget(record.value.keyspace.as_ref().map_or(0, |k| k.id));
+        }
+        let taken = match step {
+            KeyspaceStep::Create => self.finish_creation(&records, record).await,
+            KeyspaceStep::Bootstrap => {
+                self.bootstrap_elsewhere(&records, &record.value).await;
+                Ok(())
+            }
+            KeyspaceStep::Open => self.update(record, |next| next.creating = false).await,
+            KeyspaceStep::Drop => self.finish_drop(&records, record).await,
+        };
+        if let Err(error) = taken {
+            tracing::debug!(keyspace = name, ?step, %error, "keyspace is not finished now");
+        }
+    }
+
+    /// Changes a keyspace's record, unless the record has changed since it was read.
+    async fn update(
+        &self,
+        record: &Versioned<KeyspaceRecord>,
+        change: impl FnOnce(&mut KeyspaceRecord),
+    ) -> Result<(), ApiError> {
+        let mut next = record.value.clone();
+        change(&mut next);
+        forget_plan(&mut next);
+        if next == record.value {
+            return Ok(());
+        }
+        let name = next.keyspace.as_ref().map(|k| k.name.clone()).unwrap_or_default();
+        let condition = Some(Condition::IfRevision(record.revision));
+        let write = put(layout::keyspace_key(&name), next.encode_to_vec(), condition);
+        self.system_range.store()?.write(vec![write], Deadline::after(ACCESS_TIMEOUT)).await
+    }
+
+    async fn finish_creation(
+        &self,
+        records: &Records,
+        record: &Versioned<KeyspaceRecord>,
+    ) -> Result<(), ApiError> {
+        if !self.write_plan(&self.system_range.store()?, records, record).await? {
+            return Ok(());
+        }
+        let confirmed = self.create_replicas(records, &record.value).await;
+        let confirm = |next: &mut KeyspaceRecord| {
+            next.unconfirmed_replicas.retain(|id| !confirmed.contains(id));
+        };
+        self.update(record, confirm).await
+    }
+
+    /// Writes the planned ranges that are missing. Returns false if the keyspace or one of the
+    /// ranges has changed since it was read; the next pass sees the current records.
+    async fn write_plan(
+        &self,
+        store: &SystemStore,
+        records: &Records,
+        record: &Versioned<KeyspaceRecord>,
+    ) -> Result<bool, ApiError> {
+        let name = record.value.keyspace.as_ref().map(|k| k.name.as_str()).unwrap_or_default();
+        let planned = record.value.planned.iter();
+        let missing: Vec<_> =
+            planned.filter(|r| !records.ranges.contains_key(&RangeId(r.id))).collect();
+        for ranges in missing.chunks(ranges_per_transaction(&record.value.planned)) {
+            let mut compares = vec![at_revision(layout::keyspace_key(name), record.revision)];
+            let mut steps = Vec::new();
+            for &range in ranges {
+                let key = layout::range_key(RangeId(range.id));
+                compares.push(at_revision(key.clone(), 0));
+                let replicas = layout::replica_records(range).into_iter();
+                steps.extend(replicas.map(|(key, value)| put_step(key, value.to_vec())));
+                let leaderless = v1::Range { leader_node_id: 0, ..range.clone() };
+                let record = RangeRecord { range: Some(leaderless) };
+                steps.push(put_step(key, record.encode_to_vec()));
+            }
+            if !store.transact(compares, steps, Deadline::after(ACCESS_TIMEOUT)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Asks every node for the planned replicas it has not confirmed; returns those that now exist.
+    async fn create_replicas(&self, records: &Records, record: &KeyspaceRecord) -> BTreeSet<u64> {
+        let (cluster, _) = self.own.membership().unwrap_or_default();
+        let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
+        let keyspaces: Vec<_> = record.keyspace.iter().cloned().collect();
+        let missing: BTreeSet<u64> = record.unconfirmed_replicas.iter().copied().collect();
+        let nodes = first_placement::by_node(&record.planned).into_keys();
+        let name = keyspaces.first().map(|k| k.name.clone()).unwrap_or_default();
+        let asked = nodes.map(|node| {
+            let name = name.clone();
+            let mut wanted = descriptors(&cluster, &keyspaces, &record.planned, node);
+            wanted.retain(|d| missing.contains(&d.replica_id));
+            for replica in &mut wanted {
+                // Another replica has bootstrapped the range meanwhile, and a second founder would
+                // depose its leader.
+                replica.founder &=
+                    !replica.range.as_ref().is_some_and(|r| has_published_leader(records, r));
+            }
+            async move {
+                if wanted.is_empty() {
+                    return Vec::new();
+                }
+                let ids = wanted.iter().map(|d| d.replica_id).collect();
+                let created = self.create_on(node, wanted).await;
+                let is_created = created.is_ok();
+                self.note_creation(node, name, created.err());
+                if is_created { ids } else { Vec::new() }
+            }
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Has a node create replicas. It goes on after a timeout, and can be asked again.
+    pub(super) async fn create_on(
+        &self,
+        node: NodeId,
+        replicas: Vec<ReplicaDescriptor>,
+    ) -> Result<(), String> {
+        let (cluster, own) = self.own.membership().unwrap_or_default();
+        let creating = async {
+            if node == own {
+                return self.creator.create_here(replicas).await;
+            }
+            let cluster = Bytes::copy_from_slice(&cluster.to_bytes());
+            self.ask_to_create(node, cluster, replicas).await
+        };
+        let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
+        created.unwrap_or_else(|_| Err("no answer in time".into()))
+    }
+
+    /// Logs that a node has not created its replicas of a keyspace, once per reason, and the end.
+    fn note_creation(&self, node: NodeId, keyspace: String, problem: Option<String>) {
+        let mut uncreated = self.uncreated.lock();
+        let place = (node, keyspace);
+        let Some(problem) = problem else {
+            if uncreated.remove(&place).is_some() {
+                tracing::info!(%node, keyspace = place.1, "replicas have been created");
+            }
+            return;
+        };
+        if uncreated.get(&place) != Some(&problem) {
+            tracing::warn!(
+                %node,
+                keyspace = place.1,
+                problem,
+                "replicas cannot be created yet; will retry"
+            );
+            uncreated.insert(place, problem);
+        }
+    }
+
+    async fn ask_to_create(
+        &self,
+        node: NodeId,
+        cluster_id: Bytes,
+        replicas: Vec<ReplicaDescriptor>,
+    ) -> Result<(), String> {
+        if !self.transport.is_connected(node) {
+            return Err("the node is not connected".into());
+        }
+        holdfast_runtime::stall_point("node requests replicas").await;
+        let request = CreateReplicaRequest { cluster_id, replicas };
+        self.transport.create_replicas(node, request)?.await
+    }
+}
+
+/// Returns the number of planned ranges written in one transaction. Each takes a compare, its own
+/// record and one for each replica; one more compare is for the keyspace.
+fn ranges_per_transaction(planned: &[v1::Range]) -> usize {
+    let operations = planned.iter().map(|range| range.replicas.len() + 2).max().unwrap_or(2);
+    ((TRANSACTION_OPERATIONS_MAX - 1) / operations).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{LogIndex, ReplicaId};
+    use holdfast_placement as placement;
+    use holdfast_placement::{Decision, Reason};
+
+    use super::*;
+    use crate::system_range::convert;
+    use crate::system_range::transaction::tests::{apply, planned_move};
+    use crate::system_range::transaction::{Transaction, transaction_for};
+
+    fn records(led: &[u64]) -> Records {
+        let mut records = Records::default();
+        for &id in led {
+            let range = Some(v1::Range { id, leader_node_id: 1, ..Default::default() });
+            let record = Versioned { value: RangeRecord { range }, revision: 1 };
+            records.ranges.insert(RangeId(id), record);
+        }
+        records
+    }
+
+    #[test]
+    fn keyspace_is_opened_once_it_is_led_whatever_its_slowest_node_does() {
+        let planned = [7, 8].map(|id| v1::Range { id, ..Default::default() }).to_vec();
+        let mut record = KeyspaceRecord {
+            creating: true,
+            planned,
+            unconfirmed_replicas: vec![1_000],
+            ..Default::default()
+        };
+        assert_eq!(steps(&records(&[7]), &record), [KeyspaceStep::Create, KeyspaceStep::Bootstrap]);
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Open, KeyspaceStep::Create]);
+        record.creating = false;
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Create]);
+        record.unconfirmed_replicas.clear();
+        assert_eq!(steps(&records(&[7, 8]), &record), []);
+        record.dropping = true;
+        assert_eq!(steps(&records(&[7, 8]), &record), [KeyspaceStep::Drop]);
+    }
+
+    #[test]
+    fn a_late_replica_is_created_until_its_range_is_without_it() {
+        let (late, range) = (ReplicaId(1_001), RangeId(7));
+        let mut records = records(&[range.0]);
+        let value = KeyspaceRecord { unconfirmed_replicas: vec![late.0], ..Default::default() };
+        records.keyspaces.insert("a".into(), Versioned { value, revision: 2 });
+        let founder =
+            placement::ReplicaRecord { range, node: NodeId(1), planned_on: None, removed_at: None };
+        let value = convert::replica_record(&founder);
+        records.replicas.insert(late, Versioned { value, revision: 2 });
+        let is_asked_for = |records: &Records| !due(records, "").is_empty();
+
+        let wanted = transaction_for(&records, &planned_move(range.0, 1_003, late.0));
+        apply(&mut records, &wanted);
+        assert!(is_asked_for(&records), "it still votes");
+        let mut withdrawn = records.clone();
+        let withdrawal = Decision::Withdraw { range, reason: Reason::NotNeeded };
+        apply(&mut withdrawn, &transaction_for(&records, &withdrawal));
+        assert!(withdrawn.moves.is_empty() && is_asked_for(&withdrawn), "it votes for good");
+
+        let (compares, steps) = crate::moves::evidence(&records, late, LogIndex(9)).unwrap();
+        assert!(compares.contains(&at_revision(layout::keyspace_key("a"), 2)));
+        let condemned = Transaction { steps, ..Transaction::new(&records) };
+        apply(&mut records, &condemned);
+        assert!(!is_asked_for(&records));
+    }
+
+    #[test]
+    fn keyspaces_that_hang_leave_a_turn_to_the_others() {
+        let mut records = records(&[]);
+        let mut add = |name: &str, id, creating| {
+            let keyspace = Some(v1::Keyspace { id, name: name.to_owned(), ..Default::default() });
+            let unconfirmed_replicas = vec![1_000 + id];
+            let planned = vec![v1::Range { id, ..Default::default() }];
+            let value = KeyspaceRecord {
+                keyspace,
+                creating,
+                planned,
+                unconfirmed_replicas,
+                ..Default::default()
+            };
+            records.keyspaces.insert(name.to_owned(), Versioned { value, revision: 1 });
+        };
+        for (id, name) in (1..).zip(["a", "b", "c", "d"]) {
+            add(name, id, id > 2);
+        }
+        let order = |last| {
+            let due = due(&records, last).into_iter();
+            let created = due.filter(|(.., step)| *step == KeyspaceStep::Create);
+            created.map(|(name, ..)| name).collect::<String>()
+        };
+        assert_eq!(order(""), "cdab");
+        assert_eq!(order("c"), "dcab");
+        assert_eq!(order("a"), "cdba");
+        assert_eq!(order("z"), "cdab");
+    }
+
+    #[test]
+    fn planned_ranges_fit_a_transaction() {
+        for copies in 1..=9 {
+            let replicas = vec![v1::Replica::default(); copies];
+            let planned = vec![v1::Range { replicas, ..Default::default() }; 256];
+            let operations = 1 + ranges_per_transaction(&planned) * (copies + 2);
+            assert!(operations <= TRANSACTION_OPERATIONS_MAX, "{copies} copies: {operations}");
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! Decisions about nodes and replicas that operators ask for. Any node can make them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_placement as placement;
+use holdfast_placement::{ClusterView, Decision, NodeState, can_drain, can_remove};
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::{NodeRecord, node_record};
+use holdfast_wire::v1;
+
+use super::status;
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::shared::reports::Reporter;
+use crate::system_range::layout::Records;
+use crate::system_range::transaction::{Transaction, transaction_for};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange, convert};
+use crate::versions::OLD_VERSION;
+
+/// Longest maintenance of a node. Until its end, the replicas of the node are not replaced.
+const MAINTENANCE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+
+fn refused(text: impl ToString) -> ApiError {
+    ApiError::FailedPrecondition(text.to_string())
+}
+
+/// Serves the commands that move a replica, and that drain, remove or maintain a node.
+pub(crate) struct MoveCommands {
+    clock: Arc<dyn Clock>,
+    system_range: Arc<SystemRange>,
+    reporter: Arc<Reporter>,
+}
+
+impl MoveCommands {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            system_range: shared.system_range.clone(),
+            reporter: shared.reporter.clone(),
+        }
+    }
+
+    /// Plans the move of a replica to another node.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: why it cannot, with the remedy.
+    pub(crate) async fn move_replica(
+        &self,
+        request: v1::MoveReplicaRequest,
+        deadline: Deadline,
+    ) -> Result<v1::Move, ApiError> {
+        let range = RangeId(request.range_id);
+        let from = NodeId(request.from_node_id);
+        let to = (request.to_node_id != 0).then_some(NodeId(request.to_node_id));
+        self.decide_on(deadline, |records, view| {
+            let decision = placement::manual_move(view, range, from, to).map_err(refused)?;
+            let told = match &decision {
+                Decision::Move { planned_move, .. } => {
+                    status::describe_move(records, range, planned_move)
+                }
+                Decision::Withdraw { .. } | Decision::Forget(_) => v1::Move::default(),
+            };
+            Ok((transaction_for(records, &decision), told))
+        })
+        .await
+    }
+
+    /// Has a node give its replicas away, or keep those that it still has.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: some range has no other place to go, with the remedy.
+    pub(crate) async fn drain(
+        &self,
+        request: v1::DrainNodeRequest,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let node = NodeId(request.node_id);
+        self.decide_on(deadline, |records, view| {
+            let next = match request.cancel {
+                true => stay(records, node)?,
+                false => leave(records, view, node)?,
+            };
+            Ok((with_node(records, node, next), ()))
+        })
+        .await
+    }
+
+    /// Removes a drained node for good.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: it is not drained, or still named by active records.
+    pub(crate) async fn remove(
+        &self,
+        request: v1::RemoveNodeRequest,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let node = NodeId(request.node_id);
+        self.decide_on(deadline, |records, view| {
+            Ok((with_node(records, node, dismiss(records, view, node)?), ()))
+        })
+        .await
+    }
+
+    /// Sets or ends the time in which a silent node is not replaced.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: the cluster has no such node.
+    pub(crate) async fn maintain(
+        &self,
+        request: v1::MaintainNodeRequest,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let node = NodeId(request.node_id);
+        let duration = Duration::from_millis(request.duration_ms);
+        if duration > MAINTENANCE_MAX {
+            let days = MAINTENANCE_MAX.as_secs() / (24 * 3600);
+            return Err(ApiError::Invalid(format!("maintenance: at most {days} days")));
+        }
+        let until = if duration.is_zero() { duration } else { self.clock.wall() + duration };
+        let maintained_until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+        self.decide_on(deadline, |records, _| {
+            let known = member(records, node)?;
+            let next = NodeRecord { maintained_until_ms, ..known.clone() };
+            Ok((with_node(records, node, Some(next)), ()))
+        })
+        .await
+    }
+
+    /// Makes the decision that `plan` returns, with its answer, for one copy of range 0 and the
+    /// view of it. An empty transaction decides nothing.
+    ///
+    /// # Errors
+    /// Those of `plan`, and those of range 0. If the outcome is unknown, the command can be
+    /// repeated.
+    async fn decide_on<T>(
+        &self,
+        deadline: Deadline,
+        plan: impl Fn(&Records, &ClusterView) -> Result<(Transaction, T), ApiError>,
+    ) -> Result<T, ApiError> {
+        let known = self.system_range.current_records(false, deadline).await?;
+        if !known.allows_moves() {
+            return Err(refused(format!("the cluster cannot change its nodes yet: {OLD_VERSION}")));
+        }
+        let mut heard = NodeReports::default();
+        self.reporter.gather(&known, &mut heard).await;
+        for _ in 0..ATTEMPTS_MAX {
+            // All of it: a move that is planned on old members ends at once.
+            let records = self.system_range.current_records(true, deadline).await?;
+            let too_early = || ApiError::NotReady("the cluster is being founded".into());
+            let view = cluster_view(&records, &heard).ok_or_else(too_early)?;
+            let (transaction, answer) = plan(&records, &view)?;
+            if transaction.is_empty()
+                || self.system_range.commit(&records, transaction, deadline).await?
+            {
+                return Ok(answer);
+            }
+        }
+        Err(refused(BUSY))
+    }
+}
+
+/// Returns the record of a node that was not removed.
+fn member(records: &Records, node: NodeId) -> Result<&NodeRecord, ApiError> {
+    let known = records.nodes.get(&node.0).map(|known| &known.value);
+    let known = known.ok_or_else(|| refused(format!("the cluster has no node {}", node.0)))?;
+    match convert::node_state(known) {
+        NodeState::Removed => Err(refused(format!("node {} was removed for good", node.0))),
+        _ => Ok(known),
+    }
+}
+
+/// Returns the transaction that gives a node its `next` record; an empty one if there is none.
+fn with_node(records: &Records, node: NodeId, next: Option<NodeRecord>) -> Transaction {
+    let mut transaction = Transaction::new(records);
+    if let Some(next) = next {
+        transaction.put_node(records, node.0, &next);
+    }
+    transaction
+}
+
+/// Returns the next record of a node to drain; `None` if it is being drained.
+fn leave(
+    records: &Records,
+    view: &ClusterView,
+    node: NodeId,
+) -> Result<Option<NodeRecord>, ApiError> {
+    let known = member(records, node)?;
+    if convert::node_state(known) == NodeState::Draining {
+        return Ok(None);
+    }
+    can_drain(view, node).map_err(refused)?;
+    Ok(Some(NodeRecord { state: node_record::State::Draining.into(), ..known.clone() }))
+}
+
+/// Returns the next record of a node that is not to be drained any more; `None` if it is not.
+fn stay(records: &Records, node: NodeId) -> Result<Option<NodeRecord>, ApiError> {
+    let known = member(records, node)?;
+    let is_draining = convert::node_state(known) == NodeState::Draining;
+    let state = node_record::State::Active.into();
+    Ok(is_draining.then(|| NodeRecord { state, ..known.clone() }))
+}
+
+/// Returns the last record of a node: what is needed to refuse it forever. `None` if it has that.
+fn dismiss(
+    records: &Records,
+    view: &ClusterView,
+    node: NodeId,
+) -> Result<Option<NodeRecord>, ApiError> {
+    let state = records.nodes.get(&node.0).map(|known| convert::node_state(&known.value));
+    if state == Some(NodeState::Removed) {
+        return Ok(None);
+    }
+    let known = member(records, node)?;
+    if state != Some(NodeState::Draining) {
+        let remedy = format!("`holdfast cluster drain {}` first", node.0);
+        return Err(refused(format!("node {} is not drained: {remedy}", node.0)));
+    }
+    if !can_remove(view, node) || is_named(records, node) {
+        let text = "still holds replicas: wait until its drain has ended";
+        return Err(refused(format!("node {} {text}", node.0)));
+    }
+    Ok(Some(NodeRecord {
+        node: Some(v1::Node { id: node.0, ..v1::Node::default() }),
+        state: node_record::State::Removed.into(),
+        newest_version: 0,
+        maintained_until_ms: 0,
+        weight_changed_at_ms: 0,
+        ..known.clone()
+    }))
+}
+
+/// Whether an active record names the node, even for ranges that are not in the view: those that
+/// are being created or dropped.
+fn is_named(records: &Records, node: NodeId) -> bool {
+    let mut replicas = records.replicas.values().map(|record| convert::replica(&record.value));
+    replicas.any(|replica| replica.is_active() && replica.node == node)
+        || status::unwritten(records, node) > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::ReplicaId;
+    use holdfast_placement::ReplicaRecord;
+    use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
+    use prost::Message;
+
+    use super::*;
+    use crate::system_range::layout::{self, Versioned};
+    use crate::system_range::transaction::tests::apply;
+
+    const LAST: NodeId = NodeId(4);
+
+    /// A cluster of `count` nodes without ranges.
+    fn records(count: u64) -> Records {
+        let cluster = Some(Versioned { value: Cluster::default(), revision: 1 });
+        let mut records = Records { cluster, ..Records::default() };
+        for id in 1..=count {
+            let node = Some(v1::Node { id, weight_milli: 1_000, ..v1::Node::default() });
+            let value = NodeRecord { node, store_id: vec![id as u8; 16].into(), ..<_>::default() };
+            records.nodes.insert(id, Versioned { value, revision: 1 });
+        }
+        records
+    }
+
+    fn seen(records: &Records) -> ClusterView {
+        cluster_view(records, &NodeReports::default()).unwrap()
+    }
+
+    fn write(records: &mut Records, next: Option<NodeRecord>) {
+        let transaction = with_node(records, LAST, next);
+        apply(records, &transaction);
+    }
+
+    #[test]
+    fn a_node_is_drained_then_removed_and_each_command_can_be_repeated() {
+        let mut records = records(4);
+        let early = dismiss(&records, &seen(&records), LAST).unwrap_err().to_string();
+        assert!(early.contains("node 4 is not drained: `holdfast cluster drain 4`"), "{early}");
+        let missing = leave(&records, &seen(&records), NodeId(99)).unwrap_err().to_string();
+        assert!(missing.contains("the cluster has no node 99"), "{missing}");
+        let next = leave(&records, &seen(&records), LAST).unwrap();
+        write(&mut records, next);
+        assert_eq!(leave(&records, &seen(&records), LAST), Ok(None));
+        records.nodes.get_mut(&4).unwrap().value.weight_changed_at_ms = 7;
+        let next = dismiss(&records, &seen(&records), LAST).unwrap();
+        assert_eq!(next.as_ref().unwrap().weight_changed_at_ms, 0, "balance would wait for it");
+        write(&mut records, next);
+        assert_eq!(dismiss(&records, &seen(&records), LAST), Ok(None));
+        let last = &records.nodes[&4].value;
+        assert_eq!((last.state(), last.store_id.len()), (node_record::State::Removed, 16));
+        assert!(leave(&records, &seen(&records), LAST).is_err());
+        assert!(stay(&records, LAST).is_err(), "removed is final");
+    }
+
+    #[test]
+    fn a_drain_can_be_taken_back_and_the_last_node_cannot_leave() {
+        let mut records = records(4);
+        assert_eq!(stay(&records, LAST), Ok(None));
+        let next = leave(&records, &seen(&records), LAST).unwrap();
+        write(&mut records, next);
+        let next = stay(&records, LAST).unwrap();
+        write(&mut records, next);
+        assert_eq!(records.nodes[&4].value.state(), node_record::State::Active);
+        records.nodes.retain(|id, _| *id == 4);
+        assert!(leave(&records, &seen(&records), LAST).is_err());
+    }
+
+    #[test]
+    fn a_node_stays_while_anything_names_it_even_a_range_that_does_not_serve_yet() {
+        let mut records = records(4);
+        let next = leave(&records, &seen(&records), LAST).unwrap();
+        write(&mut records, next);
+        let replica = v1::Replica { id: 1_000, node_id: 4, voter: true };
+        let range = v1::Range { id: 9, replicas: vec![replica], ..v1::Range::default() };
+        let value = KeyspaceRecord { planned: vec![range], ..KeyspaceRecord::default() };
+        records.keyspaces.insert("a".into(), Versioned { value, revision: 1 });
+        assert!(dismiss(&records, &seen(&records), LAST).is_err(), "planned");
+        records.keyspaces.clear();
+        for (removed_at, may_go) in [(None, false), (Some(9), true)] {
+            let removed_at = removed_at.map(holdfast_model::LogIndex);
+            let record =
+                ReplicaRecord { range: RangeId(9), node: LAST, planned_on: None, removed_at };
+            let value = convert::replica_record(&record).encode_to_vec();
+            records.set(&layout::replica_key(ReplicaId(1_000)), Some(&value), 2).unwrap();
+            assert_eq!(dismiss(&records, &seen(&records), LAST).is_ok(), may_go);
+        }
+    }
+}

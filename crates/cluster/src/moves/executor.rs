@@ -1,0 +1,273 @@
+//! The executor: takes the steps by which a range that is led here gets and loses replicas.
+//!
+//! [`holdfast_placement::step()`] says what comes next. This module carries it out through
+//! [`MovingRange`], so that tests can put anything in the place of Raft, network and range 0. The
+//! progress of a move is not stored: a step that fails is simply chosen again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use holdfast_env::Clock;
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::LogPosition;
+use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_placement::{Leading, Membership, MoveStep, Peer, RangeRecords, step};
+use holdfast_replica::Hosted;
+use holdfast_runtime::Stop;
+
+use super::local_range::{LocalRange, MoveMemory};
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::{LOOK, Rounds, progress};
+use crate::system_range::{SystemRange, layout};
+
+/// Pause of a range whose last step has failed.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// A led range at one moment, with everything that its next step depends on.
+#[derive(Clone, Debug)]
+pub(super) struct LeaderView {
+    /// The replica that leads.
+    pub(super) replica: ReplicaId,
+    /// The entry that set the members; every change is planned on it.
+    pub(super) position: LogPosition,
+    /// The last members in the log.
+    pub(super) membership: Membership,
+    /// Whether that entry is committed.
+    pub(super) is_committed: bool,
+    /// The range's records in this node's copy of range 0.
+    pub(super) copy: RangeRecords,
+    /// The other replicas, those to add included.
+    pub(super) peers: BTreeMap<ReplicaId, Peer>,
+    /// The last entry that was committed a second ago.
+    pub(super) committed_before: LogIndex,
+    /// Whether this node may send one more snapshot.
+    pub(super) has_slot: bool,
+}
+
+impl LeaderView {
+    fn next(&self, present: Option<&RangeRecords>) -> MoveStep {
+        step(&Leading {
+            replica: self.replica,
+            membership: &self.membership,
+            is_committed: self.is_committed,
+            copy: &self.copy,
+            present,
+            peers: &self.peers,
+            committed_before: self.committed_before,
+            has_slot: self.has_slot,
+        })
+    }
+}
+
+/// A change of members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Ends a joint membership with its new set.
+    Finish,
+    /// Makes these replicas the voters. The current ones again are a fence.
+    Voters(BTreeSet<ReplicaId>),
+    /// Adds learners, all in one entry.
+    AddLearners(BTreeMap<ReplicaId, NodeId>),
+    /// Removes a learner.
+    RemoveLearner(ReplicaId),
+}
+
+/// A range that is led here. Errors mean that the step is to be chosen again.
+pub(super) trait MovingRange: Send + Sync {
+    /// Returns the current state; `None` if the range is not led here any more.
+    fn view(&self) -> Option<LeaderView>;
+
+    /// Reads the range's records from range 0, linearizably.
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>>;
+
+    /// Changes the members, if the last ones are still those that `planned_on` set.
+    fn change(
+        &self,
+        change: Change,
+        planned_on: LogPosition,
+    ) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Hands leadership to a replica.
+    fn hand_over(&self, to: ReplicaId) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Has the nodes create these replicas, empty. [`Peer::is_created`] says so afterwards.
+    fn create(&self, replicas: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Stores the evidence against a replica, if its record has not changed since it was read.
+    fn condemn(
+        &self,
+        replica: ReplicaId,
+        removed_at: LogIndex,
+    ) -> BoxFuture<'_, Result<(), ApiError>>;
+
+    /// Publishes the range's copy and deletes its planned move, in one transaction that compares
+    /// both.
+    fn end_move(&self) -> BoxFuture<'_, Result<(), ApiError>>;
+}
+
+/// Takes the next step of a range, and returns it; `None` if the range is not led here any more.
+///
+/// # Errors
+/// The step was not taken, or its outcome is unknown: call again.
+pub(super) async fn advance(range: &dyn MovingRange) -> Result<Option<MoveStep>, ApiError> {
+    let Some(view) = range.view() else { return Ok(None) };
+    let next = match view.next(None) {
+        // Every change compares the position, so the view may be older than the records.
+        MoveStep::Read => {
+            holdfast_runtime::stall_point("mover reads the records").await;
+            view.next(Some(&range.read().await?))
+        }
+        next => next,
+    };
+    if !matches!(next, MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read) {
+        holdfast_runtime::stall_point("mover takes a step").await;
+    }
+    let change = |change| range.change(change, view.position);
+    match next.clone() {
+        MoveStep::Rest | MoveStep::Wait(_) | MoveStep::Read => {}
+        MoveStep::Finish(_) => change(Change::Finish).await?,
+        MoveStep::Fence(voters) | MoveStep::ChangeVoters(voters) => {
+            change(Change::Voters(voters)).await?
+        }
+        MoveStep::AddLearners(learners) => change(Change::AddLearners(learners)).await?,
+        MoveStep::RemoveLearner(learner) => change(Change::RemoveLearner(learner)).await?,
+        MoveStep::HandOver(to) => range.hand_over(to).await?,
+        MoveStep::Create(replicas) => range.create(replicas).await?,
+        MoveStep::Condemn(replica) => range.condemn(replica, view.position.index).await?,
+        MoveStep::EndMove => range.end_move().await?,
+    }
+    match next {
+        MoveStep::ChangeVoters(_) => holdfast_env::sometimes!(VOTERS_CHANGED),
+        MoveStep::Finish(_) => holdfast_env::sometimes!(JOINT_FINISHED_BY_ANOTHER),
+        MoveStep::HandOver(_) => holdfast_env::sometimes!(LEADER_LEFT),
+        _ => {}
+    }
+    Ok(Some(next))
+}
+
+/// The loop that takes the steps of moves for the ranges that this node leads.
+pub(crate) struct MoveExecutor {
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    pub(super) own: Arc<OwnNode>,
+    pub(super) system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    pub(super) reporter: Arc<Reporter>,
+    waits: Arc<Waits>,
+}
+
+impl MoveExecutor {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+            waits: waits.clone(),
+        }
+    }
+
+    /// Moves the replicas of the ranges that this node leads, until it stops.
+    ///
+    /// Each range takes its steps in a turn of its own, so that none waits for another. One with
+    /// nothing to do takes no further turn until something has changed.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut rounds = self.rounds.follow();
+        let mut turns: FuturesUnordered<BoxFuture<'_, (RangeId, bool)>> = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
+        let mut memories: BTreeMap<RangeId, Arc<MoveMemory>> = BTreeMap::new();
+        let mut known = self.system_range.load();
+        let mut copies = known.by_range();
+        let unknown = RangeRecords::default();
+        while !stop.is_wanted() {
+            // A range that has taken a turn may have more to do.
+            let had_turns = !busy.is_empty();
+            let woken = async {
+                match had_turns {
+                    true => self.rounds.rest(LOOK).await,
+                    false => rounds.due().await,
+                }
+            };
+            let mut woken = pin!(stop.or(woken));
+            let mut do_all_rest = true;
+            loop {
+                tokio::select! {
+                    _ = &mut woken => break,
+                    Some((range, rests)) = turns.next() => {
+                        busy.remove(&range);
+                        do_all_rest &= rests;
+                    }
+                }
+            }
+            if had_turns && do_all_rest && busy.is_empty() {
+                // Otherwise ranges that are written to would have each other looked at for ever.
+                continue;
+            }
+            let records = self.system_range.load();
+            if !Arc::ptr_eq(&records, &known) {
+                copies = records.by_range();
+                known = records;
+            }
+            let leading = self.movable(&known);
+            memories.retain(|range, _| leading.contains_key(range));
+            let reasons = memories.iter().filter_map(|(id, memory)| Some((*id, memory.reason()?)));
+            self.waits.set_moving(reasons.collect());
+            let lasting = memories.iter();
+            let lasting = lasting.filter_map(|(id, memory)| Some((*id, memory.lasting_problem()?)));
+            self.waits.set_failing(lasting.collect());
+            for (range, hosted) in leading {
+                let memory = memories.entry(range).or_default();
+                let copy = copies.get(&range).unwrap_or(&unknown);
+                if busy.contains(&range) || memory.rests(copy, progress(&hosted)) {
+                    continue;
+                }
+                busy.insert(range);
+                let copy = copy.clone();
+                let memory = memory.clone();
+                let turn = take_turn(LocalRange::new(&self, hosted, known.clone(), copy, memory));
+                turns.push(Box::pin(turn.map(move |rests| (range, rests))));
+            }
+            assert_eq!(busy.len(), turns.len(), "a range takes one step at a time");
+        }
+    }
+
+    /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
+    /// content differs from that of the others is about to hand over, and adds no replica before.
+    fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
+        if self.own.phase() != Phase::Serving || !records.allows_moves() {
+            return BTreeMap::new();
+        }
+        let hosted = self.registry.hosted();
+        let is_trusted =
+            |hosted: &Hosted| records.distrusted(hosted.group.range) != Some(hosted.group.replica);
+        let leading = hosted.iter().filter(|(_, hosted)| hosted.leads() && is_trusted(hosted));
+        leading.map(|(range, hosted)| (*range, hosted.clone())).collect()
+    }
+}
+
+/// Takes the next step of a range. Returns whether it leaves nothing for another pass.
+async fn take_turn(mut range: LocalRange<'_>) -> bool {
+    range.ask_hosts().await;
+    let stepped = advance(&range).await;
+    // Only the next pass tells operators that the range no longer waits.
+    let was_held_up = range.is_held_up();
+    range.remember(&stepped);
+    drop(range);
+    if stepped.is_err() {
+        holdfast_runtime::sleep(RETRY).await;
+    }
+    matches!(stepped, Ok(Some(MoveStep::Rest))) && !was_held_up
+}

@@ -1,0 +1,267 @@
+//! Figures about replicas that come and go, for metrics and alarms.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_model::{LogIndex, RangeId, ReplicaId};
+use holdfast_placement::{NodeState, Reason};
+use holdfast_replica::GroupId;
+use holdfast_runtime::Stop;
+use holdfast_wire::system::v1::NodeRecord;
+
+use super::status::MoveStatus;
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::rounds::Rounds;
+use crate::system_range::convert;
+use crate::system_range::layout::{Records, is_removed};
+
+/// Shortest pause between two looks at the memberships of the ranges that are led here.
+const ROUND: Duration = Duration::from_secs(1);
+/// A joint membership that is older needs the attention of an operator.
+const JOINT_MAX: Duration = Duration::from_secs(10);
+
+/// Figures about replicas that come and go, as far as they concern one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MoveFigures {
+    /// Ranges led here that get or lose replicas.
+    pub moving: u64,
+    /// Ranges led here that should, and have to wait. Those whose second replica rests until there
+    /// is a third are not counted. The leader of range 0 adds all whose move cannot even begin.
+    pub waiting: u64,
+    /// Ranges led here with fewer voters than their keyspace wants and the nodes allow.
+    pub underreplicated: u64,
+    /// Age of the oldest joint membership of a range led here; 0 = there is none.
+    pub joint_for: Duration,
+    /// Replicas here that range 0 does not know, or wants to be destroyed.
+    pub unrecorded: u64,
+}
+
+/// The ranges whose members are changing: the entry that began it, and when that was first seen.
+#[derive(Debug, Default)]
+pub(super) struct Joint(BTreeMap<RangeId, (LogIndex, Duration)>);
+
+impl Joint {
+    /// Replaces the memberships by those of `now`. One that was there before keeps its age.
+    fn update(&mut self, present: BTreeMap<RangeId, LogIndex>, now: Duration) {
+        let since = |range, index| match self.0.get(&range) {
+            Some((known, since)) if *known == index => *since,
+            _ => now,
+        };
+        let present = present.into_iter();
+        self.0 = present.map(|(range, index)| (range, (index, since(range, index)))).collect();
+    }
+
+    fn oldest(&self, now: Duration) -> Option<(RangeId, Duration)> {
+        let ages = self.0.iter().map(|(range, (_, since))| (*range, now.saturating_sub(*since)));
+        ages.max_by_key(|(_, age)| *age)
+    }
+}
+
+/// The loop that measures the age of joint memberships.
+pub(crate) struct JointMonitor {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    rounds: Arc<Rounds>,
+    waits: Arc<Waits>,
+}
+
+impl JointMonitor {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            rounds: shared.rounds.clone(),
+            waits: waits.clone(),
+        }
+    }
+
+    /// Notes since when the ranges that are led here have had two sets of voters.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut rounds = self.rounds.follow();
+        while stop.or(rounds.due()).await.is_some() {
+            let joint = self.joint_memberships();
+            self.waits.joint.lock().update(joint, self.clock.monotonic());
+            stop.or(self.rounds.rest(ROUND)).await;
+        }
+    }
+
+    /// Returns the ranges led here with two sets of voters, each with the entry that began it.
+    fn joint_memberships(&self) -> BTreeMap<RangeId, LogIndex> {
+        let hosted = self.registry.hosted();
+        let leading = hosted.iter().filter(|(_, hosted)| hosted.leads());
+        let joint = leading.filter_map(|(range, hosted)| {
+            let membership = hosted.replica.membership();
+            let position = membership.position.filter(|_| membership.is_joint())?;
+            Some((*range, position.index))
+        });
+        joint.collect()
+    }
+}
+
+impl MoveStatus {
+    /// Describes the oldest joint membership if it does not end. Such a range needs majorities of
+    /// two sets of voters.
+    pub(crate) fn unfinished_change(&self) -> Option<String> {
+        let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
+        let (range, age) = oldest.filter(|(_, age)| *age > JOINT_MAX)?;
+        let seconds = age.as_secs();
+        Some(format!("range {} has had two sets of voters for {seconds} s", range.0))
+    }
+
+    /// Returns figures about replicas that come and go. Cost: a look at all replicas here and at
+    /// the planned moves of their ranges.
+    pub fn move_figures(&self) -> MoveFigures {
+        let records = self.system_range.load();
+        let hosted = self.registry.hosted();
+        let wanted = wanted(&records);
+        let waiting = self.waits.moving();
+        let takers = takers(&records);
+        let mut figures = MoveFigures {
+            waiting: stuck(&records, &self.waits.planned()),
+            unrecorded: unrecorded(&records, &self.registry.logged()),
+            ..MoveFigures::default()
+        };
+        for (range, hosted) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
+            if records.moves.contains_key(range) {
+                match waiting.get(range) {
+                    Some(Reason::ThirdNodeIsMissing) => {}
+                    Some(_) => figures.waiting += 1,
+                    None if self.waits.is_failing(*range) => figures.waiting += 1,
+                    None => figures.moving += 1,
+                }
+            }
+            let voters = hosted.replica.membership().voters.last().map_or(0, BTreeSet::len);
+            let wanted = wanted.get(&hosted.range.keyspace.0).copied().unwrap_or(0);
+            figures.underreplicated += u64::from(voters < possible(voters, wanted, takers));
+        }
+        let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
+        figures.joint_for = oldest.map(|(_, age)| age).unwrap_or_default();
+        figures
+    }
+}
+
+/// Counts the ranges that should get or lose replicas and whose move cannot begin, for these
+/// `reasons`. Some of them pass with time, and one only says that there are few nodes.
+fn stuck(records: &Records, reasons: &BTreeMap<RangeId, Reason>) -> u64 {
+    use Reason::{CleaningUp, Maintained, Queued, TooFewNodes, WeightsMayChange};
+    let stuck = reasons.iter().filter(|(range, reason)| {
+        let passes = matches!(reason, CleaningUp | Maintained(_) | Queued | WeightsMayChange(_));
+        let has_no_node = matches!(reason, TooFewNodes { .. });
+        !passes && !has_no_node && !records.moves.contains_key(*range)
+    });
+    stuck.count() as u64
+}
+
+/// Returns the number of replicas that the ranges of each keyspace should have. That of range 0
+/// follows from the number of nodes, so it has none.
+fn wanted(records: &Records) -> BTreeMap<u64, usize> {
+    let keyspaces = records.keyspaces.values().map(|record| &record.value);
+    let wanted = keyspaces.filter_map(|record| {
+        let id = record.keyspace.as_ref()?.id;
+        Some((id, records.replicas_wanted(record) as usize)).filter(|_| id != 0)
+    });
+    wanted.collect()
+}
+
+/// Counts the nodes that take replicas, whether or not they answer now.
+fn takers(records: &Records) -> usize {
+    let has_weight = |record: &NodeRecord| record.node.as_ref().is_some_and(|n| n.weight_milli > 0);
+    let takes = |record: &&NodeRecord| {
+        convert::node_state(record) == NodeState::Active && has_weight(record)
+    };
+    records.nodes.values().map(|record| &record.value).filter(takes).count()
+}
+
+/// Returns how many of the `wanted` voters a range that has `voters` can have on `takers` nodes.
+/// One voter gets no second without a third.
+fn possible(voters: usize, wanted: usize, takers: usize) -> usize {
+    match wanted.min(takers) {
+        2 if voters == 1 => 1,
+        most => most,
+    }
+}
+
+/// Counts the replicas without an active record; none before the records are known.
+fn unrecorded(records: &Records, replicas: &[GroupId]) -> u64 {
+    if records.cluster.is_none() {
+        return 0;
+    }
+    let is_active =
+        |id: &ReplicaId| records.replicas.get(id).is_some_and(|r| !is_removed(&r.value));
+    replicas.iter().filter(|group| !is_active(&group.replica)).count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::system::v1::{
+        Cluster, MoveRecord, ReplicaRecord, node_record, replica_record,
+    };
+    use holdfast_wire::v1;
+
+    use super::*;
+    use crate::system_range::layout::Versioned;
+
+    #[test]
+    fn a_joint_membership_ages_until_another_one_takes_its_place() {
+        let (mut joint, second) = (Joint::default(), Duration::from_secs);
+        let present = |ranges: &[(u64, u64)]| {
+            ranges.iter().map(|(range, index)| (RangeId(*range), LogIndex(*index))).collect()
+        };
+        assert_eq!(joint.oldest(second(1)), None);
+        joint.update(present(&[(4, 7)]), second(1));
+        joint.update(present(&[(4, 7), (5, 3)]), second(9));
+        assert_eq!(joint.oldest(second(12)), Some((RangeId(4), second(11))));
+        joint.update(present(&[(4, 9), (5, 3)]), second(13));
+        assert_eq!(joint.oldest(second(13)), Some((RangeId(5), second(4))));
+        joint.update(present(&[]), second(14));
+        assert_eq!(joint.oldest(second(14)), None);
+    }
+
+    #[test]
+    fn ranges_whose_move_cannot_begin_count_as_waiting() {
+        let mut records = Records::default();
+        records.moves.insert(RangeId(1), Versioned { value: MoveRecord::default(), revision: 1 });
+        let few = Reason::TooFewNodes { replicas: 3, nodes: 2 };
+        let reasons = [Reason::NoRoomAnywhere, Reason::NoRoomAnywhere, Reason::Queued, few];
+        let reasons = (1..).map(RangeId).zip(reasons).collect();
+        assert_eq!(stuck(&records, &reasons), 1, "the move of range 1 is counted elsewhere");
+    }
+
+    #[test]
+    fn ranges_lack_only_replicas_that_the_nodes_could_hold() {
+        let mut records = Records::default();
+        let (active, draining) = (node_record::State::Active, node_record::State::Draining);
+        for (id, state, weight_milli) in
+            [(1, active, 1_000), (2, active, 500), (3, active, 0), (4, draining, 1_000)]
+        {
+            let node = Some(v1::Node { id, weight_milli, ..v1::Node::default() });
+            let value = NodeRecord { node, state: state.into(), ..NodeRecord::default() };
+            records.nodes.insert(id, Versioned { value, revision: 1 });
+        }
+        assert_eq!(takers(&records), 2);
+        assert_eq!(possible(1, 3, 1), 1, "a single node has all that it can");
+        assert_eq!(possible(1, 3, 2), 1, "the second replica has no vote");
+        assert_eq!(possible(2, 3, 2), 2);
+        assert_eq!((possible(1, 3, 3), possible(2, 3, 3)), (3, 3));
+    }
+
+    #[test]
+    fn replicas_that_range_0_does_not_want_are_counted_once_it_is_known() {
+        let replicas = [1_000, 1_001, 1_002];
+        let replicas = replicas.map(|id| GroupId { range: RangeId(4), replica: ReplicaId(id) });
+        let mut records = Records::default();
+        assert_eq!(unrecorded(&records, &replicas), 0);
+        records.cluster = Some(Versioned { value: Cluster::default(), revision: 1 });
+        for (id, state) in
+            [(1_000, replica_record::State::Active), (1_001, replica_record::State::Removed)]
+        {
+            let value = ReplicaRecord { state: state.into(), ..ReplicaRecord::default() };
+            records.replicas.insert(ReplicaId(id), Versioned { value, revision: 1 });
+        }
+        assert_eq!(unrecorded(&records, &replicas), 2);
+    }
+}

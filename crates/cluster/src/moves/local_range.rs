@@ -1,0 +1,604 @@
+//! A range that is led here, as the executor sees it: its Raft group, the nodes that are to host
+//! replicas, its records in range 0.
+//!
+//! A write to range 0 compares everything that it was decided on. A leader's memory of its range
+//! only saves work: the next leader asks the nodes again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::api::{ApiError, ReadLevel};
+use holdfast_kv::LogPosition;
+use holdfast_kv::command::{Compare, Delete, TxnOperation, TxnStep};
+use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_placement::{
+    Membership, MoveStep, Peer, RangeRecords, Reason, ReplicaRecord, room_needed,
+};
+use holdfast_replica::{Hosted, Role};
+use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::{CreateReplicaRequest, NodeReport};
+use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor};
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::executor::{Change, LeaderView, MoveExecutor, MovingRange};
+use crate::shared::cluster_view::ROOM_UNKNOWN;
+use crate::shared::rounds::{CALM, LOOK, ReplicaProgress, progress};
+use crate::system_range::convert;
+use crate::system_range::layout::{self, forget_plan, is_older};
+use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
+
+/// Time a node has to create a replica, per attempt.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Age of the entries that a replica must have to count as caught up.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Time for which steps fail before operators are told: many fail only while the leader changes.
+const TOLD_AFTER: Duration = Duration::from_secs(5);
+
+/// Pause of a range that had nothing to do, if entries are written to it.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Its pause if nothing changes: up to the next round of a calm node.
+const PAUSE_MAX: Duration = CALM.saturating_sub(LOOK);
+
+/// A transaction on range 0: the comparisons that must hold, and its writes.
+type Writes = (Vec<Compare>, Vec<TxnStep>);
+
+/// The memory of a leader about its range. Nothing depends on it after a change of leaders.
+#[derive(Debug, Default)]
+pub(super) struct MoveMemory {
+    /// The reason why the range waits.
+    reason: Mutex<Option<Reason>>,
+    /// The problem of the last step, if it failed, and the time at which operators are told.
+    problem: Mutex<Option<(String, Deadline)>>,
+    /// Replicas to add whose nodes have confirmed that they exist.
+    created: Mutex<BTreeSet<ReplicaId>>,
+    commits: Mutex<Commits>,
+    /// The pause after a turn that left nothing to do.
+    pause: Mutex<Option<Pause>>,
+}
+
+/// The pause of a range that had nothing to do. It ends at once if the range's records change.
+#[derive(Debug)]
+struct Pause {
+    /// The records and the progress of the range when its last turn began.
+    copy: RangeRecords,
+    progress: ReplicaProgress,
+    /// The end if the range has made progress since.
+    least: Deadline,
+    /// The end if it has not.
+    most: Deadline,
+}
+
+impl MoveMemory {
+    /// Begins the pause of a range that had nothing to do with these records and this progress.
+    fn pause(&self, copy: RangeRecords, progress: ReplicaProgress) {
+        let least = Deadline::after(PAUSE_MIN);
+        let most = Deadline::after(PAUSE_MAX);
+        *self.pause.lock() = Some(Pause { copy, progress, least, most });
+    }
+
+    /// Whether a range with these records and this progress needs no turn now.
+    pub(super) fn rests(&self, copy: &RangeRecords, progress: ReplicaProgress) -> bool {
+        self.pause.lock().as_ref().is_some_and(|pause| {
+            let end = if pause.progress == progress { pause.most } else { pause.least };
+            pause.copy == *copy && !end.has_passed()
+        })
+    }
+
+    /// Returns the reason why the range waits.
+    pub(super) fn reason(&self) -> Option<Reason> {
+        *self.reason.lock()
+    }
+
+    /// Notes the problem of the last step, if it failed. Returns the problem if it is another one.
+    fn note(&self, problem: Option<String>) -> Option<String> {
+        let mut last = self.problem.lock();
+        let is_news = problem.as_ref() != last.as_ref().map(|(known, _)| known);
+        let told_at = last.as_ref().map_or_else(|| Deadline::after(TOLD_AFTER), |(_, at)| *at);
+        *last = problem.clone().map(|problem| (problem, told_at));
+        problem.filter(|_| is_news)
+    }
+
+    /// Returns the last problem if no step has succeeded for a while.
+    pub(super) fn lasting_problem(&self) -> Option<String> {
+        let problem = self.problem.lock().clone();
+        problem.filter(|(_, told_at)| told_at.has_passed()).map(|(problem, _)| problem)
+    }
+
+    /// Forgets the replicas that `copy` does not add; returns the others that exist.
+    fn created(&self, copy: &RangeRecords) -> BTreeSet<ReplicaId> {
+        let mut created = self.created.lock();
+        created.retain(|id| {
+            copy.planned_move.iter().any(|planned_move| planned_move.add.contains_key(id))
+        });
+        created.clone()
+    }
+}
+
+/// The last committed entry at moments of the last two seconds, oldest first.
+#[derive(Debug, Default)]
+struct Commits(VecDeque<(Duration, LogIndex)>);
+
+impl Commits {
+    /// Records the last committed entry, and returns the one of a second ago. As long as that is
+    /// unknown, it returns the current one: nothing older can be proven.
+    fn note(&mut self, now: Duration, committed: LogIndex) -> LogIndex {
+        let age = |noted: Duration| now.saturating_sub(noted);
+        self.0.retain(|(noted, _)| age(*noted) < 2 * LAG_MAX);
+        self.0.push_back((now, committed));
+        let old = self.0.iter().rev().find(|(noted, _)| age(*noted) >= LAG_MAX);
+        old.map_or(committed, |(_, index)| *index)
+    }
+}
+
+/// A range that is led here, for one step.
+pub(super) struct LocalRange<'a> {
+    executor: &'a MoveExecutor,
+    hosted: Arc<Hosted>,
+    /// This node's copy of range 0 ...
+    known: Arc<layout::Records>,
+    /// ... and what it says of the range.
+    copy: RangeRecords,
+    /// The range's progress before the step.
+    progress: ReplicaProgress,
+    memory: Arc<MoveMemory>,
+    /// The answers of the nodes that get a replica next; `None` for a silent one.
+    reports: BTreeMap<NodeId, Option<NodeReport>>,
+    /// Range 0 as it was read for this step.
+    present: OnceLock<layout::Records>,
+}
+
+impl<'a> LocalRange<'a> {
+    pub(super) fn new(
+        executor: &'a MoveExecutor,
+        hosted: Arc<Hosted>,
+        known: Arc<layout::Records>,
+        copy: RangeRecords,
+        memory: Arc<MoveMemory>,
+    ) -> Self {
+        let (reports, present) = (BTreeMap::new(), OnceLock::new());
+        let progress = progress(&hosted);
+        Self { executor, hosted, known, copy, progress, memory, reports, present }
+    }
+
+    /// Whether the range's last step had to wait, or has failed.
+    pub(super) fn is_held_up(&self) -> bool {
+        self.memory.reason().is_some() || self.memory.problem.lock().is_some()
+    }
+
+    /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
+    pub(super) fn remember(&self, stepped: &Result<Option<MoveStep>, ApiError>) {
+        match stepped {
+            Ok(None | Some(MoveStep::Rest)) => self.memory.pause(self.copy.clone(), self.progress),
+            _ => *self.memory.pause.lock() = None,
+        }
+        *self.memory.reason.lock() = match stepped {
+            // The first members of a range are not committed at once, and no move waits for that.
+            Ok(Some(MoveStep::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => {
+                None
+            }
+            Ok(Some(MoveStep::Wait(reason))) => Some(*reason),
+            _ => None,
+        };
+        if let Some(problem) = self.memory.note(stepped.as_ref().err().map(ToString::to_string)) {
+            let range = self.hosted.group.range;
+            tracing::info!(%range, problem, "a move of replicas cannot continue yet");
+        }
+    }
+
+    /// Asks the nodes that get a replica next whether they have a slot and room.
+    pub(super) async fn ask_hosts(&mut self) {
+        self.reports = self.reports_of_hosts().await;
+    }
+
+    async fn reports_of_hosts(&self) -> BTreeMap<NodeId, Option<NodeReport>> {
+        let Some(planned_move) = &self.copy.planned_move else { return BTreeMap::new() };
+        let membership = self.hosted.replica.membership();
+        let is_planned_here =
+            membership.position.is_some_and(|at| at.index == planned_move.planned_on);
+        let newcomers = planned_move.add.iter().filter(|_| is_planned_here);
+        let outside = newcomers.filter(|(id, _)| !membership.members.contains_key(id));
+        let hosts: BTreeSet<NodeId> = outside.map(|(_, node)| *node).collect();
+        let asked = hosts.into_iter();
+        let asked =
+            asked.map(|node| async move { (node, self.executor.reporter.report_of(node).await) });
+        join_all(asked).await.into_iter().collect()
+    }
+
+    fn peer(&self, node: NodeId, applied: Option<LogIndex>, is_created: bool) -> Peer {
+        let connected_for = self.executor.transport.connected_for(node);
+        let peer = Peer {
+            connected_for,
+            applied: applied.unwrap_or_default(),
+            is_created,
+            ..Peer::default()
+        };
+        match self.reports.get(&node) {
+            None => peer,
+            Some(None) => Peer { connected_for: None, ..peer },
+            Some(Some(report)) => Peer {
+                has_slot: report.free_incoming > 0,
+                has_room: has_room(report.room_bytes, self.hosted.data_bytes()),
+                ..peer
+            },
+        }
+    }
+
+    /// Runs a transaction on range 0.
+    async fn transact(&self, transaction: Option<Writes>) -> Result<(), ApiError> {
+        let changed = || ApiError::FailedPrecondition("the range's records have changed".into());
+        let (compares, steps) = transaction.ok_or_else(changed)?;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let is_written =
+            self.executor.system_range.store()?.transact(compares, steps, deadline).await?;
+        if is_written { Ok(()) } else { Err(changed()) }
+    }
+
+    /// Returns the range as its members are now.
+    fn range(&self) -> Result<v1::Range, ApiError> {
+        let changing = || ApiError::FailedPrecondition("the range's members are changing".into());
+        self.hosted.copy(self.executor.own.id()).ok_or_else(changing)
+    }
+
+    /// Has `node` create a replica that `range` lists; returns the problem if it has not.
+    async fn create_on(
+        &self,
+        node: NodeId,
+        replica: ReplicaId,
+        range: v1::Range,
+    ) -> Result<(), String> {
+        let descriptor = newcomer(&self.hosted.descriptor, range, replica, node);
+        let cluster_id = descriptor.cluster_id.clone();
+        let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor] };
+        let creating = self.executor.transport.create_replicas(node, request)?;
+        // The node goes on after a timeout, and the next attempt finds the replica.
+        let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
+        created.unwrap_or_else(|_| Err("no answer in time".into()))
+    }
+}
+
+impl MovingRange for LocalRange<'_> {
+    fn view(&self) -> Option<LeaderView> {
+        let status = self.hosted.replica.status();
+        let position = status.membership.position.filter(|_| status.role == Role::Leader)?;
+        let arriving = self.copy.planned_move.iter().flat_map(|planned_move| &planned_move.add);
+        let created = self.memory.created(&self.copy);
+        let all = status.membership.members.iter().chain(arriving);
+        let others = all.filter(|(id, _)| **id != self.hosted.group.replica);
+        let peer = |(id, node): (&ReplicaId, &NodeId)| {
+            let matched = status.followers.get(id).copied().flatten();
+            (*id, self.peer(*node, matched, created.contains(id)))
+        };
+        let peers = others.map(peer).collect();
+        let committed = status.committed.map_or(LogIndex(0), |position| position.index);
+        let now = self.executor.clock.monotonic();
+        Some(LeaderView {
+            replica: self.hosted.group.replica,
+            position,
+            is_committed: status.membership.committed,
+            copy: self.copy.clone(),
+            peers,
+            committed_before: self.memory.commits.lock().note(now, committed),
+            has_slot: self.executor.transport.free_slots().outgoing > 0,
+            membership: Membership {
+                position: position.index,
+                voters: status.membership.voters,
+                members: status.membership.members,
+            },
+        })
+    }
+
+    fn read(&self) -> BoxFuture<'_, Result<RangeRecords, ApiError>> {
+        Box::pin(async move {
+            let store = self.executor.system_range.store()?;
+            let deadline = Deadline::after(ACCESS_TIMEOUT);
+            let records = store.records(ReadLevel::Linearizable, deadline).await?;
+            Ok(self.present.get_or_init(|| records).of_range(self.hosted.group.range))
+        })
+    }
+
+    fn change(
+        &self,
+        change: Change,
+        planned_on: LogPosition,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let replica = &self.hosted.replica;
+            let changed = match change {
+                Change::Finish => replica.finish_joint(planned_on),
+                Change::Voters(voters) => replica.change_voters(voters, planned_on),
+                Change::AddLearners(learners) => replica.add_learners(learners, planned_on),
+                Change::RemoveLearner(learner) => replica.remove_learner(learner, planned_on),
+            };
+            changed.await.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
+        })
+    }
+
+    fn hand_over(&self, to: ReplicaId) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let replica = &self.hosted.replica;
+            let host = replica.membership().members.get(&to).copied();
+            // Without a host any voter would do, even one that leaves.
+            let Some(host) = host else {
+                let text = format!("replica {} is no member any more", to.0);
+                return Err(ApiError::FailedPrecondition(text));
+            };
+            let handed_over = replica.transfer_leader(Some(host)).await.map(drop);
+            handed_over.map_err(|error| ApiError::FailedPrecondition(error.to_string()))
+        })
+    }
+
+    fn create(&self, replicas: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move {
+            let range = with_learners(self.range()?, &replicas);
+            let asked = replicas.into_iter().map(|(replica, node)| {
+                let creating = self.create_on(node, replica, range.clone());
+                async move { (replica, node, creating.await) }
+            });
+            let mut problems = Vec::new();
+            for (replica, node, created) in join_all(asked).await {
+                match created {
+                    Ok(()) => drop(self.memory.created.lock().insert(replica)),
+                    Err(problem) => {
+                        let node = node.0;
+                        let replica = replica.0;
+                        problems.push(format!("node {node} has no replica {replica}: {problem}"));
+                    }
+                }
+            }
+            match problems.is_empty() {
+                true => Ok(()),
+                false => Err(ApiError::FailedPrecondition(problems.join("; "))),
+            }
+        })
+    }
+
+    fn condemn(
+        &self,
+        replica: ReplicaId,
+        removed_at: LogIndex,
+    ) -> BoxFuture<'_, Result<(), ApiError>> {
+        let read = self.present.get();
+        Box::pin(self.transact(read.and_then(|read| evidence(read, replica, removed_at))))
+    }
+
+    fn end_move(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+        Box::pin(async move { self.transact(end(&self.known, self.range()?)).await })
+    }
+}
+
+/// Whether a node that reports `room_bytes` can take a new replica and what is written meanwhile.
+/// One that has not looked at its disk yet may have a full one, or one that hangs.
+fn has_room(room_bytes: u64, data_bytes: u64) -> bool {
+    room_bytes != ROOM_UNKNOWN && room_bytes > room_needed(data_bytes)
+}
+
+/// Lists `learners` in a range, besides its members.
+fn with_learners(mut range: v1::Range, learners: &BTreeMap<ReplicaId, NodeId>) -> v1::Range {
+    let learner =
+        |(id, node): (&ReplicaId, &NodeId)| v1::Replica { id: id.0, node_id: node.0, voter: false };
+    range.replicas.extend(learners.iter().map(learner));
+    range
+}
+
+/// Returns the descriptor of a replica that joins the range of the one created from `leader`.
+fn newcomer(
+    leader: &ReplicaDescriptor,
+    range: v1::Range,
+    replica: ReplicaId,
+    node: NodeId,
+) -> ReplicaDescriptor {
+    ReplicaDescriptor {
+        range: Some(range),
+        replica_id: replica.0,
+        node_id: node.0,
+        founder: false,
+        ..leader.clone()
+    }
+}
+
+/// Writes the evidence against `replica`, if neither its record nor the range's planned move has
+/// changed since `read`. `None` if there is nothing to write it to.
+///
+/// The same transaction ends the attempts to create the replica. They must not end earlier: as long
+/// as it is a member, the range counts on its vote.
+pub(crate) fn evidence(
+    read: &layout::Records,
+    replica: ReplicaId,
+    removed_at: LogIndex,
+) -> Option<Writes> {
+    let record = read.replicas.get(&replica)?;
+    let known = convert::replica(&record.value);
+    let planned_move = read.moves.get(&known.range).map_or(0, |planned_move| planned_move.revision);
+    let key = layout::replica_key(replica);
+    let mut compares = vec![
+        at_revision(key.clone(), record.revision),
+        at_revision(layout::move_key(known.range), planned_move),
+    ];
+    let removed = ReplicaRecord { removed_at: Some(removed_at), ..known };
+    let mut steps = vec![put_step(key, convert::replica_record(&removed).encode_to_vec())];
+    let mut keyspaces = read.keyspaces.iter();
+    let asks = keyspaces.find(|(_, known)| known.value.unconfirmed_replicas.contains(&replica.0));
+    if let Some((name, keyspace)) = asks {
+        let key = layout::keyspace_key(name);
+        let mut next = keyspace.value.clone();
+        next.unconfirmed_replicas.retain(|id| *id != replica.0);
+        forget_plan(&mut next);
+        compares.push(at_revision(key.clone(), keyspace.revision));
+        steps.push(put_step(key, next.encode_to_vec()));
+    }
+    Some((compares, steps))
+}
+
+/// Publishes `range` and deletes its planned move, if both records are still as in `known`. `None`
+/// if one is missing, or if a later leader has published newer members.
+fn end(known: &layout::Records, range: v1::Range) -> Option<Writes> {
+    let id = RangeId(range.id);
+    let planned_move = known.moves.get(&id)?;
+    let published = known.ranges.get(&id)?;
+    if published.value.range.as_ref().is_some_and(|old| is_older(&range, old)) {
+        return None;
+    }
+    let move_key = layout::move_key(id);
+    let range_key = layout::range_key(id);
+    let compares = vec![
+        at_revision(move_key.clone(), planned_move.revision),
+        at_revision(range_key.clone(), published.revision),
+    ];
+    let record = RangeRecord { range: Some(range) };
+    let delete = TxnOperation::Delete(Delete { key: move_key, ..Delete::default() });
+    let steps =
+        vec![put_step(range_key, record.encode_to_vec()), TxnStep { operation: Some(delete) }];
+    Some((compares, steps))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_kv::command::CompareTarget;
+    use holdfast_replica::LeaderInfo;
+    use holdfast_wire::system::v1::MoveRecord;
+
+    use super::*;
+    use crate::system_range::layout::Versioned;
+
+    const RANGE: RangeId = RangeId(7);
+    const NEWCOMER: ReplicaId = ReplicaId(1_004);
+
+    /// Returns range 7 as published on position 12, its planned move, and the record of replica
+    /// 1004.
+    fn records() -> layout::Records {
+        let mut records = layout::Records::default();
+        let range = Some(range(12));
+        let published = Versioned { value: RangeRecord { range }, revision: 20 };
+        records.ranges.insert(RANGE, published);
+        records.moves.insert(RANGE, Versioned { value: MoveRecord::default(), revision: 21 });
+        let planned = ReplicaRecord {
+            range: RANGE,
+            node: NodeId(4),
+            planned_on: Some(LogIndex(12)),
+            removed_at: None,
+        };
+        let planned = Versioned { value: convert::replica_record(&planned), revision: 22 };
+        records.replicas.insert(NEWCOMER, planned);
+        records
+    }
+
+    fn range(membership_index: u64) -> v1::Range {
+        let replicas = vec![v1::Replica { id: 1_001, node_id: 1, voter: true }];
+        v1::Range { id: RANGE.0, membership_index, replicas, ..v1::Range::default() }
+    }
+
+    fn revisions(compares: &[Compare]) -> Vec<Option<CompareTarget>> {
+        compares.iter().map(|compare| compare.target.clone()).collect()
+    }
+
+    #[test]
+    fn a_second_ago_is_known_only_to_a_leader_that_has_looked_before() {
+        let mut commits = Commits::default();
+        let mut note = |ms, index| commits.note(Duration::from_millis(ms), LogIndex(index)).0;
+        assert_eq!([note(0, 5), note(500, 6), note(1_000, 7), note(1_500, 8)], [5, 6, 5, 6]);
+        assert_eq!(note(10_000, 9), 9, "it did not look for long");
+        for round in 1..100 {
+            note(10_000 + 250 * round, 9 + round);
+        }
+        assert!(commits.0.len() <= 8);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_with_nothing_to_do_takes_a_turn_once_something_changes_or_after_a_while() {
+        let (memory, copy) = (MoveMemory::default(), RangeRecords::default());
+        let progress = |applied| (LeaderInfo::default(), LogIndex(applied));
+        assert!(!memory.rests(&copy, progress(5)), "it has taken none yet");
+        memory.pause(copy.clone(), progress(5));
+        assert!(memory.rests(&copy, progress(5)) && memory.rests(&copy, progress(6)));
+        let wanted = records().of_range(RANGE);
+        assert!(!memory.rests(&wanted, progress(5)), "a planned move does not wait");
+        holdfast_runtime::sleep(PAUSE_MIN).await;
+        assert!(memory.rests(&copy, progress(5)) && !memory.rests(&copy, progress(6)));
+        holdfast_runtime::sleep(CALM - PAUSE_MIN).await;
+        assert!(!memory.rests(&copy, progress(5)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_problem_is_told_once_steps_have_failed_for_a_while() {
+        let (memory, problem) = (MoveMemory::default(), || Some("the disk is full".to_owned()));
+        assert_eq!([memory.note(problem()), memory.note(problem())], [problem(), None]);
+        holdfast_runtime::sleep(TOLD_AFTER / 2).await;
+        memory.note(Some("the disk hangs".into()));
+        assert_eq!(memory.lasting_problem(), None);
+        holdfast_runtime::sleep(TOLD_AFTER / 2).await;
+        assert_eq!(memory.lasting_problem(), Some("the disk hangs".into()));
+        memory.note(None);
+        memory.note(problem());
+        assert_eq!(memory.lasting_problem(), None, "a step has succeeded meanwhile");
+    }
+
+    #[test]
+    fn a_node_gets_a_replica_only_once_it_knows_that_it_has_room() {
+        assert!(has_room(13, 10) && !has_room(12, 10));
+        assert!(!has_room(ROOM_UNKNOWN, 0));
+    }
+
+    #[test]
+    fn evidence_is_written_only_while_record_and_move_are_as_they_were_read() {
+        let mut records = records();
+        let (compares, steps) = evidence(&records, NEWCOMER, LogIndex(15)).unwrap();
+        let at = |revision| Some(CompareTarget::Revision(revision));
+        assert_eq!(revisions(&compares), [at(22), at(21)]);
+        let [TxnStep { operation: Some(TxnOperation::Put(put)) }] = &steps[..] else {
+            panic!("one put: {steps:?}")
+        };
+        records.set(&put.key, Some(&put.value), 23).unwrap();
+        let written = records.of_range(RANGE).replicas[&NEWCOMER];
+        assert_eq!(written.planned_on, Some(LogIndex(12)));
+        assert_eq!(written.removed_at, Some(LogIndex(15)));
+        records.moves.clear();
+        let (compares, _) = evidence(&records, NEWCOMER, LogIndex(15)).unwrap();
+        assert_eq!(revisions(&compares), [at(23), at(0)], "there must still be no planned move");
+        assert_eq!(evidence(&records, ReplicaId(9), LogIndex(15)), None);
+    }
+
+    #[test]
+    fn a_move_ends_with_the_publication_of_its_members_and_never_by_a_deposed_leader() {
+        let mut records = records();
+        let (compares, steps) = end(&records, range(14)).unwrap();
+        let at = |revision| Some(CompareTarget::Revision(revision));
+        assert_eq!(revisions(&compares), [at(21), at(20)]);
+        for step in steps {
+            let written = match step.operation {
+                Some(TxnOperation::Put(put)) => records.set(&put.key, Some(&put.value), 23),
+                Some(TxnOperation::Delete(delete)) => records.set(&delete.key, None, 23),
+                other => panic!("neither put nor delete: {other:?}"),
+            };
+            written.unwrap();
+        }
+        assert_eq!(records.ranges[&RANGE].value.range, Some(range(14)));
+        assert!(records.moves.is_empty());
+        assert_eq!(end(&records, range(14)), None, "no move is planned");
+        assert_eq!(end(&self::records(), range(11)), None, "newer members are published");
+    }
+
+    #[test]
+    fn a_newcomer_is_listed_without_a_vote_and_never_founds_its_range() {
+        let leader = ReplicaDescriptor {
+            replica_id: 1_001,
+            node_id: 1,
+            founder: true,
+            keyspace: "a".into(),
+            ..ReplicaDescriptor::default()
+        };
+        let range = with_learners(range(12), &[(NEWCOMER, NodeId(4))].into());
+        let created = newcomer(&leader, range, NEWCOMER, NodeId(4));
+        assert_eq!((created.replica_id, created.node_id, created.founder), (NEWCOMER.0, 4, false));
+        assert_eq!(created.keyspace, "a");
+        let listed = created.range.unwrap().replicas;
+        assert_eq!(
+            listed.iter().map(|r| (r.id, r.voter)).collect::<Vec<_>>(),
+            [(1_001, true), (1_004, false)]
+        );
+    }
+}

@@ -1,0 +1,383 @@
+//! The planner: on the node that leads range 0, it decides which replicas come, move and go.
+//!
+//! Invariants:
+//! * A decision takes ids or changes a node's state. It is planned from one copy of range 0 and
+//!   written by [`SystemStore::decide`], so no two decisions are made on different views.
+//! * The planner keeps nothing that the next one would need: everything follows from range 0 and
+//!   from what nodes report.
+//!
+//! [`SystemStore::decide`]: crate::system_range::store::SystemStore::decide
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_placement::{ClusterView, Decision, NodeState, Plan, plan_moves};
+use holdfast_runtime::{Deadline, Pool, Stop};
+use holdfast_wire::system::v1::{NodeRecord, node_record};
+
+use super::waits::Waits;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::Rounds;
+use crate::system_range::layout::Records;
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::transaction::{Transaction, transaction_for};
+use crate::system_range::{SystemRange, convert};
+
+/// Pause between two plans.
+const ROUND: Duration = Duration::from_secs(1);
+/// Longest wait of a new planner for the first report of every node that answers. Without them it
+/// does not know how large the ranges are.
+const REPORTS_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of joining nodes that become active in one round.
+const ARRIVALS_MAX: usize = 16;
+
+/// The memory of a planner. It starts over with each change of range 0's leader.
+#[derive(Default)]
+struct Tenure {
+    /// The time at which this node began to plan.
+    since: Option<Duration>,
+    heard: NodeReports,
+    sizes: Sizes,
+    /// The input of the last plan, if nothing was left to do or to wait for.
+    settled: Option<(Arc<Records>, NodeReports)>,
+}
+
+impl Tenure {
+    /// Returns for how long this node has been the planner, with the pause before its first plan.
+    /// No silence counts from before: the last planner may have missed answers through the fault of
+    /// its own connections, and so may this node before it became the planner.
+    fn plans_for(&mut self, now: Duration) -> Duration {
+        let planned_for = now.saturating_sub(*self.since.get_or_insert(now)) + ROUND;
+        let silences = self.heard.silences.values_mut();
+        silences.for_each(|silence| *silence = (*silence).min(planned_for));
+        planned_for
+    }
+
+    /// Whether a plan on `records` would be the last one again. It never would while a node is
+    /// silent, since the silence grows.
+    fn is_settled(&self, records: &Records) -> bool {
+        self.settled.as_ref().is_some_and(|(known, heard)| {
+            known.revision == records.revision
+                && heard.reports == self.heard.reports
+                && heard.silences == self.heard.silences
+        })
+    }
+}
+
+/// The planner's decisions, with those that only range 0 asks for.
+fn plan(records: &Records, heard: &NodeReports, sizes: &mut Sizes) -> Option<Plan> {
+    let mut view = cluster_view(records, heard)?;
+    sizes.complete(&mut view);
+    let mut plan = plan_moves(&view);
+    plan.decisions.extend(orphans(records, &view));
+    Some(plan)
+}
+
+/// The loop that plans the moves of all ranges.
+pub(crate) struct MovePlanner {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    pool: Pool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    reporter: Arc<Reporter>,
+    waits: Arc<Waits>,
+}
+
+impl MovePlanner {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, waits: &Arc<Waits>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            pool: deps.pool.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+            waits: waits.clone(),
+        }
+    }
+
+    /// Plans for all ranges while this node leads range 0.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut tenure = Tenure::default();
+        while stop.or(self.rounds.rest(ROUND)).await.is_some() {
+            if !self.is_planner() || !self.system_range.peek().allows_moves() {
+                tenure = Tenure::default();
+                self.waits.set_planned(BTreeMap::new());
+                self.transport.end_reports();
+                continue;
+            }
+            if stop.or(self.plan_once(&mut tenure)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Whether this node leads range 0, as far as it knows.
+    fn is_planner(&self) -> bool {
+        let hosted = self.registry.hosted();
+        self.own.phase() == Phase::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
+    }
+
+    async fn plan_once(&self, tenure: &mut Tenure) {
+        self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
+        // Answers may take a while, and a plan on old members is void.
+        let records = self.system_range.load();
+        let planned_for = tenure.plans_for(self.clock.monotonic());
+        if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
+            return;
+        }
+        if tenure.is_settled(&records) {
+            return;
+        }
+        let known = records.clone();
+        let heard = tenure.heard.clone();
+        let mut sizes = std::mem::take(&mut tenure.sizes);
+        // It takes a while in a large cluster, and clients are served on this thread.
+        let planned = self.pool.run(move || (plan(&known, &heard, &mut sizes), sizes, heard));
+        let Ok((plan, sizes, heard)) = planned.await else { return };
+        tenure.sizes = sizes;
+        let Some(plan) = plan else { return };
+        if let Err(error) = self.write_decisions(&records, &heard, &plan.decisions).await {
+            tracing::debug!(%error, "decisions are not made now");
+        }
+        let is_settled = is_settled(&records, &heard, &plan);
+        tenure.settled = is_settled.then_some((records, heard));
+        self.waits.set_planned(plan.waiting);
+    }
+
+    /// Writes what was decided on `records`: the nodes that have arrived, and as many of the
+    /// `decisions` as one transaction takes. The next round plans the others again.
+    ///
+    /// # Errors
+    /// Range 0 cannot be written, or it is not known whether it was.
+    async fn write_decisions(
+        &self,
+        records: &Records,
+        heard: &NodeReports,
+        decisions: &[Decision],
+    ) -> Result<(), ApiError> {
+        let mut all = Transaction::new(records);
+        let mut arrived = arrived(records, heard);
+        arrived.truncate(ARRIVALS_MAX);
+        for (id, record) in &arrived {
+            all.put_node(records, id.0, record);
+        }
+        let made =
+            decisions.iter().take_while(|decision| all.append(transaction_for(records, decision)));
+        let made = made.count();
+        if all.is_empty() {
+            return Ok(());
+        }
+        holdfast_runtime::stall_point("driver writes its plan").await;
+        if !self.system_range.commit(records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+            tracing::debug!("range 0 has changed since the plan");
+            return Ok(());
+        }
+        for (node, _) in &arrived {
+            tracing::info!(%node, "node has joined");
+        }
+        decisions.iter().take(made).for_each(log);
+        Ok(())
+    }
+}
+
+/// Whether nothing is left to do, and nothing waits for something that only time brings.
+fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
+    let is_calm = plan.decisions.is_empty() && plan.waiting.is_empty();
+    is_calm && records.moves.is_empty() && arrived(records, heard).is_empty()
+}
+
+/// Whether every node that answers and has replicas, or may get some, has reported.
+fn has_all_reports(records: &Records, heard: &NodeReports) -> bool {
+    let mut nodes = records.nodes.iter().filter(|(_, record)| {
+        matches!(convert::node_state(&record.value), NodeState::Active | NodeState::Draining)
+    });
+    nodes.all(|(id, _)| {
+        let id = NodeId(*id);
+        heard.reports.contains_key(&id) || heard.silences.contains_key(&id)
+    })
+}
+
+/// Returns the joining nodes that have spoken under their new ids, with their next records.
+fn arrived(records: &Records, heard: &NodeReports) -> Vec<(NodeId, NodeRecord)> {
+    let joining = records.nodes.iter().filter(|(id, record)| {
+        let id = NodeId(**id);
+        convert::node_state(&record.value) == NodeState::Joining
+            && heard.reports.contains_key(&id)
+            && !heard.silences.contains_key(&id)
+    });
+    let active = |record: &NodeRecord| {
+        let state = node_record::State::Active.into();
+        NodeRecord { state, ..record.clone() }
+    };
+    joining.map(|(id, record)| (NodeId(*id), active(&record.value))).collect()
+}
+
+/// Returns the decisions to forget replicas of dropped ranges that were on nodes which are removed:
+/// no other node deletes that evidence.
+fn orphans(records: &Records, view: &ClusterView) -> Vec<Decision> {
+    let is_removed =
+        |node: &NodeId| view.nodes.get(node).is_some_and(|n| n.state == NodeState::Removed);
+    let replicas =
+        records.replicas.iter().map(|(id, record)| (id, convert::replica(&record.value)));
+    let orphans = replicas.filter(|(_, replica)| {
+        // Until the drop has finished, the record says that the replica may still serve.
+        let is_dropped = !records.ranges.contains_key(&replica.range);
+        is_dropped && !replica.is_active() && is_removed(&replica.node)
+    });
+    orphans.map(|(id, _)| Decision::Forget(*id)).collect()
+}
+
+fn log(decision: &Decision) {
+    match decision {
+        Decision::Move { range, planned_move, .. } => {
+            let (add, remove, cause) =
+                (&planned_move.add, &planned_move.remove, planned_move.cause);
+            tracing::info!(%range, ?cause, ?add, ?remove, "moving replicas of the range");
+        }
+        Decision::Withdraw { range, reason } => {
+            tracing::info!(%range, %reason, "withdrew the planned move of replicas");
+        }
+        Decision::Forget(replica) => tracing::debug!(%replica, "replica is forgotten"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::ReplicaId;
+    use holdfast_placement::Reason;
+    use holdfast_wire::peer::v1::{LedRange, NodeReport};
+    use holdfast_wire::system::v1::{
+        Cluster, KeyspaceRecord, RangeRecord, ReplicaRecord, replica_record,
+    };
+    use holdfast_wire::v1;
+    use prost::Message;
+
+    use super::*;
+    use crate::system_range::layout::{self, Versioned};
+
+    fn records(states: &[node_record::State]) -> Records {
+        let cluster = Some(Versioned { value: Cluster::default(), revision: 1 });
+        let mut records = Records { cluster, ..Records::default() };
+        for (id, state) in (1..).zip(states) {
+            let value = NodeRecord { state: (*state).into(), ..NodeRecord::default() };
+            records.nodes.insert(id, Versioned { value, revision: 1 });
+        }
+        records
+    }
+
+    #[test]
+    fn a_joining_node_becomes_active_once_it_has_spoken() {
+        let records = records(&[node_record::State::Active, node_record::State::Joining]);
+        let mut heard = NodeReports::default();
+        assert!(arrived(&records, &heard).is_empty());
+        assert!(!has_all_reports(&records, &heard));
+        heard.reports = [1, 2].map(|id| (NodeId(id), NodeReport::default())).into();
+        assert!(has_all_reports(&records, &heard));
+        let arrived_now = arrived(&records, &heard);
+        assert_eq!(arrived_now.len(), 1);
+        assert_eq!(
+            (arrived_now[0].0, arrived_now[0].1.state()),
+            (NodeId(2), node_record::State::Active)
+        );
+        heard.silences.insert(NodeId(2), Duration::from_secs(1));
+        assert!(arrived(&records, &heard).is_empty(), "it has gone again");
+    }
+
+    /// Returns the number of moves on two nodes while a keyspace is being created. Node 1 leads
+    /// eight of its ranges, and those on the nodes `leaderless` have no leader yet.
+    fn moves_in_a_creation(leaderless: &[u64]) -> usize {
+        let mut records = records(&[node_record::State::Active; 2]);
+        for (id, record) in &mut records.nodes {
+            record.value.node = Some(v1::Node { id: *id, weight_milli: 1_000, ..<_>::default() });
+        }
+        let range = |(id, node_id): (u64, &u64)| {
+            let replicas = vec![v1::Replica { id, node_id: *node_id, voter: true }];
+            v1::Range { id, keyspace_id: 1, replicas, ..<_>::default() }
+        };
+        let planned: Vec<_> = (1..).zip([1; 8].iter().chain(leaderless)).map(range).collect();
+        let mut set = |key: &[u8], value: &[u8]| records.set(key, Some(value), 1).unwrap();
+        let mut report = NodeReport { room_bytes: 1 << 40, ..<_>::default() };
+        for range in planned.iter().take(8) {
+            let id = range.id;
+            let range = v1::Range { leader_node_id: 1, membership_index: 1, ..range.clone() };
+            layout::replica_records(&range).into_iter().for_each(|(key, value)| set(&key, &value));
+            let record = RangeRecord { range: Some(range) };
+            set(&layout::range_key(RangeId(id)), &record.encode_to_vec());
+            report.led.push(LedRange { range_id: id, term: 1, ..<_>::default() });
+        }
+        let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 1, ..<_>::default() });
+        let keyspace = KeyspaceRecord { keyspace, creating: true, planned, ..<_>::default() };
+        set(&layout::keyspace_key("new"), &keyspace.encode_to_vec());
+        let heard = NodeReports { reports: [(NodeId(1), report)].into(), ..<_>::default() };
+        plan(&records, &heard, &mut Sizes::default()).unwrap().decisions.len()
+    }
+
+    #[test]
+    fn new_ranges_count_as_load_before_they_have_a_leader() {
+        assert_eq!(moves_in_a_creation(&[2; 8]), 0);
+    }
+
+    #[test]
+    fn a_creation_that_never_ends_does_not_stop_balance() {
+        assert!(moves_in_a_creation(&[1]) > 0);
+    }
+
+    #[test]
+    fn a_new_planner_counts_no_silence_from_before_its_time() {
+        let mut tenure = Tenure::default();
+        let mut silence = |second, silent_for| {
+            tenure.heard.silences.insert(NodeId(4), Duration::from_secs(silent_for));
+            tenure.plans_for(Duration::from_secs(second));
+            tenure.heard.silences[&NodeId(4)].as_secs()
+        };
+        assert_eq!([silence(1_000, 400), silence(1_100, 500), silence(1_200, 7)], [1, 101, 7]);
+    }
+
+    #[test]
+    fn a_settled_cluster_is_planned_again_once_something_changes() {
+        let mut records = records(&[node_record::State::Active]);
+        let mut heard = NodeReports::default();
+        heard.reports.insert(NodeId(1), NodeReport::default());
+        let plan = plan(&records, &heard, &mut Sizes::default()).unwrap();
+        assert!(is_settled(&records, &heard, &plan));
+        let settled = Some((Arc::new(records.clone()), heard.clone()));
+        let mut tenure = Tenure { heard, settled, ..Tenure::default() };
+        tenure.heard.now += Duration::from_secs(1);
+        assert!(tenure.is_settled(&records), "only time has passed");
+        tenure.heard.silences.insert(NodeId(1), Duration::from_secs(1));
+        assert!(!tenure.is_settled(&records));
+        tenure.heard.silences.clear();
+        records.revision += 1;
+        assert!(!tenure.is_settled(&records));
+        let waiting = [(RangeId(1), Reason::Queued)].into();
+        assert!(!is_settled(&records, &tenure.heard, &Plan { waiting, ..Plan::default() }));
+    }
+
+    #[test]
+    fn evidence_of_dropped_ranges_is_forgotten_only_for_nodes_that_never_return() {
+        let mut records = records(&[node_record::State::Active, node_record::State::Removed]);
+        for (id, node_id) in [(1_000, 1), (1_001, 2)] {
+            let state = replica_record::State::Removed.into();
+            let value = ReplicaRecord { range_id: 7, node_id, state, ..ReplicaRecord::default() };
+            records.replicas.insert(ReplicaId(id), Versioned { value, revision: 1 });
+        }
+        let view = cluster_view(&records, &NodeReports::default()).unwrap();
+        assert_eq!(orphans(&records, &view), [Decision::Forget(ReplicaId(1_001))]);
+        records.ranges.insert(RangeId(7), Versioned { value: Default::default(), revision: 1 });
+        assert_eq!(orphans(&records, &view), [], "the drop waits for the range to close");
+    }
+}

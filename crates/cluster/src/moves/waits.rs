@@ -1,0 +1,81 @@
+//! The reasons why ranges that should get or lose replicas have to wait, for `cluster status`.
+
+use std::collections::BTreeMap;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
+use holdfast_placement::Reason;
+use holdfast_wire::v1::RangeWait;
+
+use super::figures::Joint;
+
+/// The reasons that this node knows. Each loop replaces its own.
+#[derive(Debug, Default)]
+pub(crate) struct Waits {
+    /// Reasons of the planner; empty on other nodes.
+    planned: Mutex<BTreeMap<RangeId, Reason>>,
+    /// Reasons of the ranges led here whose move is planned.
+    moving: Mutex<BTreeMap<RangeId, Reason>>,
+    /// The problems of ranges led here whose steps fail again and again.
+    failing: Mutex<BTreeMap<RangeId, String>>,
+    /// The ranges led here whose members are changing.
+    pub(super) joint: Mutex<Joint>,
+}
+
+impl Waits {
+    pub(super) fn set_planned(&self, reasons: BTreeMap<RangeId, Reason>) {
+        *self.planned.lock() = reasons;
+    }
+
+    /// Returns the reasons of the planner; none on other nodes.
+    pub(super) fn planned(&self) -> BTreeMap<RangeId, Reason> {
+        self.planned.lock().clone()
+    }
+
+    pub(super) fn set_moving(&self, reasons: BTreeMap<RangeId, Reason>) {
+        *self.moving.lock() = reasons;
+    }
+
+    pub(super) fn set_failing(&self, problems: BTreeMap<RangeId, String>) {
+        *self.failing.lock() = problems;
+    }
+
+    /// Whether the steps of a range led here fail again and again.
+    pub(super) fn is_failing(&self, range: RangeId) -> bool {
+        self.failing.lock().contains_key(&range)
+    }
+
+    /// Returns the ranges led here whose planned move has to wait, and why.
+    pub(super) fn moving(&self) -> BTreeMap<RangeId, Reason> {
+        self.moving.lock().clone()
+    }
+
+    /// Returns one reason for each range. That of its leader comes first, since it is closer.
+    pub(super) fn told(&self) -> Vec<RangeWait> {
+        let text = |(range, reason): (&RangeId, &Reason)| (*range, reason.to_string());
+        let mut reasons: BTreeMap<_, _> = self.planned.lock().iter().map(text).collect();
+        reasons.extend(self.moving.lock().iter().map(text));
+        reasons.extend(self.failing.lock().clone());
+        let told = |(range, reason): (RangeId, _)| RangeWait { range_id: range.0, reason };
+        reasons.into_iter().map(told).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_of_a_ranges_leader_takes_the_place_of_the_planners() {
+        let waits = Waits::default();
+        let both = [(RangeId(4), Reason::Queued), (RangeId(5), Reason::Queued)];
+        waits.set_planned(both.into());
+        waits.set_moving([(RangeId(5), Reason::NoSuccessor)].into());
+        waits.set_failing([(RangeId(6), "the disk is full".into())].into());
+        let told = waits.told().into_iter().map(|wait| (wait.range_id, wait.reason));
+        let [queued, no_successor] = [Reason::Queued, Reason::NoSuccessor].map(|r| r.to_string());
+        let expected = [(4, queued), (5, no_successor), (6, "the disk is full".into())];
+        assert_eq!(told.collect::<Vec<_>>(), expected);
+        assert_eq!(waits.moving(), [(RangeId(5), Reason::NoSuccessor)].into());
+    }
+}

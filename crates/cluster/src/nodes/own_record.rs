@@ -1,0 +1,242 @@
+//! This node's own record in range 0, which has to follow the node's configuration.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
+use holdfast_runtime::{Deadline, Stop};
+use holdfast_wire::system::v1::{NodeRecord, node_record};
+use holdfast_wire::v1;
+use prost::Message;
+
+use crate::deps::{NodeFiles, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
+use crate::system_range::{SystemRange, decode, layout};
+use crate::versions::Versions;
+
+/// Pause before another attempt to read or write the record.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The loop that writes this node's settings to its record.
+pub(crate) struct RecordUpdater {
+    clock: Arc<dyn Clock>,
+    files: Arc<dyn NodeFiles>,
+    transport: Arc<dyn OtherNodes>,
+    map: Arc<MapCache>,
+    versions: Versions,
+    description: v1::Node,
+    is_client_address_set: bool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+}
+
+impl RecordUpdater {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            files: deps.files.clone(),
+            transport: deps.transport.clone(),
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            description: deps.description.clone(),
+            is_client_address_set: deps.is_client_address_set,
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
+    /// Compares the record with this start's addresses, zone, weight and version, and rewrites it
+    /// once if they differ.
+    pub(crate) async fn run(self, stop: Stop) {
+        while !stop.is_wanted() {
+            if self.own.membership().is_some() {
+                match stop.or(self.refresh_once()).await {
+                    None | Some(Ok(true)) => return,
+                    Some(Ok(false)) => {}
+                    Some(Err(error)) => tracing::debug!(%error, "cannot compare the node's record"),
+                }
+            }
+            stop.or(holdfast_runtime::sleep(RETRY)).await;
+        }
+    }
+
+    /// Returns whether the record is as it should be.
+    async fn refresh_once(&self) -> Result<bool, ApiError> {
+        let store = self.system_range.store()?;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let key = layout::node_key(self.own.id().0);
+        // A bootstrap that goes on has not written it yet.
+        let Some(entry) = store.get(key.clone(), deadline).await? else { return Ok(false) };
+        let known: NodeRecord = decode(&entry.value)?;
+        let recorded = known.node.clone().unwrap_or_default();
+        let peer_address = self.peer_address(&recorded.peer_address).await;
+        let is_settled = peer_address.is_some();
+        let node = v1::Node {
+            id: self.own.id().0,
+            client_address: self.client_address(&recorded).to_owned(),
+            peer_address: peer_address.unwrap_or_else(|| recorded.peer_address.clone()),
+            ..self.description.clone()
+        };
+        let listens = &self.description.client_address;
+        let stays = &node.client_address;
+        if is_settled && stays != listens {
+            tracing::warn!(
+                stays,
+                listens,
+                "the cluster keeps the client address that was advertised before; \
+                 set advertise.client to the one at which clients reach this node"
+            );
+        }
+        let next = next_record(&known, node, self.versions.newest(), self.clock.wall());
+        if next == known {
+            return Ok(is_settled);
+        }
+        let compares = vec![at_revision(key.clone(), entry.revision.0)];
+        let steps = vec![put_step(key, next.encode_to_vec())];
+        let is_written = store.transact(compares, steps, deadline).await?;
+        if is_written {
+            tracing::info!(record = ?next, "reported changed settings of this node to the cluster");
+        }
+        Ok(is_written && is_settled)
+    }
+
+    /// Returns the client address for the record.
+    fn client_address<'a>(&'a self, recorded: &'a v1::Node) -> &'a str {
+        let given = &self.description.client_address;
+        match self.is_client_address_set || was_listener(recorded, given) {
+            true => given,
+            false => &recorded.client_address,
+        }
+    }
+
+    /// Returns the peer address for the record: the configured one, unless the `known` one leads
+    /// here as well. `None` while it is not certain that the configured one does: the record then
+    /// keeps the known one.
+    async fn peer_address(&self, known: &str) -> Option<String> {
+        let given = &self.description.peer_address;
+        if known == given || self.map.peek().nodes.len() <= 1 {
+            return Some(given.clone());
+        }
+        let (is_known_right, is_given_right) =
+            join(self.leads_here(known), self.leads_here(given)).await;
+        let is_reached = self.transport.is_reached();
+        proven((known, is_known_right), (given, is_given_right), is_reached).map(str::to_owned)
+    }
+
+    async fn leads_here(&self, address: &str) -> bool {
+        let store = self.files.store().to_bytes();
+        let answer = self.transport.probe(address).await;
+        answer.is_ok_and(|answer| answer.store_id == store.as_slice())
+    }
+}
+
+/// Returns the record of a node that is described by `node` from `now` on. Everything else in it
+/// belongs to others, and so does the whole record of a node that was removed while it started.
+fn next_record(
+    known: &NodeRecord,
+    node: v1::Node,
+    newest_version: u32,
+    now: Duration,
+) -> NodeRecord {
+    if known.state() == node_record::State::Removed {
+        return known.clone();
+    }
+    let is_new = |recorded: &v1::Node| recorded.weight_milli != node.weight_milli;
+    let weight_changed_at_ms = match known.node.as_ref().is_some_and(is_new) {
+        // 0 stands for a weight that never changed.
+        true => u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1),
+        false => known.weight_changed_at_ms,
+    };
+    NodeRecord { node: Some(node), newest_version, weight_changed_at_ms, ..known.clone() }
+}
+
+/// Returns the `known` or the `given` peer address, each with whether it leads to this node. A new
+/// one also needs the proof that other nodes reach this one.
+fn proven<'a>(known: (&'a str, bool), given: (&'a str, bool), is_reached: bool) -> Option<&'a str> {
+    match (known, given) {
+        ((known, true), _) => Some(known),
+        (_, (given, true)) if is_reached => Some(given),
+        _ => None,
+    }
+}
+
+/// Whether the recorded client address is one at which the node listened, before it did at
+/// `listens`. If not, it was advertised, and clients may reach the node only there. A former
+/// listener has the IP address of the recorded peer port or of today's listener.
+fn was_listener(recorded: &v1::Node, listens: &str) -> bool {
+    let ip = |address: &str| address.parse::<SocketAddr>().ok().map(|a| a.ip());
+    let was = ip(&recorded.client_address);
+    let is_like_listener = [ip(&recorded.peer_address), ip(listens)].contains(&was);
+    recorded.client_address.is_empty() || was.is_some() && is_like_listener
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_peer_address_is_told_only_if_it_leads_here() {
+        assert_eq!(proven(("old", false), ("new", true), true), Some("new"));
+        assert_eq!(proven(("old", false), ("mistyped", false), true), None);
+        assert_eq!(proven(("old", false), ("new", true), false), None, "nobody has used it");
+        assert_eq!(proven(("old", true), ("new", true), true), Some("old"));
+    }
+
+    #[test]
+    fn a_change_of_weight_is_remembered_and_one_of_the_zone_is_none() {
+        let node = |zone: &str, weight_milli| {
+            let zone = zone.to_owned();
+            v1::Node { zone, weight_milli, ..v1::Node::default() }
+        };
+        let mut record = NodeRecord { node: Some(node("", 1_000)), ..NodeRecord::default() };
+        let starts = [("", 1_000, 0), ("a", 1_000, 0), ("a", 2_000, 3), ("a", 2_000, 3)];
+        for (now, (zone, weight_milli, changed_at)) in (1..).zip(starts) {
+            record = next_record(&record, node(zone, weight_milli), 7, Duration::from_millis(now));
+            assert_eq!(record.weight_changed_at_ms, changed_at, "{record:?}");
+            assert_eq!(record.node, Some(node(zone, weight_milli)));
+        }
+    }
+
+    #[test]
+    fn a_node_describes_itself_and_leaves_the_rest_of_its_record_to_others() {
+        let known = NodeRecord {
+            store_id: vec![7; 16].into(),
+            state: node_record::State::Draining.into(),
+            joined_at_ms: 5,
+            maintained_until_ms: 9,
+            ..NodeRecord::default()
+        };
+        let node = v1::Node { id: 4, ..v1::Node::default() };
+        let next = next_record(&known, node.clone(), 7, Duration::from_secs(1));
+        assert_eq!(next, NodeRecord { node: Some(node), newest_version: 7, ..known });
+    }
+
+    #[test]
+    fn a_node_that_was_removed_does_not_describe_itself_again() {
+        let node = Some(v1::Node { id: 4, ..v1::Node::default() });
+        let state = node_record::State::Removed.into();
+        let known = NodeRecord { node, state, ..NodeRecord::default() };
+        let node = v1::Node { id: 4, weight_milli: 1_000, ..v1::Node::default() };
+        assert_eq!(next_record(&known, node, 7, Duration::from_secs(1)), known);
+    }
+
+    #[test]
+    fn a_client_address_that_was_advertised_is_not_taken_for_one_the_node_listened_at() {
+        let is_replaced = |client: &str, peer: &str| {
+            let (client_address, peer_address) = (client.to_owned(), peer.to_owned());
+            let recorded = v1::Node { client_address, peer_address, ..v1::Node::default() };
+            was_listener(&recorded, "10.0.0.5:7401")
+        };
+        assert!(!is_replaced("db.example:7401", "db.example:7411"));
+        assert!(!is_replaced("192.0.2.1:7401", "10.0.0.5:7411"));
+        assert!(is_replaced("10.0.0.5:7400", "db.example:7411"), "only the port is another");
+        assert!(is_replaced("10.0.0.4:7401", "10.0.0.4:7411"), "the node has moved");
+        assert!(is_replaced("", ""));
+    }
+}

@@ -1,0 +1,265 @@
+//! Quotas of keyspaces: measures each keyspace and refuses growth once its quota is used up.
+//!
+//! The size of a keyspace is that of the live data of its ranges, so a deletion makes room at once.
+//! This node always knows the size of the ranges of which it has a voter. The leaders of the others
+//! report theirs whenever nodes compare their clocks, some seconds apart. Replicas that are not
+//! counted yet (`count.rs`) go by the size of their files.
+
+mod count;
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use holdfast_env::lock::Mutex;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::Usage;
+use holdfast_kv::LiveData;
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
+use holdfast_replica::{Hosted, ReplicationState};
+use holdfast_wire::peer::v1::RangeSize;
+
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::fitness::Fitness;
+use crate::shared::rounds::Rounds;
+
+pub(crate) use count::LiveDataCounter;
+
+/// A keyspace with limits, as metrics describe it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitedKeyspace {
+    /// Its name.
+    pub name: String,
+    /// Its limits besides the quota of bytes.
+    pub limits: KeyspaceLimits,
+    /// The use of its quotas, as far as this node knows.
+    pub usage: Usage,
+}
+
+/// Usage of the keyspaces with a quota.
+type Usages = BTreeMap<KeyspaceId, Usage>;
+
+/// The usage of keyspaces, and the refusal of writes that add data.
+pub struct Quotas {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    rounds: Arc<Rounds>,
+    fitness: Arc<Fitness>,
+    /// Usage of the keyspaces with a quota.
+    usages: ArcSwap<Usages>,
+    /// Held while keyspaces are measured and refusals follow.
+    measuring: Mutex<()>,
+}
+
+impl Quotas {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            rounds: shared.rounds.clone(),
+            fitness: shared.fitness.clone(),
+            usages: ArcSwap::default(),
+            measuring: Mutex::default(),
+        }
+    }
+
+    /// Returns the usage of a keyspace with a quota, as far as this node knows.
+    pub fn usage(&self, keyspace: KeyspaceId) -> Option<Usage> {
+        self.usages.load().get(&keyspace).copied()
+    }
+
+    /// Returns the keyspaces with limits.
+    pub fn limited_keyspaces(&self) -> Vec<LimitedKeyspace> {
+        let map = self.map.load();
+        let usages = self.usages.load();
+        let limited = |keyspace: &KeyspaceDescriptor| LimitedKeyspace {
+            name: keyspace.name.clone(),
+            limits: keyspace.limits,
+            usage: usages.get(&keyspace.id).copied().unwrap_or_default(),
+        };
+        let has_limits = |one: &&KeyspaceDescriptor| one.has_quota() || one.limits.has_rate();
+        map.keyspaces.values().filter(has_limits).map(limited).collect()
+    }
+
+    /// Whether `range` takes growth again, which it has just refused because of a quota: enough may
+    /// have been deleted since the last round.
+    pub fn has_room_again(&self, range: RangeId) -> bool {
+        let map = self.map.load();
+        let Some(keyspace) = map.keyspace_of_range(range) else { return false };
+        if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
+            return has_room;
+        }
+        // Usually all ranges are hosted here.
+        let hosted = self.registry.hosted();
+        let told = LazyCell::new(|| self.transport.sizes());
+        let mut size_of = |range: RangeId| {
+            let told = || told.get(&range).copied();
+            match hosted.get(&range) {
+                Some(hosted) => size_here(hosted, told),
+                None => told().unwrap_or_default(),
+            }
+        };
+        if usage(&map, keyspace, &mut size_of).is_used_up() {
+            return false;
+        }
+        self.refuse_growth_without_room();
+        true
+    }
+
+    /// Measures the keyspaces and calls `refuse`, which makes the ranges of those over their quota
+    /// refuse growth.
+    ///
+    /// While refusals begin or end, [`Quotas::usage`] reports every keyspace that was or is over
+    /// its quota, so that each refusal finds its reason there.
+    fn with_usages(&self, refuse: impl FnOnce(&Usages)) {
+        let _measuring = self.measuring.lock();
+        let before = self.usages.load_full();
+        let now = self.measure();
+        let mut either = now.clone();
+        either.extend(before.iter().filter(|(_, usage)| usage.is_used_up()));
+        self.usages.store(Arc::new(either));
+        refuse(&now);
+        self.note_changes(&before, &now);
+        self.usages.store(Arc::new(now));
+    }
+
+    fn measure(&self) -> Usages {
+        let map = self.map.load();
+        let hosted = self.registry.hosted();
+        let told = self.transport.sizes();
+        let mut leading = Vec::new();
+        let mut size_of = |range: RangeId| {
+            let told = || told.get(&range).copied();
+            let Some(hosted) = hosted.get(&range) else { return told().unwrap_or_default() };
+            let size = size_here(hosted, told);
+            if hosted.leads() {
+                let LiveData { keys, bytes } = size;
+                leading.push(RangeSize { range_id: range.0, bytes, keys });
+            }
+            size
+        };
+        let usages = usages(&map, &mut size_of);
+        self.transport.tell_sizes(leading);
+        usages
+    }
+
+    /// Logs the keyspaces that have used up their quota or have room again.
+    fn note_changes(&self, before: &Usages, now: &Usages) {
+        let map = self.map.load();
+        for keyspace in map.keyspaces.values() {
+            let used_up = |usages: &Usages| usages.get(&keyspace.id).and_then(Usage::used_up);
+            let name = keyspace.name.as_str();
+            match (used_up(before), used_up(now)) {
+                (None, Some((unit, quota, used))) => {
+                    let text = "the keyspace has reached its quota: only deletes are accepted";
+                    tracing::warn!(keyspace = name, quota, used, unit, "{text}");
+                }
+                (Some(_), None) => tracing::info!(keyspace = name, "writes are accepted again"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Refuses growth of led ranges if most of their replicas have no room: the room of this node
+    /// alone would let the others' disks fill to the last byte. Also refuses it if their keyspace
+    /// has used up its quota.
+    pub(crate) fn refuse_growth_without_room(&self) {
+        self.with_usages(|usages| {
+            if usages.values().any(Usage::is_used_up) {
+                // Compactions make room without any further change.
+                self.rounds.go_on();
+            }
+            // Followers refuse nothing: one may lead again before the next round.
+            for hosted in self.registry.hosted().values() {
+                let usage = usages.get(&hosted.range.keyspace);
+                let is_used_up = usage.is_some_and(Usage::is_used_up);
+                // Refused writes no longer trigger the compactions that remove dead data.
+                hosted.want_space(is_used_up);
+                let has_room = || !is_used_up && self.fitness.has_room_for(hosted);
+                hosted.replica.refuse_growth(hosted.leads() && !has_room());
+            }
+        });
+    }
+}
+
+/// Whether a range takes growth again that it has just refused, by the last known usage of its
+/// keyspace; `None` if the keyspace has to be measured.
+fn has_known_room(usage: Option<Usage>) -> Option<bool> {
+    match usage {
+        // The range was not refused because of a quota.
+        None => Some(false),
+        // Another refused call has found the room meanwhile. If the disk itself is full, the range
+        // says so again.
+        Some(usage) if !usage.is_used_up() => Some(true),
+        Some(_) => None,
+    }
+}
+
+/// Returns the size of a range with a replica on this node; `told` is the one that its leader has
+/// reported.
+fn size_here(hosted: &Hosted, told: impl FnOnce() -> Option<LiveData>) -> LiveData {
+    let is_whole =
+        hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;
+    size(is_whole, told, || hosted.counted())
+}
+
+/// Returns the size of a range whose replica here has the size `own`. One that does not vote may
+/// still lack most of the data, or be left over, so that the `told` size counts if there is one.
+fn size(
+    is_whole: bool,
+    told: impl FnOnce() -> Option<LiveData>,
+    own: impl FnOnce() -> LiveData,
+) -> LiveData {
+    let told = if is_whole { None } else { told() };
+    told.unwrap_or_else(own)
+}
+
+/// Returns the usage of each keyspace with a quota; `size_of` returns the size of a range.
+fn usages(map: &ClusterMap, size_of: &mut dyn FnMut(RangeId) -> LiveData) -> Usages {
+    let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
+    limited.map(|keyspace| (keyspace.id, usage(map, keyspace, size_of))).collect()
+}
+
+fn usage(
+    map: &ClusterMap,
+    keyspace: &KeyspaceDescriptor,
+    size_of: &mut dyn FnMut(RangeId) -> LiveData,
+) -> Usage {
+    let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
+    let mut usage = Usage {
+        quota_bytes: keyspace.quota_bytes,
+        quota_keys: keyspace.limits.keys,
+        ..Usage::default()
+    };
+    for range in ranges {
+        let LiveData { keys, bytes } = size_of(range.id);
+        usage.used_keys += keys;
+        usage.used_bytes += bytes;
+    }
+    usage
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_may_lack_data_does_not_tell_how_much_there_is() {
+        let [own, told] = [1, 9].map(|keys| LiveData { keys, bytes: 10 * keys });
+        assert_eq!(size(true, || Some(told), || own), own, "its size is the newest one");
+        assert_eq!(size(false, || Some(told), || own), told);
+        assert_eq!(size(false, || None, || own), own, "its leader was not heard yet");
+    }
+
+    #[test]
+    fn a_refusal_that_is_older_than_the_room_is_no_full_disk() {
+        let usage = |used_keys| Some(Usage { quota_keys: 5, used_keys, ..Usage::default() });
+        assert_eq!(has_known_room(usage(5)), None);
+        assert_eq!(has_known_room(usage(4)), Some(true));
+        assert_eq!(has_known_room(None), Some(false));
+    }
+}

@@ -1,0 +1,457 @@
+//! The view on which the planner decides: one copy of range 0, and the reports of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_placement::{ClusterView, DEAD_AFTER_DEFAULT, Membership, Node, NodeState, Range};
+use holdfast_wire::peer::v1::{LedRange, NodeReport};
+use holdfast_wire::system::v1::NodeRecord;
+
+use crate::system_range::convert;
+use crate::system_range::layout::{Records, has_published_leader};
+
+/// Room of a node that has not reported any: enough. The leader of a range asks it before it sends.
+pub(crate) const ROOM_UNKNOWN: u64 = u64::MAX / 2;
+
+/// Everything that a node hears of the others and of itself.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeReports {
+    /// The latest report of each node, this one included. Those of silent nodes are old.
+    pub(crate) reports: BTreeMap<NodeId, NodeReport>,
+    /// The nodes that do not answer, and for how long.
+    pub(crate) silences: BTreeMap<NodeId, Duration>,
+    /// The time, since the Unix epoch.
+    pub(crate) now: Duration,
+    /// Silence after which a node counts as dead.
+    pub(crate) dead_after: Duration,
+}
+
+impl Default for NodeReports {
+    fn default() -> Self {
+        Self {
+            reports: BTreeMap::new(),
+            silences: BTreeMap::new(),
+            now: Duration::ZERO,
+            dead_after: DEAD_AFTER_DEFAULT,
+        }
+    }
+}
+
+impl NodeReports {
+    /// Drops the reports of nodes that were removed. Their silence is not counted, so the last
+    /// report of such a node would vouch for others forever.
+    pub(super) fn forget_removed(&mut self, records: &Records) {
+        let is_member = |record: &NodeRecord| convert::node_state(record) != NodeState::Removed;
+        self.reports.retain(|node, _| {
+            records.nodes.get(&node.0).is_some_and(|record| is_member(&record.value))
+        });
+    }
+
+    /// Whether a node that answers still reaches `node`.
+    fn is_heard_by_others(&self, node: NodeId) -> bool {
+        let answering = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
+        let mut others = answering.filter(|(id, _)| **id != node);
+        others.any(|(_, report)| report.connected_node_ids.contains(&node.0))
+    }
+
+    /// Returns the latest leaders of the ranges, with their reports.
+    fn leaders(&self) -> BTreeMap<RangeId, (NodeId, &LedRange)> {
+        let mut leaders: BTreeMap<RangeId, (NodeId, &LedRange)> = BTreeMap::new();
+        for (node, report) in &self.reports {
+            for leading in &report.led {
+                let known = leaders.entry(RangeId(leading.range_id)).or_insert((*node, leading));
+                if leading.term > known.1.term {
+                    *known = (*node, leading);
+                }
+            }
+        }
+        leaders
+    }
+
+    fn node(&self, id: NodeId, record: &NodeRecord) -> Node {
+        let described = record.node.clone().unwrap_or_default();
+        let report = self.reports.get(&id);
+        let maintained_until = Duration::from_millis(record.maintained_until_ms);
+        Node {
+            state: convert::node_state(record),
+            has_joined: record.joined_at_ms != 0,
+            zone: described.zone,
+            weight_milli: described.weight_milli,
+            weight_changed_at: (record.weight_changed_at_ms != 0)
+                .then(|| Duration::from_millis(record.weight_changed_at_ms)),
+            maintained_until: (!maintained_until.is_zero()).then_some(maintained_until),
+            silent_for: self.silences.get(&id).copied().unwrap_or_default(),
+            is_heard_by_others: self.is_heard_by_others(id),
+            stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
+            room_bytes: report.map_or(ROOM_UNKNOWN, |report| report.room_bytes),
+        }
+    }
+}
+
+/// The last known size of each range: one that has no leader now is as large as before.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sizes(BTreeMap<RangeId, u64>);
+
+impl Sizes {
+    /// Adds the sizes that `view` lacks, and keeps those that it has.
+    pub(crate) fn complete(&mut self, view: &mut ClusterView) {
+        for (id, range) in &mut view.ranges {
+            range.bytes = range.bytes.or_else(|| self.0.get(id).copied());
+        }
+        let ranges = view.ranges.iter();
+        self.0 = ranges.filter_map(|(id, range)| Some((*id, range.bytes?))).collect();
+    }
+}
+
+/// Returns the view of `records` and of what was `heard`; `None` before the cluster is
+/// bootstrapped. A decision on it is written only if `sys/cluster` is still as in `records`.
+pub(crate) fn cluster_view(records: &Records, heard: &NodeReports) -> Option<ClusterView> {
+    let cluster = &records.cluster.as_ref()?.value;
+    let nodes = records.nodes.iter().map(|(id, record)| {
+        let id = NodeId(*id);
+        (id, heard.node(id, &record.value))
+    });
+    Some(ClusterView {
+        nodes: nodes.collect(),
+        ranges: ranges(records, heard),
+        unfounded: unfounded(records),
+        next_replica: ReplicaId(cluster.next_replica_id),
+        dead_after: heard.dead_after,
+        now: heard.now,
+    })
+}
+
+/// Returns the nodes of each planned range that no leader has published yet.
+fn unfounded(records: &Records) -> Vec<Vec<NodeId>> {
+    let keyspaces = records.keyspaces.values().map(|record| &record.value);
+    let creating = keyspaces.filter(|record| record.creating && !record.dropping);
+    let leaderless = creating
+        .flat_map(|record| &record.planned)
+        .filter(|range| !has_published_leader(records, range));
+    leaderless.map(|range| range.replicas.iter().map(|r| NodeId(r.node_id)).collect()).collect()
+}
+
+/// Returns the ranges that have been published by a leader and are not being dropped.
+fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
+    let keyspaces = records.keyspaces.values().map(|record| &record.value);
+    // Asked once for each keyspace: the answer may take a look at all nodes.
+    let replicas_wanted: BTreeMap<u64, u32> = keyspaces
+        .filter(|record| !record.dropping)
+        .filter_map(|record| Some((record.keyspace.as_ref()?.id, records.replicas_wanted(record))))
+        .collect();
+    let mut by_range = records.by_range();
+    let leaders = heard.leaders();
+    let reported = |ids: fn(&NodeReport) -> &Vec<u64>| -> BTreeSet<ReplicaId> {
+        heard.reports.values().flat_map(ids).copied().map(ReplicaId).collect()
+    };
+    let retired = reported(|report| &report.damaged_replica_ids);
+    let unreadable = reported(|report| &report.unreadable_replica_ids);
+    let mut ranges = BTreeMap::new();
+    for (id, record) in &records.ranges {
+        // A plan has no leader; the one that is elected publishes itself.
+        let published = record.value.range.as_ref().filter(|range| range.leader_node_id != 0);
+        let Some(published) = published else { continue };
+        let Some(replicas_wanted) = replicas_wanted.get(&published.keyspace_id) else { continue };
+        let copy = convert::membership(published);
+        let leading = leaders.get(id);
+        let caught_up = leading
+            .map(|(_, leading)| leading.caught_up_replica_ids.as_slice())
+            .unwrap_or_default();
+        let of_range = by_range.remove(id).unwrap_or_default();
+        // Newcomers have a record before they are members.
+        let known = copy.members.keys().chain(of_range.replicas.keys()).copied();
+        // A replica that differs or has a bad sector votes, and is needed while another member is
+        // silent or retired. For the same reason, only one of them is replaced at a time.
+        let are_fit = copy
+            .members
+            .iter()
+            .all(|(id, node)| !heard.silences.contains_key(node) && !retired.contains(id));
+        let has_spare = copy.voters.iter().any(|voters| voters.len() > 2);
+        let with_bad_sector = copy.members.keys().find(|id| has_spare && unreadable.contains(id));
+        let unfit = records.distrusted(*id).filter(|id| known.clone().any(|known| known == *id));
+        let unfit = unfit.or(with_bad_sector.copied()).filter(|_| are_fit);
+        let (wrong, is_doubtful) = differing(records, *id, &copy);
+        let range = Range {
+            replicas_wanted: *replicas_wanted as usize,
+            leader: leading
+                .map(|(node, _)| *node)
+                .filter(|node| !heard.silences.contains_key(node)),
+            bytes: leading.map(|(_, leading)| leading.bytes),
+            retired: known.filter(|id| retired.contains(id) || unfit == Some(*id)).collect(),
+            wrong,
+            unreadable: copy.members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
+            is_doubtful,
+            records: of_range,
+            caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
+            copy,
+        };
+        ranges.insert(*id, range);
+    }
+    ranges
+}
+
+/// Returns the members that differed from a majority in the last comparison of the range, and
+/// whether members differ without proof of which are wrong.
+fn differing(records: &Records, id: RangeId, copy: &Membership) -> (BTreeSet<ReplicaId>, bool) {
+    let Some(record) = records.divergences.get(&id) else { return (BTreeSet::new(), false) };
+    let differing = record.value.replica_ids.iter().copied().map(ReplicaId);
+    let differing: BTreeSet<_> = differing.filter(|id| copy.members.contains_key(id)).collect();
+    // A replica is named for replacement only if nothing speaks for those that differ.
+    // Those that have gone since count, or a doubt would become certainty.
+    let is_minority = 2 * record.value.replica_ids.len() < copy.members.len();
+    if records.distrusted(id).is_some() && is_minority {
+        return (differing, false);
+    }
+    // Voters that have come since may have their data from one that differs.
+    let agreeing = &record.value.agreeing_replica_ids;
+    let has_majority = |voters: &BTreeSet<ReplicaId>| {
+        2 * voters.iter().filter(|id| agreeing.contains(&id.0)).count() > voters.len()
+    };
+    let is_doubtful = !differing.is_empty();
+    let wrong = if copy.voters.iter().all(has_majority) { differing } else { BTreeSet::new() };
+    (wrong, is_doubtful)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::LogIndex;
+    use holdfast_placement::{Cause, plan_moves};
+    use holdfast_wire::system::v1::{
+        Cluster, DivergenceRecord, KeyspaceRecord, RangeRecord, node_record,
+    };
+    use holdfast_wire::v1;
+    use prost::Message;
+
+    use super::*;
+    use crate::system_range::layout;
+
+    /// A cluster of `nodes` bootstrapped by an earlier release, with one range on the first three.
+    fn records(nodes: u64) -> Records {
+        let mut records = Records::default();
+        let mut set = |key: &[u8], value: Vec<u8>| records.set(key, Some(&value), 5).unwrap();
+        let cluster = Cluster { next_replica_id: 1_003, replication_factor: 3, ..<_>::default() };
+        set(layout::CLUSTER, cluster.encode_to_vec());
+        for id in 1..=nodes {
+            let node = Some(v1::Node { id, weight_milli: 1_000, ..<_>::default() });
+            set(&layout::node_key(id), NodeRecord { node, ..<_>::default() }.encode_to_vec());
+        }
+        let keyspace = Some(v1::Keyspace { id: 1, replication_factor: 3, ..<_>::default() });
+        let keyspace = KeyspaceRecord { keyspace, ..<_>::default() };
+        set(&layout::keyspace_key("default"), keyspace.encode_to_vec());
+        let replica = |id| v1::Replica { id: 999 + id, node_id: id, voter: true };
+        let range = v1::Range {
+            id: 4,
+            keyspace_id: 1,
+            membership_index: 1,
+            replicas: (1..=3).map(replica).collect(),
+            leader_node_id: 1,
+            ..<_>::default()
+        };
+        for (key, value) in layout::replica_records(&range) {
+            set(&key, value.to_vec());
+        }
+        let record = RangeRecord { range: Some(range) };
+        set(&layout::range_key(RangeId(4)), record.encode_to_vec());
+        records
+    }
+
+    /// All nodes answer, and the first leads the range.
+    fn heard(nodes: u64) -> NodeReports {
+        let report = |id| {
+            let leading = LedRange { range_id: 4, term: 2, bytes: 10, ..<_>::default() };
+            let leading = if id == 1 { vec![leading] } else { Vec::new() };
+            let connected_node_ids = (1..=nodes).filter(|other| *other != id).collect();
+            let room_bytes = 1 << 40;
+            (
+                NodeId(id),
+                NodeReport { room_bytes, connected_node_ids, led: leading, ..<_>::default() },
+            )
+        };
+        NodeReports { reports: (1..=nodes).map(report).collect(), ..NodeReports::default() }
+    }
+
+    #[test]
+    fn a_cluster_of_an_earlier_release_is_complete_and_calm() {
+        let view = cluster_view(&records(3), &heard(3)).unwrap();
+        assert!(view.nodes.values().all(|node| node.state == NodeState::Active));
+        let range = &view.ranges[&RangeId(4)];
+        assert_eq!(
+            (range.replicas_wanted, range.bytes, range.leader),
+            (3, Some(10), Some(NodeId(1)))
+        );
+        assert_eq!((range.copy.position, range.records.replicas.len()), (LogIndex(1), 3));
+        let plan = plan_moves(&view);
+        assert!(plan.decisions.is_empty() && plan.waiting.is_empty(), "{plan:?}");
+    }
+
+    #[test]
+    fn a_range_without_a_leader_is_as_large_as_before() {
+        let (records, mut heard, mut sizes) = (records(3), heard(3), Sizes::default());
+        let size = |heard: &NodeReports, sizes: &mut Sizes| {
+            let mut view = cluster_view(&records, heard).unwrap();
+            sizes.complete(&mut view);
+            view.ranges[&RangeId(4)].bytes
+        };
+        assert_eq!(size(&heard, &mut sizes), Some(10));
+        // The leader's node has restarted, and no other node leads yet.
+        heard.reports.get_mut(&NodeId(1)).unwrap().led.clear();
+        assert_eq!(size(&heard, &mut sizes), Some(10));
+        assert_eq!(size(&heard, &mut sizes), Some(10), "for as long as it takes");
+        assert_eq!(size(&heard, &mut Sizes::default()), None, "a new planner does not know it");
+    }
+
+    #[test]
+    fn a_node_is_silent_for_the_planner_and_may_still_be_heard_by_others() {
+        let mut heard = heard(4);
+        heard.silences.insert(NodeId(4), Duration::from_secs(400));
+        let node = |heard: &NodeReports| {
+            cluster_view(&records(4), heard).unwrap().nodes[&NodeId(4)].clone()
+        };
+        assert!(node(&heard).is_heard_by_others);
+        for report in heard.reports.values_mut() {
+            report.connected_node_ids.retain(|id| *id != 4);
+        }
+        let lost = node(&heard);
+        assert_eq!((lost.is_heard_by_others, lost.silent_for), (false, Duration::from_secs(400)));
+    }
+
+    #[test]
+    fn a_removed_node_does_not_vouch_for_one_that_is_lost() {
+        let (mut records, mut heard) = (records(4), heard(4));
+        heard.silences.insert(NodeId(1), Duration::from_secs(400));
+        for (node, report) in &mut heard.reports {
+            report.connected_node_ids.retain(|id| *id != 1 || *node == NodeId(4));
+        }
+        let is_heard = |heard: &NodeReports, records: &Records| {
+            cluster_view(records, heard).unwrap().nodes[&NodeId(1)].is_heard_by_others
+        };
+        heard.forget_removed(&records);
+        assert!(is_heard(&heard, &records), "node 4 answers");
+        records.nodes.get_mut(&4).unwrap().value.state = node_record::State::Removed.into();
+        heard.forget_removed(&records);
+        assert!(!is_heard(&heard, &records));
+    }
+
+    #[test]
+    fn a_silent_node_is_replaced_as_early_as_configured() {
+        let (records, mut heard) = (records(4), heard(4));
+        heard.silences.insert(NodeId(3), Duration::from_secs(20));
+        for report in heard.reports.values_mut() {
+            report.connected_node_ids.retain(|id| *id != 3);
+        }
+        let decisions =
+            |heard: &NodeReports| plan_moves(&cluster_view(&records, heard).unwrap()).decisions;
+        assert_eq!(decisions(&heard), []);
+        heard.dead_after = Duration::from_secs(15);
+        let decisions = decisions(&heard);
+        let [holdfast_placement::Decision::Move { planned_move, .. }] = &decisions[..] else {
+            panic!("{decisions:?}")
+        };
+        assert_eq!(
+            (planned_move.cause, planned_move.remove.clone()),
+            (Cause::Lost, [ReplicaId(1_002)].into())
+        );
+    }
+
+    #[test]
+    fn a_replica_that_differs_is_replaced_as_soon_as_all_members_answer() {
+        let (mut records, mut heard) = (records(4), heard(4));
+        let distrusted_replica_id = 1_001;
+        let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() }.encode_to_vec();
+        records.set(&layout::divergence_key(RangeId(4)), Some(&record), 6).unwrap();
+        heard.silences.insert(NodeId(3), Duration::from_secs(1));
+        assert_eq!(plan_moves(&cluster_view(&records, &heard).unwrap()).decisions, []);
+        heard.silences.clear();
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
+            panic!("{plan:?}")
+        };
+        assert_eq!(
+            (planned_move.cause, planned_move.remove.clone()),
+            (Cause::Damaged, [ReplicaId(1_001)].into())
+        );
+        records.set(&layout::divergence_key(RangeId(4)), None, 7).unwrap();
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        assert_eq!(plan.decisions, [], "it was found equal");
+    }
+
+    #[test]
+    fn a_range_is_in_doubt_until_a_minority_of_its_members_is_known_to_be_wrong() {
+        let mut records = records(4);
+        let mut differing = |replica_ids: &[u64], distrusted_replica_id| {
+            let replica_ids = replica_ids.to_vec();
+            let record = DivergenceRecord { replica_ids, distrusted_replica_id, ..<_>::default() };
+            let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
+            records.set(&key, Some(&value), 6).unwrap();
+            let range =
+                cluster_view(&records, &heard(4)).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            (range.wrong, range.is_doubtful)
+        };
+        assert_eq!(differing(&[1_001], 1_001), ([ReplicaId(1_001)].into(), false));
+        assert_eq!(differing(&[1_001], 0), (BTreeSet::new(), true));
+        assert_eq!(differing(&[1_000, 1_001, 1_002], 1_001), (BTreeSet::new(), true));
+        assert_eq!(differing(&[7_777], 7_777), (BTreeSet::new(), false), "it has gone");
+        assert_eq!(differing(&[1_001, 7_777], 7_777), (BTreeSet::new(), true));
+    }
+
+    #[test]
+    fn a_range_in_doubt_gives_up_a_lost_replica_if_most_voters_agreed_and_are_still_there() {
+        let (mut records, mut heard) = (records(3), heard(3));
+        records.keyspaces.get_mut("default").unwrap().value.replicas_wanted = 1;
+        heard.silences.insert(NodeId(3), DEAD_AFTER_DEFAULT);
+        for report in heard.reports.values_mut() {
+            report.connected_node_ids.retain(|id| *id != 3);
+        }
+        for (agreeing_replica_ids, is_given_up) in
+            [(vec![1_000, 1_001], true), (vec![1_000, 7_777], false), (vec![], false)]
+        {
+            let replica_ids = vec![1_002];
+            let record = DivergenceRecord { replica_ids, agreeing_replica_ids, ..<_>::default() };
+            let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
+            records.set(&key, Some(&value), 6).unwrap();
+            let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+            assert_eq!(!plan.decisions.is_empty(), is_given_up, "{record:?}: {plan:?}");
+        }
+    }
+
+    #[test]
+    fn a_voter_that_differs_or_has_a_bad_sector_goes_only_while_all_others_are_fit() {
+        let unfit = |distrusted_replica_id, damaged: &[u64], unreadable: &[u64]| {
+            let (mut records, mut heard) = (records(3), heard(3));
+            let record = DivergenceRecord { distrusted_replica_id, ..<_>::default() };
+            let (key, value) = (layout::divergence_key(RangeId(4)), record.encode_to_vec());
+            records.set(&key, Some(&value), 6).unwrap();
+            let report = heard.reports.get_mut(&NodeId(2)).unwrap();
+            report.damaged_replica_ids = damaged.to_vec();
+            report.unreadable_replica_ids = unreadable.to_vec();
+            let range = cluster_view(&records, &heard).unwrap().ranges.remove(&RangeId(4)).unwrap();
+            range.retired.iter().map(|id| id.0).collect::<Vec<_>>()
+        };
+        assert_eq!(unfit(1_000, &[1_002], &[]), [1_002]);
+        assert_eq!(unfit(0, &[1_002], &[1_000]), [1_002]);
+        assert_eq!(unfit(0, &[], &[1_001, 1_002]), [1_001]);
+        assert_eq!(unfit(1_002, &[], &[1_001]), [1_002]);
+        assert_eq!(unfit(7_777, &[], &[1_001]), [1_001], "the one that differed has gone");
+    }
+
+    #[test]
+    fn a_damaged_replica_is_replaced_on_a_free_node_and_planned_or_dropped_ranges_are_left_out() {
+        let (mut records, mut heard) = (records(4), heard(4));
+        heard.reports.get_mut(&NodeId(2)).unwrap().damaged_replica_ids = vec![1_001, 77];
+        let plan = plan_moves(&cluster_view(&records, &heard).unwrap());
+        let [holdfast_placement::Decision::Move { planned_move, .. }] = &plan.decisions[..] else {
+            panic!("{plan:?}")
+        };
+        assert_eq!(planned_move.cause, Cause::Damaged);
+        assert_eq!(planned_move.add, [(ReplicaId(1_003), NodeId(4))].into());
+        let draining = node_record::State::Draining.into();
+        records.nodes.get_mut(&4).unwrap().value.state = draining;
+        assert_eq!(
+            cluster_view(&records, &heard).unwrap().nodes[&NodeId(4)].state,
+            NodeState::Draining
+        );
+        records.keyspaces.get_mut("default").unwrap().value.dropping = true;
+        assert!(cluster_view(&records, &heard).unwrap().ranges.is_empty());
+    }
+}

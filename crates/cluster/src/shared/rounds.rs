@@ -1,0 +1,364 @@
+//! The times at which the loops of this crate have their rounds.
+//!
+//! A round copies the members and settings of every range that is led here, and finds nothing to do
+//! most of the time. So a node looks at every [`LOOK`] whether anything has changed that a round
+//! depends on, which takes two short reads for a replica without new entries. After a change, a
+//! round follows every look for [`RESTLESS`]: nodes count as settled or away only after some
+//! seconds, and what has failed is tried again. Otherwise there is one every [`CALM`], in case a
+//! change shows in no look.
+//!
+//! Writes of clients are no such change, unless their keyspace has a quota: a round over a thousand
+//! ranges keeps the reactor from its requests for several milliseconds.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
+use holdfast_kv::{LiveData, LogPosition, RangeConfig};
+use holdfast_model::{ClusterMap, LogIndex, NodeId, RangeId, Revision};
+use holdfast_replica::{GroupId, Hosted, LeaderInfo};
+use holdfast_runtime::{Deadline, Stop};
+use tokio::sync::watch;
+
+use super::Shared;
+use super::fitness::{Fitness, Strain};
+use super::own_node::{OwnNode, Phase};
+use super::preferences::SETTLED;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::system_range::SystemRange;
+use crate::versions::Versions;
+
+/// Interval between two looks. Loops of this crate and the keepers of replicas wake up at multiples
+/// of it, so that an idle node wakes up once for all of them.
+pub(crate) const LOOK: Duration = Duration::from_millis(250);
+/// Time for which rounds follow every look after the last change.
+const RESTLESS: Duration = Duration::from_secs(10);
+/// Longest pause between two rounds.
+pub(crate) const CALM: Duration = Duration::from_secs(5);
+
+const _: () = assert!(RESTLESS.as_secs() > SETTLED.as_secs());
+
+/// The progress of a replica. Its members, its settings and its leader change only with an entry or
+/// a term, so nothing about the range has changed while this is the same.
+pub(crate) type ReplicaProgress = (LeaderInfo, LogIndex);
+
+/// Returns the progress of a replica. Cost: two short reads in memory.
+pub(crate) fn progress(hosted: &Hosted) -> ReplicaProgress {
+    (hosted.replica.leader(), hosted.replica.reader().point().index)
+}
+
+/// The state of one replica on which rounds depend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Standing {
+    leader: LeaderInfo,
+    /// The entry that set the members, and whether it is committed.
+    members: (Option<LogPosition>, bool),
+    config: Option<RangeConfig>,
+    /// The last applied entry if the keyspace has a quota, which any entry may use up.
+    applied: Option<LogIndex>,
+}
+
+impl Standing {
+    fn of(hosted: &Hosted, (leader, applied): ReplicaProgress, map: &ClusterMap) -> Self {
+        let keyspace = map.keyspace_with_id(hosted.range.keyspace);
+        Self {
+            leader,
+            members: hosted.replica.membership_position(),
+            config: hosted.range_config(),
+            applied: keyspace.is_some_and(|keyspace| keyspace.has_quota()).then_some(applied),
+        }
+    }
+}
+
+/// The replicas of the node at the last look, in the order of their ranges.
+#[derive(Debug, Default)]
+struct Standings(Vec<(GroupId, ReplicaProgress, Standing)>);
+
+impl Standings {
+    /// Notes the progress of all replicas, and has `read` return the standing of those that have
+    /// made any. Returns whether a standing has changed, or a replica has come or gone.
+    fn update<R>(
+        &mut self,
+        replicas: impl ExactSizeIterator<Item = (GroupId, ReplicaProgress, R)>,
+        read: impl Fn(R, ReplicaProgress) -> Standing,
+    ) -> bool {
+        let mut has_changed = self.0.len() != replicas.len();
+        self.0.truncate(replicas.len());
+        for (place, (group, progress, replica)) in replicas.enumerate() {
+            match self.0.get_mut(place) {
+                Some(known) if (known.0, known.1) == (group, progress) => {}
+                Some(known) => {
+                    let standing = read(replica, progress);
+                    has_changed |= (known.0, known.2) != (group, standing);
+                    *known = (group, progress, standing);
+                }
+                None => self.0.push((group, progress, read(replica, progress))),
+            }
+        }
+        has_changed
+    }
+}
+
+/// Everything else on which a round depends, but for the time and what other nodes have yet to do.
+#[derive(Debug, PartialEq, Eq)]
+struct Sight {
+    state: Phase,
+    /// The revision of this node's copy of range 0.
+    revision: u64,
+    /// The revision of its map, which may come from another node.
+    map: Revision,
+    apply_version: u32,
+    /// The nodes that answer, this one included, with the state of their disks and links.
+    nodes: Vec<(NodeId, Strain)>,
+    /// The sizes of ranges led elsewhere, of keyspaces with a quota.
+    sizes: BTreeMap<RangeId, LiveData>,
+}
+
+/// The rounds of all loops.
+pub(crate) struct Rounds {
+    clock: Arc<dyn Clock>,
+    due: watch::Sender<()>,
+    /// Whether something was left to do since the last look.
+    goes_on: AtomicBool,
+}
+
+impl Rounds {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, due: watch::Sender::new(()), goes_on: AtomicBool::new(false) }
+    }
+
+    /// Returns the rounds of one loop.
+    pub(crate) fn follow(&self) -> Following {
+        Following(self.due.subscribe())
+    }
+
+    /// Has further rounds follow, since there is something left to do that may become possible
+    /// without a change that a look shows.
+    pub(crate) fn go_on(&self) {
+        self.goes_on.store(true, Ordering::Release);
+    }
+
+    /// Waits for about `time`, a multiple of [`LOOK`], until the node wakes up anyway.
+    pub(crate) async fn rest(&self, time: Duration) {
+        holdfast_runtime::sleep(until_look(self.clock.monotonic(), time)).await;
+    }
+}
+
+/// The rounds of one loop.
+#[derive(Debug)]
+pub(crate) struct Following(watch::Receiver<()>);
+
+impl Following {
+    /// Waits until a round is due; returns at once if one has become due since the last call.
+    /// Cancel safe.
+    pub(crate) async fn due(&mut self) {
+        if self.0.changed().await.is_err() {
+            // The system part has ended, and its loops with it.
+            std::future::pending().await
+        }
+    }
+}
+
+/// The decision after each look whether a round is due.
+struct Pace {
+    seen: Option<Sight>,
+    restless_until: Deadline,
+    calm_until: Deadline,
+}
+
+impl Pace {
+    fn new() -> Self {
+        let now = Deadline::after(Duration::ZERO);
+        Self { seen: None, restless_until: now, calm_until: now }
+    }
+
+    /// Whether a round is due, given what the node sees now and whether there is other news: a
+    /// replica has changed, or the last rounds have left something to do.
+    fn is_due(&mut self, sight: Sight, has_news: bool) -> bool {
+        if has_news || self.seen.as_ref() != Some(&sight) {
+            self.seen = Some(sight);
+            self.restless_until = Deadline::after(RESTLESS);
+        }
+        let is_due = !self.restless_until.has_passed() || self.calm_until.has_passed();
+        if is_due {
+            self.calm_until = Deadline::after(CALM);
+        }
+        is_due
+    }
+}
+
+/// The loop that decides when the other loops have a round.
+pub(crate) struct RoundTimer {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    fitness: Arc<Fitness>,
+}
+
+impl RoundTimer {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            fitness: shared.fitness.clone(),
+        }
+    }
+
+    /// Has rounds begin when they are due, until the node stops.
+    pub(crate) async fn run(self, stop: Stop) {
+        let (mut pace, mut standings) = (Pace::new(), Standings::default());
+        while stop.or(self.rounds.rest(LOOK)).await.is_some() {
+            // Cleared before the look, so that work left over afterwards counts for the next one.
+            let goes_on = self.rounds.goes_on.swap(false, Ordering::AcqRel);
+            self.fitness.look_at_links();
+            let has_changed = self.look_at_replicas(&mut standings);
+            if pace.is_due(self.sight(), goes_on || has_changed) {
+                self.rounds.due.send_replace(());
+            }
+        }
+    }
+
+    /// Returns whether replicas have changed since the last look, as far as it matters to rounds.
+    fn look_at_replicas(&self, standings: &mut Standings) -> bool {
+        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let replicas = hosted.values().map(|hosted| (hosted.group, progress(hosted), hosted));
+        standings.update(replicas, |hosted, progress| Standing::of(hosted, progress, &map))
+    }
+
+    fn sight(&self) -> Sight {
+        let answering = self.fitness.answering();
+        Sight {
+            state: self.own.phase(),
+            revision: self.system_range.peek().revision,
+            map: self.map.peek().revision,
+            apply_version: self.versions.apply_version(),
+            nodes: answering.into_iter().map(|node| (node, self.fitness.strain(node))).collect(),
+            sizes: self.transport.sizes(),
+        }
+    }
+}
+
+/// Returns the time from `now` to the look that is closest to `time` from now.
+fn until_look(now: Duration, time: Duration) -> Duration {
+    let beyond = now.as_nanos() % LOOK.as_nanos();
+    let beyond = Duration::from_nanos(u64::try_from(beyond).unwrap_or(0));
+    // Never much shorter than `time`, even if the clock stands still.
+    match beyond <= LOOK / 2 {
+        true => time.saturating_sub(beyond),
+        false => time + (LOOK - beyond),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use holdfast_model::ReplicaId;
+
+    use super::*;
+
+    /// Returns the sight of a node whose copy of range 0 has this revision.
+    fn sight(revision: u64) -> Sight {
+        Sight {
+            state: Phase::Serving,
+            revision,
+            map: Revision(7),
+            apply_version: 2,
+            nodes: vec![(NodeId(1), Strain::default())],
+            sizes: BTreeMap::new(),
+        }
+    }
+
+    /// Looks for `time`; returns the number of rounds that were due.
+    async fn look(pace: &mut Pace, time: Duration, revision: u64, goes_on: bool) -> u32 {
+        let mut rounds = 0;
+        for _ in 0..time.as_millis() / LOOK.as_millis() {
+            holdfast_runtime::sleep(LOOK).await;
+            rounds += u32::from(pace.is_due(sight(revision), goes_on));
+        }
+        rounds
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rounds_follow_each_other_after_a_change_and_are_rare_without_one() {
+        let mut pace = Pace::new();
+        let (minute, second) = (Duration::from_secs(60), Duration::from_secs(1));
+        for revision in [1, 2] {
+            assert_eq!(look(&mut pace, second, revision, false).await, 4);
+            look(&mut pace, RESTLESS, revision, false).await;
+            let rounds = look(&mut pace, minute, revision, false).await;
+            assert!((11..=12).contains(&rounds), "{rounds} a minute");
+        }
+        assert_eq!(look(&mut pace, minute, 2, true).await, 240, "something is left to do");
+    }
+
+    /// Looks at replicas given as (id, applied entry, whether the members are committed); returns
+    /// whether they have changed, and how many were read.
+    fn update(standings: &mut Standings, replicas: &[(u64, u64, bool)]) -> (bool, u32) {
+        let reads = Cell::new(0);
+        let replicas = replicas.iter().map(|&(id, applied, is_committed)| {
+            let group = GroupId { range: RangeId(id), replica: ReplicaId(id) };
+            (group, (LeaderInfo::default(), LogIndex(applied)), is_committed)
+        });
+        let has_changed = standings.update(replicas, |is_committed, _| {
+            reads.set(reads.get() + 1);
+            Standing { members: (None, is_committed), ..Standing::default() }
+        });
+        (has_changed, reads.get())
+    }
+
+    #[test]
+    fn entries_count_only_if_they_change_a_standing_and_quiet_replicas_are_not_read() {
+        let standings = &mut Standings::default();
+        assert_eq!(update(standings, &[(1, 5, false), (3, 5, false)]), (true, 2));
+        assert_eq!(update(standings, &[(1, 5, false), (3, 5, false)]), (false, 0));
+        assert_eq!(update(standings, &[(1, 9, false), (3, 5, false)]), (false, 1), "writes");
+        assert_eq!(update(standings, &[(1, 10, true), (3, 6, false)]), (true, 2));
+        assert_eq!(update(standings, &[(1, 10, true), (3, 6, false)]), (false, 0));
+    }
+
+    #[test]
+    fn a_replica_that_comes_goes_or_is_replaced_is_a_change() {
+        let standings = &mut Standings::default();
+        for ids in [&[1, 3][..], &[1, 2, 3], &[1, 2], &[1, 4], &[4], &[]] {
+            let replicas: Vec<_> = ids.iter().map(|id| (*id, 5, true)).collect();
+            assert!(update(standings, &replicas).0, "{ids:?}");
+            assert_eq!(update(standings, &replicas), (false, 0), "{ids:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_loop_that_is_busy_misses_no_round() {
+        let rounds = Rounds::new(Arc::new(holdfast_env::sim::SimClock::default()));
+        let mut following = rounds.follow();
+        rounds.due.send_replace(());
+        rounds.due.send_replace(());
+        following.due().await;
+        let next = holdfast_runtime::timeout(CALM, following.due()).await;
+        assert!(next.is_err(), "one round makes up for all that were due");
+    }
+
+    #[test]
+    fn loops_wake_up_together_and_rest_though_the_clock_stands_still() {
+        for time in [LOOK, 4 * LOOK] {
+            for now in [0, 1, 124_999_999, 125_000_001, 249_999_999, 7_777_777_777] {
+                let now = Duration::from_nanos(now);
+                let wait = until_look(now, time);
+                assert_eq!((now + wait).as_nanos() % LOOK.as_nanos(), 0, "{now:?}");
+                assert!(wait + LOOK / 2 >= time && wait <= time + LOOK / 2, "{now:?}: {wait:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The voters of a range, according to its own membership: replicas come and go, so the descriptor
+//! that a replica was created from says nothing about the others.
+
+use std::collections::BTreeSet;
+
+use holdfast_model::{NodeId, ReplicaId, ReplicaRole};
+use holdfast_replica::{Hosted, MembershipInfo};
+
+/// Returns the nodes of the other voters of a range.
+pub fn other_voters(hosted: &Hosted) -> BTreeSet<NodeId> {
+    others(&hosted.replica.membership(), hosted.group.replica)
+}
+
+/// Whether a replica has a vote and keeps it. One that was created to bootstrap its range counts as
+/// a voter before it has heard of the bootstrap; a newcomer waits for its turn and has none.
+pub(crate) fn votes(hosted: &Hosted) -> bool {
+    let own = hosted.group.replica;
+    let created = hosted.range.replicas.iter().find(|replica| replica.id == own);
+    let is_founder = created.is_some_and(|replica| replica.role == ReplicaRole::Voter);
+    has_vote(&hosted.replica.membership(), own, is_founder)
+}
+
+fn has_vote(membership: &MembershipInfo, own: ReplicaId, is_founder: bool) -> bool {
+    match membership.position {
+        // A voter that leaves learns of the joint membership, whose last set stays, and of no later
+        // one.
+        Some(_) => membership.voters.last().is_some_and(|voters| voters.contains(&own)),
+        None => is_founder,
+    }
+}
+
+fn others(membership: &MembershipInfo, own: ReplicaId) -> BTreeSet<NodeId> {
+    let voters = membership.voters.iter().flatten().filter(|id| **id != own);
+    voters.filter_map(|id| membership.members.get(id).copied()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_kv::LogPosition;
+    use holdfast_model::{LogIndex, Term};
+
+    use super::*;
+
+    #[test]
+    fn leadership_can_go_to_voters_old_and_new_and_never_to_a_learner() {
+        let set = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
+        let joint = MembershipInfo {
+            voters: vec![set(&[1, 2]), set(&[1, 3])],
+            members: (1..=4).map(|id| (ReplicaId(id), NodeId(10 + id))).collect(),
+            ..MembershipInfo::default()
+        };
+        assert_eq!(others(&joint, ReplicaId(1)), BTreeSet::from([NodeId(12), NodeId(13)]));
+        let alone = MembershipInfo { voters: vec![set(&[1])], ..joint };
+        assert_eq!(others(&alone, ReplicaId(1)), BTreeSet::new());
+    }
+
+    #[test]
+    fn a_founder_votes_from_the_beginning_a_newcomer_later_and_a_leaver_no_more() {
+        let own = ReplicaId(4);
+        let unknown = MembershipInfo::default();
+        assert!(has_vote(&unknown, own, true) && !has_vote(&unknown, own, false));
+        let position = LogPosition { term: Term(1), leader: ReplicaId(1), index: LogIndex(7) };
+        let set = |ids: [u64; 2]| BTreeSet::from(ids.map(ReplicaId));
+        let (with, without) = ([1, 4], [1, 2]);
+        for (voters, is_voter) in [
+            (vec![set(without)], false),
+            (vec![set(without), set(with)], true),
+            (vec![set(with)], true),
+            (vec![set(with), set(without)], false),
+        ] {
+            let known = MembershipInfo { position: Some(position), voters, ..unknown.clone() };
+            assert_eq!(has_vote(&known, own, true), is_voter, "{known:?}");
+        }
+    }
+}

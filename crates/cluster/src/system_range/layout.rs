@@ -1,0 +1,428 @@
+//! The keys and records of range 0.
+//!
+//! ```text
+//!  sys/cluster            Cluster: id, next ids, replication factor
+//!  sys/version            ClusterVersion: what every node may write; absent = 1
+//!  sys/auth               AuthRecord: users and roles, or their head; absent = there are none
+//!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
+//!  sys/auth/roles/<name>  Role, likewise
+//!  sys/nodes/<id>         NodeRecord: state, addresses, zone, weight, version, store id
+//!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan while it is being created
+//!  sys/ranges/<id>        RangeRecord: the published copy of a range
+//!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
+//!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range
+//!  sys/divergences/<id>   DivergenceRecord: a range whose replicas differ
+//!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
+//!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
+//! ```
+//! Numbers are decimal with leading zeros to 20 digits, so that key order is number order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_model::{
+    ClusterId, ClusterMap, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId, RangeDescriptor,
+    RangeId, ReplicaId, Revision, SYSTEM_KEYSPACE,
+};
+use holdfast_placement as placement;
+use holdfast_placement::NodeState;
+use holdfast_replica::GroupId;
+use holdfast_wire::system::v1::{
+    AuthRecord, Cluster, ClusterVersion, DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord,
+    RangeRecord, ReplicaRecord, replica_record,
+};
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::convert;
+use super::user_records::{ROLES, USERS, UserRecords};
+use crate::versions::{self, OLDEST};
+
+/// Prefix of every key of the layout.
+pub(super) const PREFIX: &[u8] = b"sys/";
+/// The record that says that the cluster is bootstrapped.
+pub(crate) const CLUSTER: &[u8] = b"sys/cluster";
+/// The record that says which version the cluster is at.
+pub(crate) const VERSION: &[u8] = b"sys/version";
+/// The record with the users and roles of the cluster, or their head.
+pub(crate) const AUTH: &[u8] = b"sys/auth";
+/// The record of the last replica that was replaced because it differed from the others. Only who
+/// decides about the next one reads it.
+pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
+/// The record whose revision is that of the last deletion of a divergence record by a check.
+pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
+const NODES: &str = "sys/nodes/";
+const KEYSPACES: &str = "sys/keyspaces/";
+const RANGES: &str = "sys/ranges/";
+const REPLICAS: &str = "sys/replicas/";
+const MOVES: &str = "sys/moves/";
+const DIVERGENCES: &str = "sys/divergences/";
+/// First id given to a replica.
+pub(crate) const REPLICA_ID_MIN: u64 = 1_000;
+
+fn numbered(prefix: &str, id: u64) -> Bytes {
+    Bytes::from(format!("{prefix}{id:020}"))
+}
+
+pub(crate) fn node_key(id: u64) -> Bytes {
+    numbered(NODES, id)
+}
+
+pub(crate) fn keyspace_key(name: &str) -> Bytes {
+    Bytes::from(format!("{KEYSPACES}{name}"))
+}
+
+pub(crate) fn range_key(id: RangeId) -> Bytes {
+    numbered(RANGES, id.0)
+}
+
+pub(crate) fn replica_key(id: ReplicaId) -> Bytes {
+    numbered(REPLICAS, id.0)
+}
+
+pub(crate) fn move_key(range: RangeId) -> Bytes {
+    numbered(MOVES, range.0)
+}
+
+pub(crate) fn divergence_key(range: RangeId) -> Bytes {
+    numbered(DIVERGENCES, range.0)
+}
+
+/// A value with the revision it was written at.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Versioned<T> {
+    pub(crate) value: T,
+    pub(crate) revision: u64,
+}
+
+/// Everything in range 0, decoded, as of one revision.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Records {
+    /// Revision of range 0 it reflects.
+    pub(crate) revision: u64,
+    pub(crate) cluster: Option<Versioned<Cluster>>,
+    pub(crate) version: Option<Versioned<ClusterVersion>>,
+    pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
+    pub(crate) user_records: UserRecords,
+    pub(crate) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
+    pub(crate) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
+    pub(crate) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
+    pub(crate) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
+    pub(crate) moves: BTreeMap<RangeId, Versioned<MoveRecord>>,
+    pub(crate) divergences: BTreeMap<RangeId, Versioned<DivergenceRecord>>,
+}
+
+/// A key or value of range 0 that does not decode; written by another version.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("range 0 holds a record this version cannot read: {0}")]
+pub(crate) struct Unreadable(String);
+
+enum Name<'a> {
+    Cluster,
+    Version,
+    Auth,
+    User(&'a str),
+    Role(&'a str),
+    Node(u64),
+    Keyspace(&'a str),
+    Range(RangeId),
+    Replica(ReplicaId),
+    Move(RangeId),
+    Divergence(RangeId),
+    /// Settings, which other modules read.
+    Other,
+}
+
+fn name(key: &[u8]) -> Option<Name<'_>> {
+    let key = std::str::from_utf8(key).ok()?;
+    if key.as_bytes() == CLUSTER {
+        return Some(Name::Cluster);
+    }
+    if key.as_bytes() == VERSION {
+        return Some(Name::Version);
+    }
+    if key.as_bytes() == AUTH {
+        return Some(Name::Auth);
+    }
+    if let Some(name) = key.strip_prefix(USERS) {
+        return Some(Name::User(name));
+    }
+    if let Some(name) = key.strip_prefix(ROLES) {
+        return Some(Name::Role(name));
+    }
+    let number = |text: &str| text.parse::<u64>().ok();
+    if let Some(id) = key.strip_prefix(NODES) {
+        return number(id).map(Name::Node);
+    }
+    if let Some(name) = key.strip_prefix(KEYSPACES) {
+        return Some(Name::Keyspace(name));
+    }
+    if let Some(id) = key.strip_prefix(RANGES) {
+        return number(id).map(|id| Name::Range(RangeId(id)));
+    }
+    if let Some(id) = key.strip_prefix(REPLICAS) {
+        return number(id).map(|id| Name::Replica(ReplicaId(id)));
+    }
+    if let Some(id) = key.strip_prefix(MOVES) {
+        return number(id).map(|id| Name::Move(RangeId(id)));
+    }
+    if let Some(id) = key.strip_prefix(DIVERGENCES) {
+        return number(id).map(|id| Name::Divergence(RangeId(id)));
+    }
+    Some(Name::Other)
+}
+
+fn decode<M: Message + Default>(key: &[u8], value: &[u8]) -> Result<M, Unreadable> {
+    M::decode(value).map_err(|_| Unreadable(String::from_utf8_lossy(key).into_owned()))
+}
+
+impl Records {
+    /// Applies the change of one key; `value` is `None` if the key was deleted.
+    pub(crate) fn set(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        revision: u64,
+    ) -> Result<(), Unreadable> {
+        let name =
+            name(key).ok_or_else(|| Unreadable(String::from_utf8_lossy(key).into_owned()))?;
+        let Some(value) = value else {
+            self.forget(&name);
+            return Ok(());
+        };
+        match name {
+            Name::Cluster => {
+                self.cluster = Some(Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Version => {
+                self.version = Some(Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Auth => {
+                self.auth = Some(Versioned { value: Arc::new(decode(key, value)?), revision });
+            }
+            Name::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
+            Name::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
+            Name::Node(id) => {
+                self.nodes.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Keyspace(name) => {
+                let value = decode(key, value)?;
+                self.keyspaces.insert(name.to_owned(), Versioned { value, revision });
+            }
+            Name::Range(id) => {
+                self.ranges.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Replica(id) => {
+                self.replicas.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Move(id) => {
+                self.moves.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Divergence(id) => {
+                self.divergences.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
+            Name::Other => {}
+        }
+        Ok(())
+    }
+
+    fn forget(&mut self, name: &Name<'_>) {
+        match name {
+            Name::Cluster => self.cluster = None,
+            Name::Version => self.version = None,
+            Name::Auth => self.auth = None,
+            Name::User(name) => self.user_records.set_user(name, None),
+            Name::Role(name) => self.user_records.set_role(name, None),
+            Name::Node(id) => drop(self.nodes.remove(id)),
+            Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
+            Name::Range(id) => drop(self.ranges.remove(id)),
+            Name::Replica(id) => drop(self.replicas.remove(id)),
+            Name::Move(id) => drop(self.moves.remove(id)),
+            Name::Divergence(id) => drop(self.divergences.remove(id)),
+            Name::Other => {}
+        }
+    }
+
+    /// Builds the map from these records. It has the nodes that were not removed, and the keyspaces
+    /// that serve and are not dropped. The ranges of dropped keyspaces are left out.
+    pub(crate) fn map(&self) -> Result<ClusterMap, Unreadable> {
+        let unreadable = |e: holdfast_wire::WireError| Unreadable(e.to_string());
+        let cluster = self.cluster.as_ref().map(|c| c.value.cluster_id.clone());
+        let cluster = ClusterId::from_bytes(&cluster.unwrap_or_default()).unwrap_or_default();
+        let mut map = ClusterMap::new(cluster, Revision(self.revision));
+        map.has_users = self.auth.as_ref().is_some_and(|auth| auth.value.enabled);
+        for record in self.nodes.values().map(|record| &record.value) {
+            if convert::node_state(record) == NodeState::Removed {
+                continue;
+            }
+            let node = NodeDescriptor::try_from(record.node.clone().unwrap_or_default())
+                .map_err(unreadable)?;
+            map.nodes.insert(node.id, node);
+        }
+        for record in self.keyspaces.values().map(|r| &r.value) {
+            if record.creating || record.dropping {
+                continue;
+            }
+            let mut keyspace = record.keyspace.clone().unwrap_or_default();
+            if keyspace.name != SYSTEM_KEYSPACE && self.allows_moves() {
+                // It grows with the number of nodes.
+                let most = u32::try_from(map.nodes.len()).unwrap_or(u32::MAX).max(1);
+                keyspace.replication_factor = self.replicas_wanted(record).clamp(1, most);
+            }
+            let keyspace = KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)?;
+            map.keyspaces.insert(keyspace.name.clone(), keyspace);
+        }
+        let dropped = self.keyspaces.values().map(|r| &r.value).filter(|record| record.dropping);
+        let dropped: BTreeSet<_> = dropped.filter_map(|r| Some(r.keyspace.as_ref()?.id)).collect();
+        for record in self.ranges.values() {
+            let range = record.value.range.clone().unwrap_or_default();
+            if !dropped.contains(&range.keyspace_id) {
+                map.put_range(RangeDescriptor::try_from(range).map_err(unreadable)?);
+            }
+        }
+        Ok(map)
+    }
+
+    /// Returns the replica of `range` that is replaced because it differs from the others.
+    pub(crate) fn distrusted(&self, range: RangeId) -> Option<ReplicaId> {
+        let record = &self.divergences.get(&range)?.value;
+        Some(ReplicaId(record.distrusted_replica_id)).filter(|replica| replica.0 != 0)
+    }
+
+    /// Returns the replicas of `node` that range 0 marks as removed.
+    pub(crate) fn removed_from(&self, node: NodeId) -> Vec<GroupId> {
+        let of_node = self.replicas.iter().filter(|(_, record)| record.value.node_id == node.0);
+        let removed = of_node.filter(|(_, record)| is_removed(&record.value));
+        let group = |(&replica, record): (&ReplicaId, &Versioned<ReplicaRecord>)| GroupId {
+            range: RangeId(record.value.range_id),
+            replica,
+        };
+        removed.map(group).collect()
+    }
+
+    /// The version that the cluster is at.
+    pub(crate) fn cluster_version(&self) -> u32 {
+        self.version.as_ref().map_or(OLDEST, |record| record.value.version.max(OLDEST))
+    }
+
+    /// Whether nodes may join and leave, and replicas move: whether every program that can take
+    /// part knows the records and calls for it. Nodes that are away do not matter.
+    pub(crate) fn allows_moves(&self) -> bool {
+        self.cluster_version() >= versions::MOVES
+    }
+}
+
+/// Whether the record is the evidence that a replica may be destroyed.
+pub(crate) fn is_removed(record: &ReplicaRecord) -> bool {
+    record.state() == replica_record::State::Removed
+}
+
+/// The keyspace of range 0.
+pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
+    v1::Keyspace {
+        id: KeyspaceId(0).0,
+        name: SYSTEM_KEYSPACE.into(),
+        ranges: 1,
+        replication_factor,
+        history: Some(holdfast_model::History::default().into()),
+        compaction: v1::Compaction::Leveled.into(),
+        kind: v1::KeyspaceKind::Native.into(),
+        quota_bytes: 0,
+        limits: None,
+    }
+}
+
+/// Returns the initial records of a range's replicas.
+pub(crate) fn replica_records(range: &v1::Range) -> Vec<(Bytes, Bytes)> {
+    let record = |replica: &v1::Replica| {
+        let founder = placement::ReplicaRecord {
+            range: RangeId(range.id),
+            node: NodeId(replica.node_id),
+            planned_on: None,
+            removed_at: None,
+        };
+        let record = convert::replica_record(&founder);
+        (replica_key(ReplicaId(replica.id)), record.encode_to_vec().into())
+    };
+    range.replicas.iter().map(record).collect()
+}
+
+/// Whether a leader of a planned range has published itself.
+pub(crate) fn has_published_leader(records: &Records, planned: &v1::Range) -> bool {
+    let published = records.ranges.get(&RangeId(planned.id));
+    let published = published.and_then(|record| record.value.range.as_ref());
+    // The plan is written without leaders; a leader adds itself when it publishes its range.
+    published.is_some_and(|range| range.leader_node_id != 0)
+}
+
+/// Empties the plan of a keyspace that does not need it any more.
+pub(crate) fn forget_plan(record: &mut KeyspaceRecord) {
+    if !record.creating && record.unconfirmed_replicas.is_empty() {
+        record.planned.clear();
+    }
+}
+
+/// Whether publishing `new` would go back in (epoch, membership).
+pub(crate) fn is_older(new: &v1::Range, old: &v1::Range) -> bool {
+    let order = |r: &v1::Range| (r.epoch, r.membership_term, r.membership_index);
+    order(new) < order(old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keyspace(creating: bool, dropping: bool) -> KeyspaceRecord {
+        let keyspace = v1::Keyspace { id: 7, name: "a".into(), ..system_keyspace(3) };
+        KeyspaceRecord { keyspace: Some(keyspace), creating, dropping, ..KeyspaceRecord::default() }
+    }
+
+    #[test]
+    fn keys_sort_as_their_numbers_do() {
+        assert!(range_key(RangeId(9)) < range_key(RangeId(10)));
+        assert!(range_key(RangeId(u64::MAX)) > range_key(RangeId(10)));
+    }
+
+    #[test]
+    fn a_keyspace_is_in_the_map_only_while_it_serves() {
+        for (creating, dropping, is_there) in
+            [(true, false, false), (false, false, true), (false, true, false)]
+        {
+            let mut records = Records::default();
+            let value = keyspace(creating, dropping).encode_to_vec();
+            records.set(&keyspace_key("a"), Some(&value), 3).unwrap();
+            assert_eq!(records.map().unwrap().keyspaces.contains_key("a"), is_there);
+        }
+    }
+
+    #[test]
+    fn the_map_says_whether_callers_have_to_be_users() {
+        let mut records = Records::default();
+        assert!(!records.map().unwrap().has_users);
+        for enabled in [true, false] {
+            let users = AuthRecord { enabled, ..AuthRecord::default() }.encode_to_vec();
+            records.set(AUTH, Some(&users), 3).unwrap();
+            assert_eq!(records.map().unwrap().has_users, enabled);
+        }
+    }
+
+    #[test]
+    fn what_is_deleted_is_forgotten_and_what_does_not_decode_is_an_error() {
+        let mut records = Records::default();
+        let record = ReplicaRecord {
+            state: replica_record::State::Removed.into(),
+            ..ReplicaRecord::default()
+        };
+        let key = replica_key(ReplicaId(1000));
+        records.set(&key, Some(&record.encode_to_vec()), 3).unwrap();
+        let group = GroupId { range: RangeId(0), replica: ReplicaId(1000) };
+        assert_eq!(records.removed_from(NodeId(0)), [group]);
+        assert_eq!(records.removed_from(NodeId(1)), []);
+        records.set(&key, None, 4).unwrap();
+        assert_eq!(records.removed_from(NodeId(0)), []);
+        assert_eq!(records, Records::default());
+        assert!(records.set(&key, Some(&[0xff; 3]), 5).is_err());
+        assert!(records.set(b"sys/settings/x", Some(&[0xff; 3]), 5).is_ok());
+    }
+}

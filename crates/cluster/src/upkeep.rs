@@ -1,0 +1,188 @@
+//! Maintains this node's ranges as range 0 wants them.
+//!
+//! Every node maintains the ranges it leads: it gives a new range its span, applies changed
+//! settings, publishes the copy for the map, and hands leadership to the node that should have it.
+//! Each round does whatever is missing, so it does not matter which node did the round before.
+//! While its disk hangs, a node only refuses growth and hands over what it leads.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::{Condition, Configure};
+use holdfast_kv::{Command, Operation};
+use holdfast_model::{History, RangeId};
+use holdfast_replica::{Hosted, LeaderInfo};
+use holdfast_runtime::{Deadline, Stop};
+use holdfast_wire::system::v1::RangeRecord;
+use prost::Message;
+
+use crate::consistency::Quarantine;
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::leaders::{Balancer, Evacuation, Transfers};
+use crate::quotas::Quotas;
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{self, Records, is_older};
+use crate::system_range::store::{ACCESS_TIMEOUT, put};
+use crate::versions::Versions;
+
+/// The shortest pause between two rounds, even if many changes arrive.
+const PAUSE: Duration = Duration::from_millis(20);
+/// A proposal takes at most this long; the next round tries again.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The loop that maintains the ranges that this node leads.
+pub(crate) struct RangeUpkeep {
+    registry: Arc<dyn LocalReplicas>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    rounds: Arc<Rounds>,
+    quotas: Arc<Quotas>,
+    evacuation: Evacuation,
+    quarantine: Quarantine,
+    balancer: Balancer,
+}
+
+impl RangeUpkeep {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        shared: &Shared,
+        quotas: &Arc<Quotas>,
+        transfers: &Arc<Transfers>,
+    ) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            rounds: shared.rounds.clone(),
+            quotas: quotas.clone(),
+            evacuation: Evacuation::new(deps, shared, transfers),
+            quarantine: Quarantine::new(deps, shared, transfers),
+            balancer: Balancer::new(deps, shared, transfers),
+        }
+    }
+
+    /// Looks after this node's ranges until the node stops.
+    pub(crate) async fn run(mut self, stop: Stop) {
+        let mut leaders = BTreeMap::new();
+        let mut rounds = self.rounds.follow();
+        while !stop.is_wanted() {
+            // A change of range 0 does not wait for the next look.
+            let woken = async {
+                tokio::select! {
+                    biased;
+                    () = self.follower.changed() => {}
+                    () = rounds.due() => {}
+                }
+            };
+            if stop.or(woken).await.is_none() {
+                return;
+            }
+            if self.own.phase() != Phase::Serving {
+                continue;
+            }
+            self.note_leaders(&mut leaders);
+            if stop.or(self.round()).await.is_none() {
+                return;
+            }
+            stop.or(holdfast_runtime::sleep(PAUSE)).await;
+        }
+    }
+
+    /// Logs the leader of each of this node's ranges when it changes.
+    fn note_leaders(&self, known: &mut BTreeMap<RangeId, LeaderInfo>) {
+        for (range, hosted) in &*self.registry.hosted() {
+            let now = hosted.replica.leader();
+            if known.get(range) != Some(&now) {
+                let leader = now.leader.map(|(_, node)| node.0);
+                tracing::debug!(%range, leader, term = now.term.0, role = ?now.role, "leader");
+                known.insert(*range, now);
+            }
+        }
+        known.retain(|range, _| self.registry.hosted().contains_key(range));
+    }
+
+    async fn round(&mut self) {
+        // These come first: the later steps may write to ranges that refuse writes now.
+        self.quotas.refuse_growth_without_room();
+        self.evacuation.evacuate().await;
+        let records = self.system_range.load();
+        self.quarantine.enforce(&records).await;
+        if self.registry.space().does_disk_hang {
+            // Nothing that follows can be written here, and waiting for it would keep the ranges
+            // that are still led here from their next leader.
+            return;
+        }
+        let hosted = self.registry.hosted();
+        let leading = hosted.values().filter(|h| h.leads());
+        join_all(leading.map(|hosted| self.configure(hosted, &records))).await;
+        if let Err(error) = self.publish_copies(&records).await {
+            tracing::debug!(%error, "copies are not published now");
+        }
+        self.balancer.balance(&records).await;
+    }
+
+    /// Configures a range that has no configuration yet, whose keyspace's settings have changed, or
+    /// for which the cluster's version allows newer apply behaviour.
+    async fn configure(&self, hosted: &Hosted, records: &Records) {
+        let range = &hosted.range;
+        let keyspace = records
+            .keyspaces
+            .values()
+            .filter_map(|r| r.value.keyspace.as_ref())
+            .find(|k| k.id == range.keyspace.0);
+        let wanted = keyspace.and_then(|k| k.history).or(hosted.descriptor.history);
+        let wanted = wanted.and_then(|h| History::try_from(h).ok()).unwrap_or_default();
+        let apply_version = self.versions.apply_version();
+        let (span, epoch) = match hosted.range_config() {
+            Some(config) if config.history == wanted && config.apply_version >= apply_version => {
+                return;
+            }
+            Some(config) => (config.span, config.epoch),
+            None => (range.span, range.epoch),
+        };
+        let configure = Configure::new(range.id, range.keyspace, span, epoch, wanted)
+            .with_apply_version(apply_version);
+        let command = Command::single(Operation::Configure(configure));
+        self.rounds.go_on();
+        let proposed = hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await;
+        if let Err(error) = proposed {
+            tracing::debug!(range = %range.id, %error, "range is not configured now");
+        }
+    }
+
+    /// Publishes the state of led ranges if the copy in range 0 differs.
+    async fn publish_copies(&self, records: &Records) -> Result<(), ApiError> {
+        if records.cluster.is_none() {
+            return Ok(());
+        }
+        let node = self.own.id();
+        let mut writes = Vec::new();
+        for hosted in self.registry.hosted().values().filter(|h| h.leads()) {
+            let Some(known) = records.ranges.get(&hosted.group.range) else { continue };
+            let Some(range) = hosted.copy(node) else { continue };
+            let old = known.value.range.clone().unwrap_or_default();
+            if range == old || is_older(&range, &old) {
+                continue;
+            }
+            let record = RangeRecord { range: Some(range) }.encode_to_vec();
+            let condition = Some(Condition::IfRevision(known.revision));
+            writes.push(put(layout::range_key(hosted.group.range), record, condition));
+        }
+        if writes.is_empty() {
+            return Ok(());
+        }
+        self.rounds.go_on();
+        self.system_range.store()?.write(writes, Deadline::after(ACCESS_TIMEOUT)).await
+    }
+}

@@ -1,0 +1,200 @@
+//! Reads, changes and migrates the users of the cluster. Every change is made of one state of them.
+//! `system_range/user_records.rs` describes how range 0 stores them.
+
+mod confirmation;
+mod migration;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::{ApiError, ReadLevel};
+use holdfast_gateway::roles::{Roles, UserChange};
+use holdfast_kv::command::TxnStep;
+use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
+use holdfast_runtime::Deadline;
+use prost::Message;
+
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{AUTH, Records};
+use crate::system_range::store::{at_revision, put_step};
+use crate::system_range::transaction::revision_of;
+use crate::system_range::{ATTEMPTS_MAX, BUSY, OTHERS_MAX, POLL, SystemRange};
+use crate::versions::{OLD_VERSION, USER_RECORDS, USERS, Versions};
+
+pub(crate) use confirmation::UserConfirmation;
+pub(crate) use migration::UserMigration;
+
+/// Longest time for which a starting node serves no clients because it may not know the users.
+const KNOWN_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the watch of range 0 to deliver a change of the users, before all are read.
+const DELIVERY_MAX: Duration = Duration::from_millis(500);
+/// Maximum number of writes in a transaction that also compares one record.
+const STEPS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 1;
+
+/// Reads and changes the users of the cluster.
+pub struct Users {
+    map: Arc<MapCache>,
+    versions: Versions,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    roles: Arc<Roles>,
+    follower: Arc<Follower>,
+}
+
+impl Users {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            map: deps.map.clone(),
+            versions: deps.versions.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            roles: shared.roles.clone(),
+            follower: shared.follower.clone(),
+        }
+    }
+
+    /// Returns the node's copy of the cluster's users.
+    pub fn roles(&self) -> &Arc<Roles> {
+        &self.roles
+    }
+
+    /// Waits until this node knows the users as well as the nodes that it has met, for some seconds
+    /// at most. It may have been away while users were enabled: by its own map, callers might do
+    /// everything. And clients that show a key or a token are recognized only from then on.
+    ///
+    /// `met` is the newest revision of a map that another node has reported.
+    pub async fn know_users(&self, met: u64) {
+        let is_current = || self.map.peek().revision.0 >= met;
+        let is_open = !self.map.peek().has_users && is_current();
+        if self.own.membership().is_none() || is_open {
+            return;
+        }
+        let known = async {
+            while !(self.roles.are_known() && is_current()) {
+                holdfast_runtime::sleep(POLL).await;
+            }
+        };
+        if Deadline::after(KNOWN_MAX).limit(known).await.is_err() {
+            tracing::warn!("cannot reach range 0, so this node may use outdated users and roles");
+        }
+    }
+
+    /// Returns a copy of range 0 with every change of the users that was complete before this call.
+    /// Cost: a linearizable read of one revision; of all of range 0 only if this node's copy lags.
+    pub(crate) async fn current_users(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
+        let store = self.system_range.store()?;
+        let newest = store.revision(Bytes::from_static(AUTH), deadline).await?;
+        let delivered = Deadline::after(DELIVERY_MAX.min(deadline.remaining() / 2));
+        loop {
+            let own = self.system_range.load();
+            if own.cluster.is_some() && revision_of(own.auth.as_ref()) >= newest {
+                return Ok(own);
+            }
+            if delivered.has_passed() {
+                break;
+            }
+            holdfast_runtime::sleep(POLL.min(delivered.remaining())).await;
+        }
+        let records = store.records(ReadLevel::Linearizable, deadline).await?;
+        self.follower.publish(&records);
+        Ok(Arc::new(records))
+    }
+
+    /// Changes the users. Nodes that answer act by the change when this returns, or some seconds
+    /// later.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: a program that can take part does not know of users; and
+    /// the errors of `change`, after which nothing has changed.
+    pub(crate) async fn change_users(
+        &self,
+        change: UserChange<'_>,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let records = self.system_range.load();
+        if records.cluster.is_none() {
+            return Err(ApiError::NotReady("this node has not read range 0 yet".into()));
+        }
+        let version = records.cluster_version();
+        if version < USERS {
+            return Err(ApiError::FailedPrecondition(format!(
+                "the cluster is at version {version}, users need version {USERS}: {OLD_VERSION}"
+            )));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.current_users(deadline).await?;
+            let mut users = records.users();
+            change(&mut users)?;
+            let changes = users.revision;
+            let steps = if records.has_separate_users() {
+                records.writes_of_users(users)
+            } else if self.allows_separate_users() {
+                self.separate_users(&records, deadline).await?;
+                continue;
+            } else {
+                vec![put_step(Bytes::from_static(AUTH), users.encode_to_vec())]
+            };
+            if self.write_users(&records, steps, deadline).await? {
+                self.await_users(changes, deadline).await;
+                return Ok(());
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    /// Whether all nodes have reached the version in which each user has its own record.
+    fn allows_separate_users(&self) -> bool {
+        self.versions.common() >= USER_RECORDS
+    }
+
+    /// Replaces the single record of users in `records` by separate ones. Stops without an error if
+    /// that record has changed. The users are the same whether or not this finishes.
+    pub(crate) async fn separate_users(
+        &self,
+        records: &Records,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let users = records.users();
+        let count = users.users.len();
+        for steps in records.writes_of_users(users).chunks(STEPS_MAX) {
+            if !self.write_users(records, steps.to_vec(), deadline).await? {
+                return Ok(());
+            }
+        }
+        tracing::info!(users = count, "each user and role has its own record now");
+        Ok(())
+    }
+
+    /// Runs `steps` if the users are still as in `records`; returns whether they were.
+    async fn write_users(
+        &self,
+        records: &Records,
+        steps: Vec<TxnStep>,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let unchanged = at_revision(Bytes::from_static(AUTH), revision_of(records.auth.as_ref()));
+        self.system_range.store()?.transact(vec![unchanged], steps, deadline).await
+    }
+
+    /// Waits until this node and the connected ones know the users as of `revision`. Slow ones are
+    /// waited for some seconds at most.
+    async fn await_users(&self, revision: u64, deadline: Deadline) {
+        let is_known = || {
+            let records = self.system_range.peek();
+            records.auth.as_ref().is_some_and(|auth| auth.value.revision >= revision)
+        };
+        let known = async {
+            while !is_known() {
+                holdfast_runtime::sleep(POLL).await;
+            }
+        };
+        // A node that takes longer learns of the change later; that is not an error.
+        let _ = deadline.min(Deadline::after(OTHERS_MAX)).limit(known).await;
+        self.follower.await_others(deadline).await;
+    }
+}

@@ -1,0 +1,223 @@
+//! The view on which the planner decides: one copy of range 0, and what it hears of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+
+use crate::vote::majority;
+use crate::{Membership, NodeState, RangeRecords, silence};
+
+/// The usual silence after which a node is replaced.
+pub const DEAD_AFTER_DEFAULT: Duration = Duration::from_secs(300);
+
+/// The time for which nothing moves for balance after a change of a weight. An operator who changes
+/// those of all nodes does so one restart after the other, and each would send data back and forth.
+pub const WEIGHTS_PAUSE: Duration = Duration::from_secs(300);
+
+/// The system range.
+pub(crate) const SYSTEM_RANGE: RangeId = RangeId(0);
+
+/// A node, as recorded and as heard of.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    /// Its state, from its record.
+    pub state: NodeState,
+    /// Whether it has come after the bootstrap of the cluster.
+    pub has_joined: bool,
+    /// Its failure zone; nodes without one are one zone, and never replaced together.
+    pub zone: String,
+    /// Its share in thousandths (1000 = weight 1.0; 0 = it gives its replicas away).
+    pub weight_milli: u32,
+    /// The time at which its weight last became another one, since the Unix epoch; `None` if it
+    /// never did. Its load has to follow.
+    pub weight_changed_at: Option<Duration>,
+    /// The end of its maintenance, since the Unix epoch.
+    pub maintained_until: Option<Duration>,
+    /// The time since the planner heard of it; zero while it is connected.
+    pub silent_for: Duration,
+    /// Whether another node has heard of it lately.
+    pub is_heard_by_others: bool,
+    /// The time for which its logs have not advanced because its journal is full.
+    pub stalled_for: Duration,
+    /// The bytes that it has for more ranges.
+    pub room_bytes: u64,
+}
+
+impl Node {
+    /// Whether it gives its replicas away.
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.state == NodeState::Draining
+            || self.state == NodeState::Removed
+            || self.weight_milli == 0
+    }
+
+    /// Whether it is silent for all nodes, and for as long as `dead_after`.
+    pub(crate) fn is_dead(&self, dead_after: Duration) -> bool {
+        !self.silent_for.is_zero() && self.silent_for >= dead_after && !self.is_heard_by_others
+    }
+
+    /// Whether it responds, but its logs have not advanced for as long as `dead_after`. Its votes
+    /// are of no more use to a write than those of a dead node.
+    pub(crate) fn is_stalled(&self, dead_after: Duration) -> bool {
+        self.silent_for.is_zero() && !self.stalled_for.is_zero() && self.stalled_for >= dead_after
+    }
+
+    /// Whether it may hold replicas, now or soon.
+    pub(crate) fn takes_replicas(&self, dead_after: Duration) -> bool {
+        self.state == NodeState::Active
+            && !self.is_leaving()
+            && !self.is_dead(dead_after)
+            && !self.is_stalled(dead_after)
+    }
+}
+
+/// A range, as published and as heard of.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Range {
+    /// The number of replicas wanted; ignored for range 0, which follows the number of nodes.
+    pub replicas_wanted: usize,
+    /// The published copy of its membership.
+    pub copy: Membership,
+    /// Its records.
+    pub records: RangeRecords,
+    /// The node that leads it, if known.
+    pub leader: Option<NodeId>,
+    /// The bytes of one replica, if known.
+    pub bytes: Option<u64>,
+    /// Replicas to be replaced: they reported damage or a bad sector, or differ from the others.
+    pub retired: BTreeSet<ReplicaId>,
+    /// Members whose content differs from that of a majority. They go first, after lost ones.
+    pub wrong: BTreeSet<ReplicaId>,
+    /// Members with a bad sector. They go next.
+    pub unreadable: BTreeSet<ReplicaId>,
+    /// Whether members differ without proof of which are wrong. Then none is given up without need,
+    /// until all of those in `wrong` are lost.
+    pub is_doubtful: bool,
+    /// Learners that have caught up, as its leader says. The others hold a slot for a snapshot.
+    pub caught_up: BTreeSet<ReplicaId>,
+}
+
+impl Range {
+    pub(crate) fn voters(&self) -> &BTreeSet<ReplicaId> {
+        self.copy.last_voters()
+    }
+
+    /// Returns the nodes of the voters that are not in `without`.
+    pub(crate) fn nodes_without(&self, without: &[ReplicaId]) -> Vec<NodeId> {
+        let staying = self.voters().iter().filter(|id| !without.contains(id));
+        staying.filter_map(|id| self.copy.members.get(id).copied()).collect()
+    }
+
+    /// Whether `node` has a replica of the range, is about to, or has to destroy one first.
+    pub(crate) fn occupies(&self, node: NodeId) -> bool {
+        self.copy.members.values().any(|host| *host == node)
+            || self.records.replicas.values().any(|record| record.node == node)
+    }
+
+    /// Whether nothing is left of earlier moves, as far as this copy shows.
+    pub(crate) fn is_tidy(&self) -> bool {
+        let mut records = self.records.replicas.iter();
+        let is_stray = |id| !self.copy.is_voter(id);
+        self.copy.learners().next().is_none()
+            && !records.any(|(id, record)| record.is_active() && is_stray(*id))
+    }
+}
+
+/// Everything the planner decides on. All records come from one copy of range 0, and a decision is
+/// written only if `sys/cluster` is still as in that copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterView {
+    /// All nodes that range 0 knows.
+    pub nodes: BTreeMap<NodeId, Node>,
+    /// All ranges that have a published copy and are not being dropped.
+    pub ranges: BTreeMap<RangeId, Range>,
+    /// The nodes of each new range that has had no leader yet. Its replicas count as load, and
+    /// cannot move.
+    pub unfounded: Vec<Vec<NodeId>>,
+    /// The next replica id to take.
+    pub next_replica: ReplicaId,
+    /// The silence after which a node is replaced.
+    pub dead_after: Duration,
+    /// The time since the Unix epoch.
+    pub now: Duration,
+}
+
+impl ClusterView {
+    /// Returns the number of voters that `range` should have.
+    ///
+    /// Range 0 wants five with five active nodes, else three, else one. Nodes that leave do not
+    /// count, so it never blocks a drain, and lost ones only as [`ClusterView::has_five_nodes`]
+    /// says. A voter on a node of weight 0 still counts for three: it stays until another node can
+    /// replace it. On two nodes range 0 keeps both voters if it was bootstrapped so, and otherwise
+    /// has one voter and a learner.
+    pub(crate) fn voters_wanted(&self, id: RangeId, range: &Range) -> usize {
+        if id != SYSTEM_RANGE {
+            return range.replicas_wanted.max(1);
+        }
+        if self.has_five_nodes(range) {
+            return 5;
+        }
+        let hosts = range.nodes_without(&[]);
+        let active = || self.nodes.iter().filter(|(_, node)| node.state == NodeState::Active);
+        match active().filter(|(id, node)| !node.is_leaving() || hosts.contains(id)).count() {
+            3.. => 3,
+            2 if range.voters().len() <= 2 => 2,
+            _ => 1,
+        }
+    }
+
+    /// Whether range 0, whose members `range` shows, has nodes for five voters.
+    ///
+    /// One lost voter counts: the other four can spare one more. Of five voters, two lost ones
+    /// leave none to spare, so both are given up. Range 0 grows only once five nodes answer: a node
+    /// that has just begun to lead it does not know yet which are lost, and would add a replica to
+    /// remove it again.
+    fn has_five_nodes(&self, range: &Range) -> bool {
+        let hosts = range.nodes_without(&[]);
+        let active = || self.nodes.iter().filter(|(_, node)| node.state == NodeState::Active);
+        let staying = || active().filter(|(_, node)| !node.is_leaving());
+        let is_lost = |node: &Node| silence::is_lost(self, node);
+        let has_grown = hosts.len() > 3 || range.records.planned_move.is_some();
+        let is_there = |node: &Node| node.silent_for.is_zero() || (has_grown && !is_lost(node));
+        let there = staying().filter(|(_, node)| is_there(node)).count();
+        let spared = staying().any(|(id, node)| hosts.contains(id) && is_lost(node));
+        let may_be_cut_off = || has_grown && staying().count() >= 5 && !silence::most_answer(self);
+        there + usize::from(spared) >= 5 || may_be_cut_off()
+    }
+
+    /// Returns the time for which the weights of more nodes may still change, since one has lately.
+    /// A change that is far in the future was written by a wrong clock, and counts for nothing.
+    pub(crate) fn weights_pause(&self) -> Option<Duration> {
+        let changes = self.nodes.values().filter_map(|node| node.weight_changed_at);
+        let recent = changes.filter(|at| self.now.abs_diff(*at) < WEIGHTS_PAUSE);
+        recent.max().map(|at| (at + WEIGHTS_PAUSE).saturating_sub(self.now))
+    }
+
+    /// Returns the node that hosts the member `replica` of `range`.
+    pub(crate) fn node_of(&self, range: &Range, replica: ReplicaId) -> Option<&Node> {
+        range.copy.members.get(&replica).and_then(|node| self.nodes.get(node))
+    }
+
+    /// Returns the number of voters of `range` that may still acknowledge an entry.
+    pub(crate) fn living_voters(&self, range: &Range) -> usize {
+        let is_living = |node: &&NodeId| !self.is_dead(**node) && !self.is_stalled(**node);
+        range.nodes_without(&[]).iter().filter(is_living).count()
+    }
+
+    /// Whether most voters of `range` may still acknowledge an entry. Without them its members
+    /// cannot change.
+    pub(crate) fn has_majority(&self, range: &Range) -> bool {
+        self.living_voters(range) >= majority(range.voters().len())
+    }
+
+    /// Whether the logs of `node` have not advanced for as long as a silent node is waited for.
+    pub(crate) fn is_stalled(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.is_stalled(self.dead_after))
+    }
+
+    /// Whether `node` has been silent for all nodes until it counts as lost.
+    pub(crate) fn is_dead(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|node| node.is_dead(self.dead_after))
+    }
+}
