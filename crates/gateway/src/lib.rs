@@ -8,17 +8,54 @@
 //! * Limits and permissions are checked before a call is routed or anything is proposed.
 //! * A mutation is sent a second time only after an answer that proves that it was not appended.
 //! * The cluster map only says where to ask: nothing is refused because this node's copy lags.
+//!
+//! # Structure
+//!
+//! Each type holds only the state that it needs, and uses only types of later rows.
+//!
+//! | module | type | responsibility |
+//! |---|---|---|
+//! | `gateway` | `Gateway` | builds the others; describes each request for the audit log |
+//! | `keys`, `watch`, `coordination`, `etcd`, `admin` | `…Service` | one group of requests each |
+//! | `admission` | `Admission` | whether a keyspace exists, and the caller may enter it |
+//! | `router` | `Router` | choosing a replica, forwarding, retries |
+//! | `local` | `Executor` | an operation on a replica of this node, with rates and hot keys |
+//! | `auditing` | `Auditor` | the records of requests |
+//! | `permissions` | `Authorizer` | who a caller is, and what it may do |
+//! | `topology` | `Topology` | lookups in the map and among the replicas of this node |
+//! | `validation`, `disk`, `memory`, `timing` | one each | limits, disk reads, memory, latency |
 
+mod admin;
+mod admission;
 pub mod api;
+mod auditing;
 pub mod convert;
+mod coordination;
+mod disk;
+mod etcd;
 mod forward;
+mod gateway;
+mod keys;
+mod local;
 mod map;
+mod memory;
+mod parts;
+mod permissions;
+mod query;
 mod router;
+#[cfg(test)]
+mod testing;
+mod timing;
+mod token;
+mod topology;
+mod validation;
+mod watch;
 
 use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 
 pub use arrivals::{Arrival, Arrivals, discard};
+pub use disk::{READ_THREADS, READS_MAX};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
-pub use router::{READ_THREADS, READS_MAX, answer_by};
+pub use router::answer_by;

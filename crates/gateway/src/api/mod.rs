@@ -19,7 +19,7 @@ mod observe;
 pub use call::{
     Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };
-pub use cluster::{APPLIED_MEANWHILE, Cluster, ClusterAdmin};
+pub use cluster::{APPLIED_MEANWHILE, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionOf,
@@ -32,9 +32,10 @@ pub use kv::{
 pub use observe::{Observer, Operation, Silent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
-pub use crate::router::{
-    AnswerHeld, AnswerRoom, Gateway, GatewayParts, LocalNode, NoRoom, WatchPosition,
-};
+pub use crate::gateway::Gateway;
+pub use crate::memory::{AnswerHeld, AnswerRoom, NoRoom};
+pub use crate::parts::{GatewayParts, LocalNode};
+pub use crate::token::WatchPosition;
 pub use crate::users::{Password, note_open_password};
 
 /// A boxed future of an API call.

@@ -1,314 +1,43 @@
-//! Both ends of a forwarded operation: its messages, and serving it at the other node.
+//! The receiving end of a forwarded operation: it is served from a replica of this node or refused.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_kv as kv;
-use holdfast_model::limits::{LEASES_LISTED_MAX, LOCKS_LISTED_MAX, VERSIONS_LISTED_MAX};
-use holdfast_model::{LeaseId, RangeId, Revision};
-use holdfast_replica::Replica;
-use holdfast_runtime::request::{Panicked, contain};
-use holdfast_wire::peer::v1::{
-    self as peer, ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse,
-    forward_read::Query as Asked, forward_request::Work,
-};
+use holdfast_model::RangeId;
+use holdfast_wire::peer::v1::forward_request::Work;
+use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 use prost::Message;
 
-use super::attempt::{self, answer_by, not_hosted};
-use super::outcome;
-use super::serve::{self, Page, Proposed, Query, ReadAnswer, ReadSpec, Reply, ScanQuery};
-use super::{Gateway, watch};
-use crate::api::{ApiError, LeaseState, ListedLease, Password, Point, RequiredRole};
+use super::messages::{failed_wait_message, proposed_message, read_from, served_message};
+use super::{Router, answer_by};
+use crate::api::ApiError;
 use crate::auth::Identity;
-use crate::convert;
-use crate::forward::ForwardHandler;
-use crate::limits::at_most;
+use crate::query::Query;
 
-/// Encodes a read for another node.
-pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead {
-    let min = spec.min.unwrap_or_default();
-    let at = spec.at.unwrap_or_default();
-    let asked = match query {
-        Query::Get(key) => Asked::Get(peer::ForwardGet { keys: vec![key.clone()] }),
-        Query::GetMany(keys) => Asked::Get(peer::ForwardGet { keys: keys.clone() }),
-        Query::Scan(scan) => Asked::Scan(peer::ForwardScan {
-            start: scan.start.clone(),
-            end: scan.end.clone(),
-            limit: u32::try_from(scan.limit).unwrap_or(u32::MAX),
-            bytes_max: scan.bytes_max as u64,
-            keys_only: scan.keys_only,
-            reverse: scan.reverse,
-            spares_long: scan.spares_long,
-        }),
-        Query::Lease { id, .. } => Asked::Lease(id.0),
-        Query::Leases { after, limit } => Asked::Leases(peer::ForwardLeases {
-            after: after.0,
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
-        Query::Lock(name) => Asked::Lock(name.clone()),
-        Query::Locks { prefix, after, limit } => Asked::Locks(peer::ForwardLocks {
-            prefix: prefix.clone(),
-            after: after.clone(),
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
-        Query::Versions { key, limit } => Asked::Versions(peer::ForwardVersions {
-            key: key.clone(),
-            limit: u32::try_from(*limit).unwrap_or(u32::MAX),
-        }),
-        Query::Etcd(txn) => Asked::Etcd(txn.encode_to_vec().into()),
-        Query::Role(RequiredRole::User) => Asked::Rank(peer::ForwardRank::User.into()),
-        Query::Role(RequiredRole::Administrator) => {
-            Asked::Rank(peer::ForwardRank::Administrator.into())
-        }
-        Query::Authenticate { name, password, address } => {
-            Asked::Authenticate(peer::ForwardPassword {
-                name: name.clone(),
-                password: password.bytes().clone(),
-                address: address.map(|address| address.to_string()).unwrap_or_default(),
-            })
-        }
-    };
-    peer::ForwardRead {
-        level: convert::level(spec.level).into(),
-        max_staleness_ms: spec.max_staleness.map_or(0, millis),
-        min_revision: min.revision.0,
-        min_clock_ms: min.clock_ms,
-        at_revision: at.revision.0,
-        at_clock_ms: at.clock_ms,
-        lease_keys: matches!(query, Query::Lease { keys: true, .. }),
-        admitted: spec.is_admitted,
-        query: Some(asked),
-    }
-}
-
-/// Decodes a read from another node.
-fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query), ApiError> {
-    let point = |revision: u64, clock_ms: u64| {
-        let some = revision != 0 || clock_ms != 0;
-        some.then_some(Point { revision: Revision(revision), clock_ms })
-    };
-    let bound = message.max_staleness_ms;
-    let spec = ReadSpec {
-        level: convert::level_from(message.level()),
-        max_staleness: (bound != 0).then(|| Duration::from_millis(bound)),
-        min: point(message.min_revision, message.min_clock_ms),
-        at: point(message.at_revision, message.at_clock_ms),
-        is_admitted: message.admitted,
-        ..ReadSpec::default()
-    };
-    let query = match message.query {
-        Some(Asked::Get(get)) => Query::GetMany(get.keys),
-        Some(Asked::Scan(scan)) => Query::Scan(ScanQuery {
-            start: scan.start,
-            end: scan.end,
-            limit: scan.limit as usize,
-            bytes_max: usize::try_from(scan.bytes_max).unwrap_or(usize::MAX),
-            spares_long: scan.spares_long,
-            keys_only: scan.keys_only,
-            reverse: scan.reverse,
-        }),
-        Some(Asked::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
-        Some(Asked::Leases(peer::ForwardLeases { after, limit })) => {
-            at_most("leases of a list", LEASES_LISTED_MAX, limit as usize)?;
-            Query::Leases { after: LeaseId(after), limit: limit as usize }
-        }
-        Some(Asked::Lock(name)) => Query::Lock(name),
-        Some(Asked::Locks(peer::ForwardLocks { prefix, after, limit })) => {
-            at_most("locks of a list", LOCKS_LISTED_MAX, limit as usize)?;
-            Query::Locks { prefix, after, limit: limit as usize }
-        }
-        Some(Asked::Versions(peer::ForwardVersions { key, limit })) => {
-            at_most("versions of a key", VERSIONS_LISTED_MAX, limit as usize)?;
-            Query::Versions { key, limit: limit as usize }
-        }
-        Some(Asked::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
-        Some(Asked::Rank(role)) => match peer::ForwardRank::try_from(role) {
-            Ok(peer::ForwardRank::User) => Query::Role(RequiredRole::User),
-            // A role that only a later version knows is treated as the highest.
-            _ => Query::Role(RequiredRole::Administrator),
-        },
-        Some(Asked::Authenticate(peer::ForwardPassword { name, password, address })) => {
-            let password = Password::new(password);
-            let address = address.parse().ok();
-            Query::Authenticate { name, password, address }
-        }
-        None => return Err(ApiError::Malformed("a forwarded read has no query".into())),
-    };
-    Ok((spec, query))
-}
-
-/// Encodes the answer to a forwarded read.
-fn served_message(served: ReadAnswer) -> ForwardResponse {
-    let mut answer = ForwardResponse {
-        header: Some(convert::header(&served.header)),
-        now_ms: served.now_ms,
-        staleness: served.staleness.map(convert::staleness),
-        ..ForwardResponse::default()
-    };
-    let found = |entry: Option<kv::Entry>| peer::ForwardFound { entry: entry.map(convert::entry) };
-    match served.reply {
-        Reply::Get(entry) => answer.found = vec![found(entry)],
-        Reply::GetMany(entries) => answer.found = entries.into_iter().map(found).collect(),
-        Reply::Page(page) => {
-            answer.entries = page.entries.into_iter().map(convert::entry).collect();
-            answer.resume_key = page.resume;
-            answer.next_is_long = page.next_is_long;
-        }
-        Reply::Lease(lease) => {
-            answer.lease = Some(peer::ForwardLeaseState {
-                found: lease.is_some(),
-                ttl_ms: lease.as_ref().map_or(0, |lease| lease.ttl_ms),
-                expires_at_ms: lease.as_ref().map_or(0, |lease| lease.expires_at_ms),
-                keys: lease.map(|lease| lease.keys).unwrap_or_default(),
-            });
-        }
-        Reply::Leases(leases) => {
-            let listed = |lease: ListedLease| peer::ForwardRenewal {
-                id: lease.id.0,
-                ttl_ms: lease.ttl_ms,
-                expires_at_ms: lease.expires_at_ms,
-            };
-            answer.leases = leases.into_iter().map(listed).collect();
-        }
-        Reply::Lock(state) => answer.lock = Some(outcome::lock_state_message(state)),
-        Reply::Locks(locks) => {
-            let named = |(name, state)| peer::ForwardNamedLock {
-                name,
-                state: Some(outcome::lock_state_message(state)),
-            };
-            answer.locks = locks.into_iter().map(named).collect();
-        }
-        Reply::Versions(found) => {
-            answer.versions = found.events.into_iter().map(convert::event).collect();
-            answer.versions_complete = found.is_complete;
-        }
-        Reply::Etcd(Ok(etcd)) => answer.etcd = Some(outcome::etcd_message(etcd)),
-        Reply::Etcd(Err(refusal)) => answer.error = Some(outcome::refused(&refusal).info()),
-        Reply::Role => {}
-        Reply::Token(token) => answer.token = token,
-    }
-    answer
-}
-
-/// Decodes the answer to a forwarded read.
-pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadAnswer, ApiError> {
-    attempt::refusal(&mut answer)?;
-    let header = attempt::header(&answer);
-    let now_ms = answer.now_ms;
-    let staleness = answer.staleness.map(convert::staleness_from);
-    let entry = |found: peer::ForwardFound| found.entry.map(convert::entry_from);
-    let reply = match query {
-        Query::Get(_) => {
-            let found = answer.found.into_iter().next();
-            Reply::Get(entry(found.ok_or_else(|| short("a key"))?))
-        }
-        Query::GetMany(keys) if keys.len() == answer.found.len() => {
-            Reply::GetMany(answer.found.into_iter().map(entry).collect())
-        }
-        Query::GetMany(_) => return Err(short("a key")),
-        Query::Scan(_) => Reply::Page(Page {
-            entries: answer.entries.into_iter().map(convert::entry_from).collect(),
-            resume: answer.resume_key,
-            next_is_long: answer.next_is_long,
-        }),
-        Query::Lease { .. } => {
-            let lease = answer.lease.ok_or_else(|| short("the lease"))?;
-            let peer::ForwardLeaseState { found, ttl_ms, expires_at_ms, keys } = lease;
-            let state = LeaseState { ttl_ms, expires_at_ms, keys, held: None };
-            Reply::Lease(found.then_some(state))
-        }
-        Query::Leases { .. } => {
-            let listed = |lease: peer::ForwardRenewal| ListedLease {
-                id: LeaseId(lease.id),
-                ttl_ms: lease.ttl_ms,
-                expires_at_ms: lease.expires_at_ms,
-            };
-            Reply::Leases(answer.leases.into_iter().map(listed).collect())
-        }
-        Query::Lock(_) => {
-            let lock = answer.lock.ok_or_else(|| short("the lock"))?;
-            Reply::Lock(outcome::lock_state_from(lock))
-        }
-        Query::Locks { .. } => {
-            let named = |lock: peer::ForwardNamedLock| {
-                (lock.name, lock.state.map(outcome::lock_state_from).unwrap_or_default())
-            };
-            Reply::Locks(answer.locks.into_iter().map(named).collect())
-        }
-        Query::Versions { .. } => {
-            let events = answer.versions.into_iter().map(convert::event_from);
-            let events = events.collect::<Option<_>>().ok_or_else(|| short("a version"))?;
-            Reply::Versions(kv::Versions { events, is_complete: answer.versions_complete })
-        }
-        Query::Etcd(_) => {
-            let etcd = answer.etcd.ok_or_else(|| short("the transaction"))?;
-            Reply::Etcd(Ok(outcome::etcd_from(etcd)?))
-        }
-        Query::Role(_) => Reply::Role,
-        Query::Authenticate { .. } => Reply::Token(answer.token),
-    };
-    Ok(ReadAnswer { header, now_ms, staleness, reply })
-}
-
-/// Decodes the transaction of a forwarded read.
-fn etcd_from(bytes: Bytes) -> Result<kv::command::EtcdTxn, ApiError> {
-    kv::command::EtcdTxn::decode(bytes)
-        .map_err(|error| ApiError::Malformed(format!("forwarded transaction: {error}")))
-}
-
-fn short(what: &str) -> ApiError {
-    ApiError::Internal(format!("a forwarded read came back without {what}"))
-}
-
-/// Decodes the answer to a forwarded command.
-pub(super) fn proposed(mut answer: ForwardResponse) -> Result<Proposed, ApiError> {
-    attempt::refusal(&mut answer)?;
-    let header = attempt::header(&answer);
-    Ok(Proposed { header, items: attempt::outcomes(&mut answer) })
-}
-
-fn proposed_message(proposed: Proposed) -> ForwardResponse {
-    ForwardResponse {
-        header: Some(convert::header(&proposed.header)),
-        outcomes: proposed.items.into_iter().map(outcome::to_message).collect(),
-        ..ForwardResponse::default()
-    }
-}
-
-/// Encodes the error of a wait for a lock; `is_queued`: its place in the queue may stay.
-pub(super) fn failed_wait_message(error: &ApiError, is_queued: bool) -> ForwardResponse {
-    // A node of an earlier release sees only the error, and asks the next leader as well.
-    let outcomes = is_queued.then(peer::ForwardOutcome::default).into_iter().collect();
-    ForwardResponse { error: Some(error.info()), outcomes, ..ForwardResponse::default() }
-}
-
-/// Whether a wait for a lock that failed at another node may have left its place in the queue.
-pub(super) fn stays_queued(answer: &ForwardResponse) -> bool {
-    answer.error.is_some() && !answer.outcomes.is_empty()
-}
-
-impl Gateway {
+impl Router {
     /// Serves a request that another node forwarded, only from a replica of this node.
-    async fn serve_forwarded(&self, request: ForwardRequest) -> Result<ForwardResponse, ApiError> {
-        self.parts.local.admit()?;
-        let replica = self.hosted(RangeId(request.range_id))?;
+    pub(crate) async fn serve_forwarded(
+        &self,
+        request: ForwardRequest,
+    ) -> Result<ForwardResponse, ApiError> {
+        self.topology.local.admit()?;
+        let replica = self.topology.hosted(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
-        let deadline = answer_by(self.parts.limits.deadline(Some(time)));
+        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let who = &Identity::of_peer(&request.user, request.token.as_deref());
         match request.work {
             Some(Work::Command(bytes)) => {
                 let command = &mut self.forwarded_command(who, bytes)?;
-                let proposed = serve::write(self, &replica, who, command, deadline).await;
+                let proposed = self.executor.propose(&replica, who, command, deadline).await;
                 proposed.map(proposed_message)
             }
             Some(Work::LockWait(bytes)) => {
-                let who = &self.caller_for_long(who.clone(), request.users_revision)?;
+                let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
                 let mut is_queued = false;
-                let waiting = self.acquire_here(&replica, who, command, deadline, &mut is_queued);
+                let waiting =
+                    self.executor.acquire_here(&replica, who, command, deadline, &mut is_queued);
                 // In a box, because this is rare and takes more room than all others.
                 let waited = Box::pin(waiting).await;
                 let failed = |error: ApiError| failed_wait_message(&error, is_queued);
@@ -318,7 +47,7 @@ impl Gateway {
                 let (spec, query) = read_from(read)?;
                 if let Query::Etcd(txn) = &query {
                     // The other node may be configured differently.
-                    self.validate(who, &kv::Command::single(txn.clone()))?;
+                    self.validator.validate(who, &kv::Command::single(txn.clone()))?;
                 }
                 let served = self.read_here(&replica, who, &spec, &query, deadline).await;
                 served.map(served_message)
@@ -327,122 +56,11 @@ impl Gateway {
         }
     }
 
-    /// Returns the caller of something that may last. The other node vouches for it, but a key that
-    /// is deleted later must end it here, so this node has to know the key.
-    pub(super) fn caller_for_long(
-        &self,
-        caller: Identity,
-        users_revision: u64,
-    ) -> Result<Identity, ApiError> {
-        // The users themselves come with a watch of the cluster.
-        if !caller.is_system() && self.parts.roles.revision() < users_revision {
-            let text = "this node does not know the newest users of the cluster yet";
-            return Err(ApiError::NotReady(text.into()));
-        }
-        Ok(self.identify(caller))
-    }
-
-    fn hosted(&self, range: RangeId) -> Result<Replica, ApiError> {
-        self.voter(range).ok_or_else(|| not_hosted(range))
-    }
-
     /// Decodes a command and checks it again, since the other node may be configured differently.
     fn forwarded_command(&self, who: &Identity, bytes: Bytes) -> Result<kv::Command, ApiError> {
         let command = kv::Command::decode(bytes)
             .map_err(|error| ApiError::Malformed(format!("forwarded command: {error}")))?;
-        self.validate(who, &command)?;
+        self.validator.validate(who, &command)?;
         Ok(command)
-    }
-}
-
-impl ForwardHandler for Gateway {
-    fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
-        let gateway = self.clone();
-        let serving = contain(Box::pin(async move { gateway.serve_forwarded(request).await }));
-        async move {
-            let served = serving.await.unwrap_or_else(|Panicked(id)| Err(ApiError::Defect(id)));
-            served.unwrap_or_else(|error| ForwardResponse {
-                error: Some(error.info()),
-                ..ForwardResponse::default()
-            })
-        }
-        .boxed()
-    }
-
-    fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse> {
-        let answers = watch::serve_forwarded(self, request).boxed();
-        // The origin opens another watch when this one has ended.
-        stream::unfold(answers, |mut answers| async move {
-            let answer = contain(answers.next()).await.ok()??;
-            Some((answer, answers))
-        })
-        .boxed()
-    }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::{Header, ReadLevel};
-
-    #[test]
-    fn a_read_asks_the_same_on_the_other_side() {
-        let spec = ReadSpec {
-            level: ReadLevel::Follower,
-            max_staleness: Some(Duration::from_millis(250)),
-            min: Some(Point { revision: Revision(4), clock_ms: 9 }),
-            at: Some(Point { revision: Revision(3), clock_ms: 0 }),
-            is_admitted: true,
-            ..ReadSpec::default()
-        };
-        let query = Query::Scan(ScanQuery {
-            start: "a".into(),
-            end: "b".into(),
-            limit: 10,
-            bytes_max: 1 << 20,
-            spares_long: true,
-            keys_only: true,
-            reverse: true,
-        });
-        let range = kv::command::EtcdRange { key: "a".into(), limit: 3, ..Default::default() };
-        let step = kv::command::EtcdOperation::Range(range).into();
-        let txn = kv::command::EtcdTxn { success: vec![step], ..Default::default() };
-        let leases = Query::Leases { after: LeaseId(7), limit: 3 };
-        let login = |address| {
-            let (name, password) = ("anna".to_owned(), Password::new("secret"));
-            Query::Authenticate { name, password, address }
-        };
-        let logins = [None, Some("192.0.2.7"), Some("2001:db8::7")]
-            .map(|address| login(address.map(|address| address.parse().unwrap())));
-        let roles = [RequiredRole::User, RequiredRole::Administrator].map(Query::Role);
-        let locks = Query::Locks { prefix: "a".into(), after: "ab".into(), limit: 4 };
-        let versions = Query::Versions { key: "k".into(), limit: 5 };
-        let others = [query, Query::Etcd(txn), leases, locks, versions];
-        for query in others.into_iter().chain(logins).chain(roles) {
-            let (back, asked) = read_from(read_message(&spec, &query)).unwrap();
-            assert_eq!(format!("{back:?} {asked:?}"), format!("{spec:?} {query:?}"));
-        }
-    }
-
-    #[test]
-    fn the_answer_of_another_node_tells_the_present_time_of_the_range() {
-        let (header, reply) = (Header::default(), Reply::Get(None));
-        let there = ReadAnswer { header, now_ms: 7, staleness: None, reply };
-        let here = served(served_message(there), &Query::Get("k".into())).unwrap();
-        assert_eq!(here.now_ms, 7);
-    }
-
-    #[test]
-    fn a_lookup_answer_with_a_missing_key_is_not_taken_for_a_missing_entry() {
-        let query = Query::GetMany(vec!["a".into(), "b".into()]);
-        let answer = ForwardResponse {
-            found: vec![peer::ForwardFound::default()],
-            ..ForwardResponse::default()
-        };
-        assert!(served(answer, &query).is_err());
     }
 }

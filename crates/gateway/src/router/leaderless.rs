@@ -15,7 +15,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::ForwardResponse;
 use holdfast_wire::v1::ErrorCode;
 
-use super::Gateway;
+use super::Router;
 
 /// Time for which a voter has to find no leader. An election is over sooner.
 const UNLED_MIN: Duration = Duration::from_secs(2);
@@ -77,16 +77,15 @@ impl Leaderless {
     }
 }
 
-impl Gateway {
+impl Router {
     /// Whether none of the voters that other nodes host can be the leader of `range`.
-    pub(super) fn is_leaderless(&self, range: &RangeDescriptor) -> bool {
-        let here = self.parts.local.node();
+    pub(crate) fn is_leaderless(&self, range: &RangeDescriptor) -> bool {
+        let here = self.topology.local.node();
         let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
         let nodes = voters.map(|replica| replica.node).filter(|node| *node != here);
         let mut nodes = nodes.peekable();
-        let cannot_lead = |node| {
-            !self.parts.forward.reaches(node) || self.state.leaderless.finds_none(range.id, node)
-        };
+        let cannot_lead =
+            |node| !self.forward.reaches(node) || self.leaderless.finds_none(range.id, node);
         nodes.peek().is_some() && nodes.all(cannot_lead)
     }
 }

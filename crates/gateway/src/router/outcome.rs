@@ -1,65 +1,18 @@
-//! Conversions of outcomes: to and from messages between nodes, and from refusals to errors.
+//! Conversions of outcomes to and from messages between nodes.
 //!
 //! Each outcome has a message of its own, since `kv` has no encoding for outcomes: for a retry, it
 //! stores less and reads the values from history. Messages also have to stay as nodes of the
 //! neighbouring release know them, while outcomes may change.
 
-use std::time::Duration;
-
 use holdfast_kv as kv;
 use holdfast_kv::command::{AuthPermission, EtcdAlarmKind};
 use holdfast_model::{LeaseId, Revision};
-use holdfast_wire::peer::v1::{self as peer, forward_outcome::Kind};
+use holdfast_wire::peer::v1 as peer;
+use holdfast_wire::peer::v1::forward_outcome::Kind;
 
 use crate::convert;
 use crate::errors::ApiError;
-
-/// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
-pub(crate) type ItemResult = Result<kv::Outcome, ApiError>;
-
-/// Time that a caller should wait for room in a full table.
-const FULL_RETRY: Duration = Duration::from_millis(100);
-
-/// Turns a refusal into an error; other outcomes stay as they are.
-pub(crate) fn sorted(outcome: kv::Outcome) -> ItemResult {
-    match outcome {
-        kv::Outcome::Refused(refusal) => Err(refused(&refusal)),
-        outcome => Ok(outcome),
-    }
-}
-
-/// Converts a refusal into an error for the caller.
-pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
-    use kv::Refusal as R;
-    let text = refusal.to_string();
-    match *refusal {
-        R::SessionExpired => ApiError::SessionExpired,
-        R::SessionStale { watermark } => ApiError::SessionStale { watermark },
-        R::SessionUnanswered { .. }
-        | R::SessionMemory { .. }
-        | R::SessionTableFull { .. }
-        | R::LockQueueFull { .. } => ApiError::Overloaded { what: text, retry_after: FULL_RETRY },
-        R::SessionOwner => ApiError::PermissionDenied,
-        R::WrongSpan { .. } => ApiError::NotHere(text),
-        R::NotANumber | R::Overflow => ApiError::NotANumber(text),
-        R::LeaseNotFound => ApiError::LeaseNotFound,
-        R::LeaseExists => ApiError::AlreadyExists("the lease".into()),
-        R::LeaseFull { .. } | R::StaleConfiguration { .. } | R::TooManyAlarms { .. } => {
-            ApiError::FailedPrecondition(text)
-        }
-        R::Auth(refusal) => ApiError::Auth(refusal),
-        R::NoSpace => ApiError::DiskFull,
-        R::Corrupt => ApiError::Corrupt,
-        R::LockNotHeld => ApiError::LockNotHeld,
-        R::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
-        R::FutureRevision { newest } => ApiError::FutureRevision { newest: newest.0 },
-        R::DuplicateKey => ApiError::DuplicateKey,
-        R::SessionPayload
-        | R::TooManyKeys { .. }
-        | R::ResultTooLarge { .. }
-        | R::Malformed { .. } => ApiError::Invalid(text),
-    }
-}
+use crate::query::{ItemResult, refused};
 
 /// Encodes an item's result for another node.
 pub(crate) fn to_message(result: ItemResult) -> peer::ForwardOutcome {
@@ -120,7 +73,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
 }
 
 /// Decodes an item's result from another node.
-pub(crate) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
+pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
     let Some(kind) = message.kind else {
         return Err(ApiError::BadResult("a forwarded outcome of an unknown kind".into()));
     };
@@ -216,7 +169,7 @@ fn step_from(message: peer::ForwardTxnResult) -> Result<kv::TxnResult, ApiError>
 }
 
 /// Encodes the outcome of a transaction with etcd's semantics for another node.
-pub(crate) fn etcd_message(etcd: kv::EtcdOutcome) -> peer::ForwardEtcd {
+pub(super) fn etcd_message(etcd: kv::EtcdOutcome) -> peer::ForwardEtcd {
     peer::ForwardEtcd {
         succeeded: etcd.succeeded,
         revision: etcd.revision.0,
@@ -226,7 +179,7 @@ pub(crate) fn etcd_message(etcd: kv::EtcdOutcome) -> peer::ForwardEtcd {
 }
 
 /// Decodes the outcome of a transaction with etcd's semantics from another node.
-pub(crate) fn etcd_from(message: peer::ForwardEtcd) -> Result<kv::EtcdOutcome, ApiError> {
+pub(super) fn etcd_from(message: peer::ForwardEtcd) -> Result<kv::EtcdOutcome, ApiError> {
     Ok(kv::EtcdOutcome {
         succeeded: message.succeeded,
         revision: Revision(message.revision),
@@ -389,7 +342,7 @@ fn lock_from(message: peer::ForwardLock) -> kv::LockOutcome {
 }
 
 /// Encodes a lock's state for another node.
-pub(crate) fn lock_state_message(state: kv::LockState) -> peer::ForwardLockState {
+pub(super) fn lock_state_message(state: kv::LockState) -> peer::ForwardLockState {
     peer::ForwardLockState {
         owner: state.owner,
         token: state.token.0,
@@ -401,7 +354,7 @@ pub(crate) fn lock_state_message(state: kv::LockState) -> peer::ForwardLockState
 }
 
 /// Decodes a lock's state from another node.
-pub(crate) fn lock_state_from(message: peer::ForwardLockState) -> kv::LockState {
+pub(super) fn lock_state_from(message: peer::ForwardLockState) -> kv::LockState {
     kv::LockState {
         owner: message.owner,
         token: Revision(message.token),

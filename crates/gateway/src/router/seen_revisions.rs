@@ -13,9 +13,10 @@ use holdfast_env::lock::Mutex;
 use holdfast_model::{RangeId, Revision};
 use holdfast_runtime::Deadline;
 
-use super::serve::{Query, ReadAnswer, ReadSpec};
-use super::{Gateway, Place};
+use super::Router;
 use crate::api::{ApiError, Call, Header, Point, ReadLevel};
+use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::topology::Locator;
 
 /// Time that a read waits for such a point, first at this node and then at the leader. If neither
 /// reaches it in time, the read returns what this node has.
@@ -55,24 +56,24 @@ fn add(
     points.insert(range, point);
 }
 
-impl Gateway {
+impl Router {
     /// Records the point of another node's answer.
     pub(super) fn note_seen(&self, header: &Header) {
         let point = Point { revision: header.revision, clock_ms: header.clock_ms };
-        self.add_seen(&mut self.state.seen.points.lock(), header.range, point);
+        self.add_seen(&mut self.seen.points.lock(), header.range, point);
     }
 
     fn add_seen(&self, points: &mut BTreeMap<RangeId, Point>, range: RangeId, point: Point) {
-        let map = self.parts.map.peek();
+        let map = self.topology.map.peek();
         add(points, range, point, map.ranges.len(), |range| map.ranges.contains_key(&range));
     }
 
     /// The newest point of a range that clients were shown by other nodes, or by replicas that have
     /// left this one.
     fn seen(&self, range: RangeId) -> Option<Point> {
-        let mut points = self.state.seen.points.lock();
+        let mut points = self.seen.points.lock();
         // The node returns it only once. Under the lock, no other call can miss it meanwhile.
-        if let Some(left) = self.parts.local.take_last_point(range) {
+        if let Some(left) = self.topology.local.take_last_point(range) {
             self.add_seen(&mut points, range, left);
         }
         points.get(&range).copied()
@@ -81,10 +82,10 @@ impl Gateway {
     /// The newest point of a range that clients were shown and this node has not reached.
     fn seen_ahead(&self, range: RangeId) -> Option<Point> {
         // In this order: once a replica has left, what it has shown is among the points seen.
-        let replica = self.parts.local.replica(range);
+        let replica = self.topology.local.replica(range);
         let seen = self.seen(range);
         let Some(replica) = replica else { return seen };
-        if !self.votes(range, &replica) {
+        if !self.topology.votes(range, &replica) {
             // It may have voted until now, and the one that answers next may lag behind it.
             let here = replica.reader().point();
             let here = Point { revision: here.revision, clock_ms: here.clock_ms };
@@ -95,25 +96,25 @@ impl Gateway {
         if here.revision < seen.revision || here.clock_ms < seen.clock_ms {
             return Some(seen);
         }
-        self.state.seen.forget(range, seen);
+        self.seen.forget(range, seen);
         None
     }
 
     /// The newest revision of a range that clients were shown; 0 if this node has reached it.
-    pub(super) fn seen_revision(&self, range: RangeId) -> Revision {
+    pub(crate) fn seen_revision(&self, range: RangeId) -> Revision {
         self.seen_ahead(range).map_or(Revision(0), |seen| seen.revision)
     }
 
     /// Reads from any replica, but nothing older than what this node has shown its clients.
-    pub(super) async fn read_monotonic(
+    pub(crate) async fn read_monotonic(
         &self,
         call: &Call,
-        place: Place<'_>,
+        place: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
     ) -> Result<ReadAnswer, ApiError> {
         let ahead = match spec.level {
-            ReadLevel::Follower => self.resolve(place).ok().map(|target| target.range),
+            ReadLevel::Follower => self.topology.resolve(place).ok().map(|target| target.range),
             // The leader has everything that clients were shown.
             ReadLevel::Linearizable | ReadLevel::Lease => None,
         };
@@ -132,7 +133,7 @@ impl Gateway {
                 served => return served,
             }
         }
-        self.state.seen.forget(range, seen);
+        self.seen.forget(range, seen);
         self.read(call, place, spec, query).await
     }
 }

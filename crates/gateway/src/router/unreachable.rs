@@ -9,16 +9,17 @@ use holdfast_model::{RangeId, ReplicaRole};
 use holdfast_replica::{Replica, ReplicationState};
 use holdfast_runtime::sleep;
 
-use super::serve::{Query, ReadAnswer, ReadSpec};
-use super::{Gateway, Place};
+use super::Router;
 use crate::api::{ApiError, Call, ReadLevel};
+use crate::query::{Query, ReadAnswer, ReadSpec};
+use crate::topology::Locator;
 
 /// Interval at which a waiting read checks whether it can still succeed.
 const LOOK: Duration = Duration::from_millis(500);
 /// Time for which a scan waits for a range even if none of its other voters is connected.
 const SCAN_PATIENCE: Duration = Duration::from_secs(2);
 
-impl Gateway {
+impl Router {
     /// Returns once `replica` cannot get what a read waits for; never if it waits for nothing.
     pub(super) async fn stranded(&self, replica: &Replica, spec: &ReadSpec) -> ApiError {
         loop {
@@ -39,17 +40,17 @@ impl Gateway {
     /// Whether this node is connected to the leader that `replica` knows, if it knows one.
     fn reaches_leader(&self, replica: &Replica) -> bool {
         let leader = replica.leader().leader.map(|(_, node)| node);
-        let remote = leader.filter(|node| *node != self.parts.local.node());
-        remote.is_none_or(|node| self.parts.forward.is_connected(node))
+        let remote = leader.filter(|node| *node != self.topology.local.node());
+        remote.is_none_or(|node| self.forward.is_connected(node))
     }
 
-    /// Like [`Gateway::read`], but fails once the read needs another voter and none is connected. A
+    /// Like [`Self::read`], but fails once the read needs another voter and none is connected. A
     /// page of a scan may take long for good reasons, so clients wait for it for most of their
     /// deadline before they ask another node.
-    pub(super) async fn read_for_scan(
+    pub(crate) async fn read_for_scan(
         &self,
         call: &Call,
-        place: Place<'_>,
+        place: Locator<'_>,
         spec: &ReadSpec,
         query: &Query,
     ) -> Result<ReadAnswer, ApiError> {
@@ -57,9 +58,14 @@ impl Gateway {
             sleep(SCAN_PATIENCE).await;
             loop {
                 sleep(LOOK).await;
-                let Ok(range) = self.resolve(place).map(|target| target.range) else { continue };
+                let Ok(range) = self.topology.resolve(place).map(|target| target.range) else {
+                    continue;
+                };
                 let is_local = spec.level == ReadLevel::Follower
-                    && self.voter(range).is_some_and(|replica| !lacks_point(&replica, spec));
+                    && self
+                        .topology
+                        .voter(range)
+                        .is_some_and(|replica| !lacks_point(&replica, spec));
                 if !is_local && self.reaches_no_voter(range) {
                     return format!("this node reaches no other replica of range {}", range.0);
                 }
@@ -74,12 +80,12 @@ impl Gateway {
 
     /// Whether `range` needs voters on other nodes, and this node is connected to none of them.
     fn reaches_no_voter(&self, range: RangeId) -> bool {
-        let here = self.parts.local.node();
-        let map = self.parts.map.peek();
+        let here = self.topology.local.node();
+        let map = self.topology.map.peek();
         let replicas = map.ranges.get(&range).into_iter().flat_map(|range| &range.replicas);
         let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
         let mut nodes = voters.map(|replica| replica.node).filter(|node| *node != here).peekable();
-        nodes.peek().is_some() && nodes.all(|node| !self.parts.forward.is_connected(node))
+        nodes.peek().is_some() && nodes.all(|node| !self.forward.is_connected(node))
     }
 }
 

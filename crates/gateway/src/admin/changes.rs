@@ -1,0 +1,93 @@
+//! The checks that precede a change of the cluster, a node, a range or a keyspace.
+
+use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
+
+use super::AdminService;
+use super::validation::{node_id, own_keyspace};
+use crate::api::{ApiError, Call, RequiredRole};
+use crate::auth::{Access, Keys, Verb};
+
+/// The subject of a change, which decides who may make it and what the audit log records.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scope<'a> {
+    /// The cluster that is being bootstrapped. The node does not accept other requests yet.
+    NewCluster,
+    Cluster,
+    Node(u64),
+    Range(u64),
+    /// A keyspace that is being created, and so has no users of its own.
+    NewKeyspace(&'a str),
+    Keyspace(&'a str),
+}
+
+impl AdminService {
+    /// Checks that the node accepts a change of `scope` and that the caller may make it. `valid` is
+    /// the verdict on the other fields of the request.
+    pub(crate) async fn allow_change(
+        &self,
+        call: &Call,
+        scope: Scope<'_>,
+        valid: Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        if !matches!(scope, Scope::NewCluster) {
+            self.topology.local.admit()?;
+        }
+        match scope {
+            Scope::NewCluster | Scope::Cluster => self.authorizer.administer(call)?,
+            Scope::Node(id) => {
+                self.authorizer.administer(call)?;
+                node_id(id)?;
+            }
+            Scope::Range(id) => self.administer_range(call, RangeId(id)).await?,
+            Scope::NewKeyspace(keyspace) => {
+                own_keyspace(keyspace)?;
+                let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
+                self.authorizer.permit(&call.identity, access)?;
+            }
+            // The permission comes last here, since it may take a request to another node.
+            Scope::Keyspace(keyspace) => {
+                own_keyspace(keyspace)?;
+                valid?;
+                return self.administer_keyspace(call, keyspace).await;
+            }
+        }
+        valid
+    }
+
+    /// Allows changes to a whole keyspace to its administrators by the rules of the cluster, and to
+    /// those among the users that an etcd keyspace has itself. Without users, every caller is one.
+    ///
+    /// The leader knows the users of a keyspace. If there is no leader, any replica is asked, so
+    /// that a keyspace without a quorum can still be dropped.
+    async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+        let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
+        match self.authorizer.permit(&call.identity, access) {
+            Ok(()) if call.identity.is_system() || self.authorizer.roles.are_enabled() => {
+                return Ok(());
+            }
+            Err(error) if !error.is_about_caller() || !self.topology.is_etcd(keyspace) => {
+                return Err(error);
+            }
+            _ => {}
+        }
+        self.admission.enter(call, keyspace).await?;
+        match self.topology.is_etcd(keyspace) {
+            true => self.admission.require_now(call, keyspace, RequiredRole::Administrator).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Does the same for the keyspace that a range belongs to. Range 0, and a range that does not
+    /// exist, belong to the cluster.
+    pub(super) async fn administer_range(
+        &self,
+        call: &Call,
+        range: RangeId,
+    ) -> Result<(), ApiError> {
+        match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)
+        {
+            Some(keyspace) => self.administer_keyspace(call, &keyspace).await,
+            None => self.authorizer.administer(call),
+        }
+    }
+}

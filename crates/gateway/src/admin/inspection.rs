@@ -1,0 +1,209 @@
+//! The state of the cluster, limited to the keyspaces that the caller may know of.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::ready;
+use futures_util::{Stream, StreamExt, TryFutureExt, stream};
+use holdfast_model::{ClusterMap, RangeId};
+use holdfast_wire::v1;
+use tokio_stream::wrappers::WatchStream;
+
+use super::AdminService;
+use crate::api::{APPLIED_MEANWHILE, ApiError, Call, Items, RequiredRole};
+use crate::auth::{Access, Identity};
+use crate::disk::Effort;
+use crate::local::{Leadership, leader_lost};
+
+impl AdminService {
+    /// Serves [`crate::api::Gateway::map`].
+    pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+        let map = self.map_for(&call.identity)?;
+        if map.cluster.0 == 0 {
+            let text = "this node does not belong to a cluster yet (`holdfast cluster init`)";
+            return Err(ApiError::NotReady(text.into()));
+        }
+        Ok(map)
+    }
+
+    /// Returns the map with the keyspaces that a caller may know of.
+    fn map_for(&self, who: &Identity) -> Result<Arc<ClusterMap>, ApiError> {
+        self.authorizer.permit(who, Access::Observe)?;
+        let map = self.topology.map.load();
+        if map.keyspaces.keys().all(|name| self.authorizer.sees(who, name)) {
+            return Ok(map);
+        }
+        let mut part = ClusterMap::clone(&map);
+        part.retain_keyspaces(|keyspace| self.authorizer.sees(who, &keyspace.name));
+        Ok(Arc::new(part))
+    }
+
+    /// Serves [`crate::api::Gateway::watch_map`].
+    pub(crate) fn watch_map(self: &Arc<Self>, call: &Call) -> Items<Arc<ClusterMap>> {
+        let changes = stream::select(
+            stream::unfold(self.topology.map.pace(), |mut pace| async move {
+                pace.next().await.then_some(((), pace))
+            }),
+            WatchStream::from_changes(self.authorizer.roles.changes()).map(|_| ()),
+        );
+        let service = self.clone();
+        let who = call.identity.clone();
+        let maps = changes.map(move |()| service.map_for(&who));
+        let maps = maps.filter(|map| ready(!map.as_ref().is_ok_and(|map| map.cluster.0 == 0)));
+        let maps = without_repetitions(maps);
+        // If this node is cut off from range 0, the stream must not go on with an old map forever.
+        let Some(replica) = self.topology.voter(RangeId(0)) else {
+            return until_error(maps).boxed();
+        };
+        let mut leadership = Leadership::of(&replica);
+        let lost = async move { leadership.lost().await };
+        let end = stream::iter([Err(leader_lost(RangeId(0)))]);
+        until_error(maps.take_until(lost).chain(end)).boxed()
+    }
+
+    /// Serves [`crate::api::Gateway::status`].
+    pub(crate) fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
+        let who = &call.identity;
+        self.authorizer.permit(who, Access::Observe)?;
+        let mut status = self.known_status();
+        status.replicas.retain(|replica| self.authorizer.sees(who, &replica.keyspace));
+        status.waits.retain(|wait| {
+            self.topology
+                .keyspace_of_range(RangeId(wait.range_id))
+                .is_none_or(|name| self.authorizer.sees(who, &name))
+        });
+        Ok(status)
+    }
+
+    /// Serves [`crate::api::Gateway::known_status`].
+    pub(crate) fn known_status(&self) -> v1::StatusResponse {
+        let figures = self.observer.figures();
+        v1::StatusResponse { figures, ..self.cluster.status() }
+    }
+
+    /// Serves [`crate::api::Gateway::moves`].
+    pub(crate) fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
+        let who = &call.identity;
+        self.authorizer.permit(who, Access::Observe)?;
+        let mut moves = self.cluster.moves();
+        moves.moves.retain(|one| self.authorizer.sees(who, &one.keyspace));
+        Ok(moves)
+    }
+
+    /// Serves [`crate::api::Gateway::hot_keys`].
+    pub(crate) fn hot_keys(
+        &self,
+        call: &Call,
+        request: v1::HotKeysRequest,
+    ) -> Result<v1::HotKeysResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.administer_look(call, "hot_keys")?;
+        Ok(self.hot_keys_for(call, request.history))
+    }
+
+    /// Returns the hot keys of this node, except those of keyspaces with users that the caller does
+    /// not administer, and with `with_history` the calls of the last hour.
+    fn hot_keys_for(&self, call: &Call, with_history: bool) -> v1::HotKeysResponse {
+        let v1::HotKeysResponse { mut keys, ranges, minutes, .. } =
+            self.hot_keys.report(with_history);
+        let map = self.topology.map.peek();
+        let mut withheld = BTreeSet::new();
+        keys.retain_mut(|key| {
+            let range = RangeId(key.range_id);
+            // A replica knows the users. If there is none, the range has left this node.
+            let found = map.keyspace_of_range(range).zip(self.topology.local.replica(range));
+            let Some((keyspace, replica)) = found else { return false };
+            key.keyspace.clone_from(&keyspace.name);
+            let role =
+                self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator);
+            if role.is_err() {
+                withheld.insert(keyspace.name.clone());
+            }
+            role.is_ok()
+        });
+        v1::HotKeysResponse {
+            node_id: self.topology.local.node().0,
+            keys,
+            ranges,
+            withheld_keyspaces: withheld.into_iter().collect(),
+            minutes,
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::state_hash`].
+    pub(crate) async fn state_hash(
+        &self,
+        call: &Call,
+        request: v1::StateHashRequest,
+    ) -> Result<v1::StateHashResponse, ApiError> {
+        self.topology.local.admit()?;
+        let range = RangeId(request.range_id);
+        self.authorizer.allow_range(call, range)?;
+        let Some(replica) = self.topology.local.replica(range) else {
+            // Only administrators of its keyspace may learn that the range exists.
+            self.administer_range(call, range).await?;
+            let text = format!("this node has no replica of range {}", range.0);
+            return Err(ApiError::NotHere(text));
+        };
+        self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
+        let hash = |reader: &holdfast_kv::Reader| {
+            let before = reader.point().index;
+            let hash = reader.state_hash()?;
+            Ok((reader.point().index == before).then_some((before.0, hash)))
+        };
+        let reader = replica.reader();
+        let hash = self.disk.read_disk(Effort::Everything, call.deadline, reader, hash).await?;
+        let (applied_index, hash) = hash
+            .ok_or_else(|| ApiError::NotReady(format!("range {} {APPLIED_MEANWHILE}", range.0)))?;
+        let replica_id = replica.options().replica.0;
+        Ok(v1::StateHashResponse { replica_id, applied_index, hash })
+    }
+
+    /// Serves [`crate::api::Gateway::check`].
+    pub(crate) fn check(self: &Arc<Self>, call: &Call, range: RangeId) -> Items<v1::CheckResponse> {
+        let service = self.clone();
+        let call = call.clone();
+        let begun = async move {
+            service.topology.local.admit()?;
+            service.administer_range(&call, range).await?;
+            if !service.topology.map.peek().ranges.contains_key(&range) {
+                return Err(ApiError::Invalid(format!("there is no range {}", range.0)));
+            }
+            let replica = service.topology.local.replica(range);
+            if !replica.as_ref().is_some_and(|replica| replica.is_leader()) {
+                let leader = replica.and_then(|replica| replica.leader().leader);
+                let leader = leader.map(|(_, node)| node);
+                let published = || service.topology.map.peek().ranges.get(&range)?.leader;
+                return Err(service.topology.not_leader(range, leader.or_else(published)));
+            }
+            let parts = service.cluster.check(range);
+            Ok(until_error(
+                parts.map(move |part| service.authorizer.allow_range(&call, range).and(part)),
+            ))
+        };
+        begun.try_flatten_stream().boxed()
+    }
+}
+
+/// Ends a stream after its first error.
+fn until_error<T>(
+    items: impl Stream<Item = Result<T, ApiError>>,
+) -> impl Stream<Item = Result<T, ApiError>> {
+    let ending = items.flat_map(|item| {
+        let end = item.is_err().then_some(None);
+        stream::iter([Some(item)].into_iter().chain(end))
+    });
+    ending.take_while(|item| ready(item.is_some())).filter_map(ready)
+}
+
+/// Leaves out maps that show nothing new.
+fn without_repetitions(
+    maps: impl Stream<Item = Result<Arc<ClusterMap>, ApiError>>,
+) -> impl Stream<Item = Result<Arc<ClusterMap>, ApiError>> {
+    let mut last: Option<Arc<ClusterMap>> = None;
+    maps.filter(move |map| {
+        let is_known = map.as_ref().is_ok_and(|map| last.as_ref() == Some(map));
+        last = map.as_ref().ok().cloned();
+        ready(!is_known)
+    })
+}

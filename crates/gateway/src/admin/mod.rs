@@ -1,0 +1,42 @@
+//! Requests about the cluster: checks permissions, names and numbers, then calls `cluster`.
+
+mod changes;
+mod inspection;
+mod users;
+pub(crate) mod validation;
+
+use std::sync::Arc;
+
+use holdfast_env::{Clock, Entropy};
+
+use crate::admission::Admission;
+use crate::api::{ApiError, Call, ClusterAdmin, Observer};
+use crate::auditing::Auditor;
+use crate::disk::DiskReader;
+use crate::local::HotKeyCounter;
+use crate::permissions::Authorizer;
+use crate::topology::Topology;
+
+pub(crate) use changes::Scope;
+pub(crate) use users::steps_of;
+
+/// Serves administration and the status of the cluster.
+pub(crate) struct AdminService {
+    pub admission: Arc<Admission>,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    pub auditor: Arc<Auditor>,
+    pub disk: Arc<DiskReader>,
+    pub hot_keys: Arc<HotKeyCounter>,
+    pub cluster: Arc<dyn ClusterAdmin>,
+    pub observer: Arc<dyn Observer>,
+    pub entropy: Arc<dyn Entropy>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl AdminService {
+    /// Allows a look at what only administrators may see. Refusals are recorded.
+    fn administer_look(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
+        self.auditor.looked(call, method, self.authorizer.administer(call))
+    }
+}

@@ -1,0 +1,203 @@
+//! Users of the cluster: exchanging passwords for tokens, and changes of users and roles.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use holdfast_access::Interval;
+use holdfast_wire::system::v1::AuthRecord;
+use holdfast_wire::v1::change_users_request::Change;
+use holdfast_wire::v1::{self, LoginResponse};
+
+use super::AdminService;
+use crate::api::{ApiError, Call, Password, Reply};
+use crate::audit::{Class, Steps};
+use crate::auth::{Access, NODE_USER};
+use crate::limits::at_most;
+use crate::roles::{Drawn, LOGIN_TTL, NewKey, apply, check_administrator, id_in, listed};
+use crate::users::PASSWORD_BYTES;
+
+impl AdminService {
+    /// Serves [`crate::api::Gateway::login`].
+    pub(crate) async fn login(
+        &self,
+        call: &Call,
+        name: &str,
+        password: Password,
+    ) -> Result<LoginResponse, ApiError> {
+        self.topology.local.admit()?;
+        let token =
+            self.authorizer.token_of_cluster(call, name, &password).await?.ok_or_else(|| {
+                ApiError::Unauthenticated("the name or the password is wrong".into())
+            })?;
+        let expires_in_ms = u64::try_from(LOGIN_TTL.as_millis()).unwrap_or(u64::MAX);
+        Ok(LoginResponse { token, expires_in_ms })
+    }
+
+    /// Serves [`crate::api::Gateway::token_of_node`].
+    pub(crate) fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
+        self.authorizer.administer(call)?;
+        let rules = self.authorizer.rules_of_cluster(&call.identity)?;
+        let wall = self.clock.wall();
+        let entropy = &*self.entropy;
+        Ok(rules.and_then(|rules| rules.token_for(NODE_USER, wall, entropy)))
+    }
+
+    /// Serves [`crate::api::Gateway::whoami`].
+    pub(crate) fn whoami(&self, call: &Call) -> v1::WhoamiResponse {
+        let who = &call.identity;
+        let rules = self.authorizer.roles.rules();
+        let is_somebody = self.authorizer.permit(who, Access::Observe).is_ok();
+        let user = match who.name() {
+            NODE_USER => "a node",
+            name if is_somebody => name,
+            _ => "",
+        };
+        v1::WhoamiResponse {
+            enabled: self.authorizer.roles.are_enabled(),
+            user: user.to_owned(),
+            proof: if user.is_empty() { "" } else { who.proof().kind() }.to_owned(),
+            roles: rules.as_deref().map(|rules| rules.roles_of(who.name())).unwrap_or_default(),
+            administers: self.authorizer.administer(call).is_ok(),
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::list_users`].
+    pub(crate) fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
+        async move {
+            self.topology.local.admit()?;
+            self.administer_look(call, "list_users")?;
+            let record = self.cluster.users(call).await?;
+            self.auditor.looked(
+                call,
+                "list_users",
+                check_administrator(&record, &call.identity),
+            )?;
+            Ok(listed(&record))
+        }
+        .boxed()
+    }
+
+    /// Serves [`crate::api::Gateway::change_users`].
+    pub(crate) async fn change_users(
+        &self,
+        call: &Call,
+        request: v1::ChangeUsersRequest,
+    ) -> Result<v1::ChangeUsersResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.administer(call)?;
+        let change = request.change.ok_or_else(|| ApiError::Invalid("change: required".into()))?;
+        let password = match &change {
+            Change::AddUser(add) => add.password.as_str(),
+            Change::SetPassword(set) => set.password.as_str(),
+            _ => "",
+        };
+        at_most("bytes of a password", PASSWORD_BYTES, password.len())?;
+        let password_hash = match password.is_empty() {
+            true => Bytes::new(),
+            false => {
+                self.authorizer.hash_password(call, Password::new(password.to_owned())).await?
+            }
+        };
+        let drawn = Drawn {
+            token_key: self.authorizer.draw_token_key(),
+            password_hash,
+            key: NewKey::draw(&*self.entropy),
+            now_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX),
+            is_always_administrator: call.identity.is_always_administrator(),
+        };
+        let make = |record: &mut AuthRecord| {
+            check_administrator(record, &call.identity)?;
+            apply(record, &change, &drawn)
+        };
+        self.cluster.change_users(call, &make).await?;
+        let key = if matches!(change, Change::AddKey(_)) { drawn.key.text } else { String::new() };
+        Ok(v1::ChangeUsersResponse { key })
+    }
+}
+
+/// Returns the steps of a change, for its record. The prefix of a permission reveals keys, which
+/// the settings may hide.
+pub(crate) fn steps_of(change: Option<&Change>) -> Steps {
+    let (method, target) = described(change);
+    let permission = match change {
+        Some(Change::Grant(of) | Change::Revoke(of)) => of.permission.as_ref(),
+        _ => None,
+    };
+    match permission.filter(|permission| !permission.prefix.is_empty()) {
+        Some(permission) => {
+            let Interval { start, end } = Interval::prefix(&permission.prefix);
+            Steps::Scoped(Class::Admin, method, target, start, end)
+        }
+        None => Steps::Whole(Class::Admin, method, target),
+    }
+}
+
+/// Returns the name of a change, and what it changes besides keys: no secrets.
+fn described(change: Option<&Change>) -> (&'static str, String) {
+    let of_user = |name: &str| format!("user {name}");
+    let of_role = |name: &str| format!("role {name}");
+    let of_both = |both: &v1::UserRole| format!("user {}, role {}", both.user, both.role);
+    match change {
+        Some(Change::Enabled(true)) => ("enable_users", String::new()),
+        Some(Change::Enabled(false)) => ("disable_users", String::new()),
+        Some(Change::AddUser(added)) => ("add_user", of_user(&added.name)),
+        Some(Change::DeleteUser(name)) => ("delete_user", of_user(name)),
+        Some(Change::SetPassword(set)) => ("change_password", of_user(&set.name)),
+        Some(Change::GrantRole(both)) => ("grant_role", of_both(both)),
+        Some(Change::RevokeRole(both)) => ("revoke_role", of_both(both)),
+        Some(Change::AddRole(name)) => ("add_role", of_role(name)),
+        Some(Change::DeleteRole(name)) => ("delete_role", of_role(name)),
+        Some(Change::Grant(grant)) => ("grant_permission", of_permission(grant)),
+        Some(Change::Revoke(revoke)) => ("revoke_permission", of_permission(revoke)),
+        Some(Change::AddKey(key)) => ("add_key", of_user(&key.user)),
+        Some(Change::DeleteKey(given)) => ("delete_key", format!("key {}", id_in(given))),
+        Some(Change::RenewTokenKey(_)) => ("renew_token_key", String::new()),
+        None => ("change_users", String::new()),
+    }
+}
+
+fn of_permission(of: &v1::RolePermission) -> String {
+    let permission = of.permission.clone().unwrap_or_default();
+    let verbs = [
+        (permission.read, " read"),
+        (permission.write, " write"),
+        (permission.watch, " watch"),
+        (permission.lock, " lock"),
+        (permission.admin, " admin"),
+    ];
+    let verbs: String =
+        verbs.into_iter().filter(|(is_given, _)| *is_given).map(|(_, verb)| verb).collect();
+    format!("role {}, keyspace {}:{verbs}", of.role, permission.keyspace)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_of_changes_tell_of_whom_and_no_secrets() {
+        let (name, password) = ("anna".to_owned(), "secret".to_owned());
+        let added = v1::AddUser { name, password, ..v1::AddUser::default() };
+        let expected = ("add_user", "user anna".to_owned());
+        assert_eq!(described(Some(&Change::AddUser(added))), expected);
+        let leaked = Change::DeleteKey("hfk_7f_secret".to_owned());
+        assert_eq!(described(Some(&leaked)), ("delete_key", "key 7f".to_owned()));
+        let (keyspace, prefix) = ("shop".to_owned(), "a/".into());
+        let permission = v1::Permission {
+            keyspace,
+            prefix,
+            read: true,
+            lock: true,
+            ..v1::Permission::default()
+        };
+        let grant = v1::RolePermission { role: "clerk".to_owned(), permission: Some(permission) };
+        let Steps::Scoped(_, method, target, start, end) = steps_of(Some(&Change::Grant(grant)))
+        else {
+            panic!("its prefix is not told as keys are")
+        };
+        assert_eq!(
+            (method, target.as_str()),
+            ("grant_permission", "role clerk, keyspace shop: read lock")
+        );
+        assert_eq!([start, end], ["a/", "a0"]);
+    }
+}

@@ -1,0 +1,162 @@
+//! The rules for the fields of administrative requests.
+
+use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, SYSTEM_KEYSPACE, limits};
+use holdfast_wire::v1;
+
+use crate::api::ApiError;
+use crate::limits::at_most;
+use crate::validation::keyspace_name;
+
+/// Maximum number of nodes a cluster is founded with.
+const FOUNDING_NODES_MAX: usize = 64;
+/// Maximum number of replicas of a range.
+const REPLICATION_FACTOR_MAX: u32 = 9;
+
+/// Checks a request to bootstrap a cluster.
+pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
+    at_most("founding nodes", FOUNDING_NODES_MAX, request.peer_addresses.len())?;
+    replication_factor(request.replication_factor)
+}
+
+/// Checks the settings of a new keyspace.
+pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(), ApiError> {
+    ranges(request.ranges)?;
+    replication_factor(request.replication_factor)?;
+    request.history.map_or(Ok(()), history_of)?;
+    compaction_of(request.compaction)?;
+    kind_of(request.kind, request.ranges)
+}
+
+/// Checks a change of a keyspace's settings, which must name at least one.
+pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), ApiError> {
+    match request.history {
+        Some(history) => history_of(history)?,
+        None if request.quota_bytes.is_some()
+            || request.replication_factor.is_some()
+            || request.limits.is_some() => {}
+        None => {
+            let text = "history, quota_bytes, limits or replication_factor: required";
+            return Err(ApiError::Invalid(text.into()));
+        }
+    }
+    request.replication_factor.map_or(Ok(()), check_factor)
+}
+
+/// Refuses to drop a keyspace that always exists.
+pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), ApiError> {
+    if request.name == DEFAULT_KEYSPACE || request.name == ETCD_KEYSPACE {
+        let text = format!("keyspace {:?} always exists", request.name);
+        return Err(ApiError::FailedPrecondition(text));
+    }
+    Ok(())
+}
+
+/// Checks that a move names the node that the replica leaves.
+pub(crate) fn move_replica(request: &v1::MoveReplicaRequest) -> Result<(), ApiError> {
+    node_id(request.from_node_id)
+}
+
+pub(super) fn own_keyspace(name: &str) -> Result<(), ApiError> {
+    if name == SYSTEM_KEYSPACE {
+        return Err(ApiError::FailedPrecondition(format!("keyspace {name:?} is reserved")));
+    }
+    keyspace_name(name)
+}
+
+fn ranges(ranges: u32) -> Result<(), ApiError> {
+    let most = limits::RANGES_PER_KEYSPACE_MAX;
+    if ranges > most {
+        return Err(ApiError::too_large("ranges of a keyspace", most as usize, ranges as usize));
+    }
+    if ranges != 0 && !ranges.is_power_of_two() {
+        let text = format!("ranges of a keyspace: a power of two up to {most}, given {ranges}");
+        return Err(ApiError::Invalid(text));
+    }
+    Ok(())
+}
+
+fn replication_factor(factor: u32) -> Result<(), ApiError> {
+    at_most("replication factor", REPLICATION_FACTOR_MAX as usize, factor as usize)
+}
+
+/// Refuses a change to no replicas, which a creation takes for the cluster's default.
+fn check_factor(factor: u32) -> Result<(), ApiError> {
+    match factor {
+        0 => Err(ApiError::Invalid("replication factor: at least 1, given 0".into())),
+        _ => replication_factor(factor),
+    }
+}
+
+/// Refuses the id that stands for no node.
+pub(super) fn node_id(id: u64) -> Result<(), ApiError> {
+    match id {
+        0 => Err(ApiError::Invalid("id of a node: required".into())),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses an unknown compaction style.
+fn compaction_of(compaction: i32) -> Result<(), ApiError> {
+    match v1::Compaction::try_from(compaction) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(ApiError::Invalid("compaction: neither leveled nor tiered".into())),
+    }
+}
+
+/// Refuses an unknown kind, and more ranges than the kind allows.
+fn kind_of(kind: i32, ranges: u32) -> Result<(), ApiError> {
+    match v1::KeyspaceKind::try_from(kind) {
+        Ok(v1::KeyspaceKind::Etcd) if ranges > 1 => Err(ApiError::Invalid(format!(
+            "ranges of a keyspace of etcd's kind: 1, given {ranges}"
+        ))),
+        Ok(_) => Ok(()),
+        Err(_) => Err(ApiError::Invalid("kind of a keyspace: neither native nor etcd".into())),
+    }
+}
+
+fn history_of(history: v1::History) -> Result<(), ApiError> {
+    let history = holdfast_model::History::try_from(history);
+    let history = history.map_err(|error| ApiError::Invalid(error.to_string()))?;
+    match history {
+        holdfast_model::History::Duration(duration) if duration.is_zero() => {
+            Err(ApiError::Invalid("history: at least 1 ms, given 0".into()))
+        }
+        holdfast_model::History::Revisions(0) => {
+            Err(ApiError::Invalid("history: at least 1 revision, given 0".into()))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_keyspaces_are_held_to_their_alphabet() {
+        for name in ["a", "users-2.eu_west", "0"] {
+            assert_eq!(keyspace_name(name), Ok(()), "{name}");
+        }
+        for name in ["", ".hidden", "Users", "a b", "ä", "a/b", &"a".repeat(256)] {
+            assert!(keyspace_name(name).is_err(), "{name}");
+        }
+        assert!(own_keyspace("sys").is_err());
+    }
+
+    #[test]
+    fn a_keyspace_of_etcds_kind_has_one_range() {
+        let etcd = v1::KeyspaceKind::Etcd.into();
+        assert!(kind_of(etcd, 0).is_ok() && kind_of(etcd, 1).is_ok() && kind_of(0, 8).is_ok());
+        assert!(kind_of(etcd, 2).is_err() && kind_of(99, 0).is_err());
+    }
+
+    #[test]
+    fn ranges_are_a_power_of_two_up_to_256() {
+        for count in [0, 1, 2, 64, 256] {
+            assert_eq!(ranges(count), Ok(()), "{count}");
+        }
+        for count in [3, 100, 257, 512] {
+            assert!(ranges(count).is_err(), "{count}");
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Admission of requests to a keyspace, which precedes all other work on them.
+//!
+//! Two questions may need another node: whether a keyspace exists that this node's map lacks, and
+//! whether the caller is one of the users that an etcd keyspace has itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_model::SYSTEM_KEYSPACE;
+use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_runtime::{BoxFuture, Deadline};
+
+use crate::api::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
+use crate::auth::{Access, Keys, Verb};
+use crate::limits::at_most;
+use crate::permissions::Authorizer;
+use crate::query::{Query, ReadSpec};
+use crate::router::Router;
+use crate::topology::Topology;
+use crate::validation::keyspace_name;
+
+/// Minimum time in which replicas may tell whether they know a caller, however soon it gives up.
+const CALLER_ASKED_MIN: Duration = Duration::from_millis(500);
+/// Time to wait for the leader before any replica may decide who can change a keyspace.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
+
+/// Decides whether a caller may enter a keyspace, and whether it has a role there.
+pub(crate) struct Admission {
+    topology: Arc<Topology>,
+    authorizer: Arc<Authorizer>,
+    router: Arc<Router>,
+    cluster: Arc<dyn ClusterAdmin>,
+}
+
+impl Admission {
+    pub(crate) fn new(
+        topology: Arc<Topology>,
+        authorizer: Arc<Authorizer>,
+        router: Arc<Router>,
+        cluster: Arc<dyn ClusterAdmin>,
+    ) -> Self {
+        Self { topology, authorizer, router, cluster }
+    }
+
+    /// Admits a call on `keyspace`. If this node's copy of the map does not contain the keyspace,
+    /// range 0 is asked first, so that no call is refused because the copy lags.
+    pub(crate) async fn enter(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
+        self.topology.local.admit()?;
+        // Checked before any message repeats the name.
+        at_most("bytes of a keyspace's name", NAME_BYTES_MAX, keyspace.len())?;
+        // Only callers with permission may learn whether a keyspace exists.
+        let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
+        match self.authorizer.permit(&call.identity, access) {
+            Err(error)
+                if error.is_about_caller()
+                    && call.identity.may_be_of_keyspace()
+                    && self.topology.is_etcd(keyspace) =>
+            {
+                return self.enter_as_own_user(call, keyspace).await;
+            }
+            judged => judged?,
+        }
+        let is_known = {
+            let map = self.topology.map.peek();
+            // Outside a cluster there is no range 0 to ask; the system keyspace is range 0.
+            map.cluster.0 == 0 || keyspace == SYSTEM_KEYSPACE || map.keyspace(keyspace).is_ok()
+        };
+        // A name that no keyspace can have needs no lookup.
+        if is_known || call.direct || keyspace_name(keyspace).is_err() {
+            return Ok(());
+        }
+        self.cluster.look_for_keyspace(call, keyspace).await.map_err(|error| {
+            ApiError::NotReady(format!("whether keyspace {keyspace:?} exists: {error}"))
+        })
+    }
+
+    /// Admits a caller that may do nothing in a keyspace of etcd's kind by the rules of the
+    /// cluster, if it is one of the users that the keyspace has itself. Any later refusal would
+    /// reveal that the keyspace exists.
+    fn enter_as_own_user<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let who = &call.identity;
+            let role = RequiredRole::User;
+            if self.authorizer.has_user(who, keyspace) {
+                return Ok(());
+            }
+            let place = self.topology.etcd_range(keyspace)?;
+            // This node's replica may not know yet that the user was added. The limits of the call
+            // do not count: they could end the question only for a keyspace that exists.
+            let deadline = call.deadline.max(Deadline::after(CALLER_ASKED_MIN));
+            let call = &Call { identity: who.clone(), deadline, direct: false };
+            self.router.read(call, place, &ReadSpec::default(), &Query::Role(role)).await.map(drop)
+        })
+    }
+
+    /// Checks that the caller has `role` in an etcd keyspace, by the state of this node.
+    pub(crate) async fn require(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        role: RequiredRole,
+    ) -> Result<(), ApiError> {
+        self.enter(call, keyspace).await?;
+        let place = self.topology.etcd_range(keyspace)?;
+        // The state of the asked node decides, as in etcd.
+        let spec = ReadSpec { level: ReadLevel::Follower, ..ReadSpec::default() };
+        self.router.read_monotonic(call, place, &spec, &Query::Role(role)).await.map(|_| ())
+    }
+
+    /// Like [`Self::require`], but the leader decides if it can be reached: the asked node may
+    /// not know yet that authentication was enabled.
+    pub(crate) async fn require_now(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        role: RequiredRole,
+    ) -> Result<(), ApiError> {
+        self.enter(call, keyspace).await?;
+        let place = self.topology.etcd_range(keyspace)?;
+        let spec = ReadSpec::default();
+        let deadline = call.deadline.min(Deadline::after(LEADER_WAIT));
+        let soon = Call { deadline, ..call.clone() };
+        match self.router.read(&soon, place, &spec, &Query::Role(role)).await {
+            Err(error) if error.is_late() || error.is_elsewhere() => {
+                // Behind a pointer, since few calls come this far.
+                Box::pin(self.require(call, keyspace, role)).await
+            }
+            read => read.map(|_| ()),
+        }
+    }
+}

@@ -1,0 +1,492 @@
+//! Records of calls in the audit log, made by the node that was asked.
+//!
+//! A call is described before it begins, since it consumes its request. Its records follow at its
+//! end, or when its caller has gone; those of a stream follow with its first item.
+//!
+//! Callers that are refused learn it only after that, see [`Authorizer::refuse`].
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
+use holdfast_env::Clock;
+use holdfast_kv as kv;
+use holdfast_runtime::Deadline;
+use holdfast_runtime::request::RequestId;
+
+use crate::api::{Answer, ApiError, Call, ItemFound, ItemWritten, Items, Reply};
+use crate::audit::{Audit, AuditedCall, Class, Common, Ended, Records, Steps, Who};
+use crate::parts::GatewayParts;
+use crate::permissions::Authorizer;
+use crate::topology::Topology;
+
+/// Writes the records of requests to the audit log.
+pub(crate) struct Auditor {
+    /// `None` if no request is to be recorded.
+    audit: Option<Arc<Audit>>,
+    authorizer: Arc<Authorizer>,
+    topology: Arc<Topology>,
+    clock: Arc<dyn Clock>,
+}
+
+/// A call that is about to begin.
+pub(crate) struct Begun<'a> {
+    authorizer: &'a Authorizer,
+    /// The earliest time at which its caller may learn that it is refused; `None` = any.
+    refused_from: Option<Deadline>,
+    /// `None` if the call can have no record.
+    noted: Option<Noted<'a>>,
+}
+
+/// A call that may have to be recorded.
+struct Noted<'a> {
+    auditor: &'a Auditor,
+    audit: &'a Audit,
+    call: &'a Call,
+    audited: AuditedCall,
+    request: RequestId,
+    /// The caller, if it was identified before the call, which may change the users.
+    who: Option<Who>,
+    /// Bytes that the log keeps free for the records.
+    promised: usize,
+    is_under_way: bool,
+}
+
+impl Auditor {
+    pub(crate) fn new(
+        parts: &GatewayParts,
+        topology: Arc<Topology>,
+        authorizer: Arc<Authorizer>,
+    ) -> Self {
+        Self { audit: parts.audit.clone(), authorizer, topology, clock: parts.clock.clone() }
+    }
+
+    /// Describes a call on a keyspace, or on the cluster as a whole. Returns `None` if it can have
+    /// no record; if no call has one, this only looks at an option.
+    #[inline]
+    pub(crate) fn audited(
+        &self,
+        call: &Call,
+        keyspace: Option<&str>,
+        describe: impl FnOnce() -> Steps,
+    ) -> Option<AuditedCall> {
+        let audit = self.audit.as_ref()?;
+        if call.identity.is_system() { None } else { audit.audited(keyspace, describe) }
+    }
+
+    /// Prepares the records of a call on a keyspace, for [`Recorded::recorded`].
+    #[inline]
+    pub(crate) fn note<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &str,
+        describe: impl FnOnce() -> Steps,
+    ) -> Begun<'a> {
+        self.begun(call, self.audited(call, Some(keyspace), describe))
+    }
+
+    /// Does the same for a change of a whole keyspace.
+    pub(crate) fn note_keyspace<'a>(
+        &'a self,
+        call: &'a Call,
+        method: &'static str,
+        keyspace: &str,
+    ) -> Begun<'a> {
+        self.note(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
+    }
+
+    /// Does the same for a change of the cluster, or of the part of it that `target` names.
+    pub(crate) fn note_cluster<'a>(
+        &'a self,
+        call: &'a Call,
+        method: &'static str,
+        target: impl Display,
+    ) -> Begun<'a> {
+        self.note_change(call, || Steps::Whole(Class::Admin, method, target.to_string()))
+    }
+
+    /// Does the same for a change of the cluster with these steps.
+    pub(crate) fn note_change<'a>(
+        &'a self,
+        call: &'a Call,
+        describe: impl FnOnce() -> Steps,
+    ) -> Begun<'a> {
+        self.begun(call, self.audited(call, None, describe))
+    }
+
+    #[inline]
+    fn begun<'a>(&'a self, call: &'a Call, audited: Option<AuditedCall>) -> Begun<'a> {
+        let refused_from = self.authorizer.refused_from(&call.identity);
+        let noted = audited.and_then(|audited| self.noted(call, audited));
+        Begun { authorizer: &self.authorizer, refused_from, noted }
+    }
+
+    fn noted<'a>(&'a self, call: &'a Call, audited: AuditedCall) -> Option<Noted<'a>> {
+        Some(Noted {
+            auditor: self,
+            audit: self.audit.as_deref()?,
+            call,
+            audited,
+            request: RequestId::current_or_new(),
+            who: None,
+            promised: 0,
+            is_under_way: false,
+        })
+    }
+
+    /// Adds the records of `audited` to a call that took no time.
+    pub(crate) fn record<T>(
+        &self,
+        call: &Call,
+        audited: Option<AuditedCall>,
+        result: &Result<T, ApiError>,
+    ) {
+        if let Some(mut noted) = audited.and_then(|audited| self.noted(call, audited)) {
+            noted.end(&result.as_ref().map_or_else(Ended::Failed, done));
+        }
+    }
+
+    /// Adds the records of `audited` to a stream, and has a caller that is refused wait.
+    pub(crate) fn recorded_items<T: Send + 'static>(
+        self: &Arc<Self>,
+        call: &Call,
+        audited: Option<AuditedCall>,
+        items: Items<T>,
+    ) -> Items<T> {
+        // If every caller may do everything, a refusal has nothing to hide.
+        if audited.is_none() && self.authorizer.is_open() {
+            return items;
+        }
+        let refused_from = self.authorizer.refused_from(&call.identity);
+        let auditor = self.clone();
+        let call = call.clone();
+        let begun = async move {
+            let (mut items, mut noted) =
+                (items, audited.and_then(|audited| auditor.noted(&call, audited)));
+            if let Some(noted) = &mut noted
+                && let Err(error) = noted.begin()
+            {
+                return stream::iter([Err::<T, _>(error)]).boxed();
+            }
+            let first = items.next().await;
+            if let Some(mut noted) = noted {
+                noted.end(&match &first {
+                    Some(Err(error)) => Ended::Failed(error),
+                    _ => done(&()),
+                });
+            }
+            let first = match first {
+                Some(Err(error)) => Some(auditor.authorizer.refuse(error, refused_from).await),
+                first => first,
+            };
+            stream::iter(first).chain(items).boxed()
+        };
+        // In a box, whose memory is free once the stream has begun.
+        begun.boxed().flatten_stream().boxed()
+    }
+
+    /// Returns the verdict on a read that only administrators may make, after recording a
+    /// refusal.
+    pub(crate) fn looked(
+        &self,
+        call: &Call,
+        method: &'static str,
+        allowed: Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        let steps = || Steps::Whole(Class::Check, method, String::new());
+        self.record(call, self.audited(call, None, steps), &allowed);
+        allowed
+    }
+}
+
+impl Noted<'_> {
+    /// Prepares the log for the records if the call is recorded however it ends.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`]: the log has no room, and the settings do not allow the call
+    /// without its records.
+    fn begin(&mut self) -> Result<(), ApiError> {
+        if self.audited.is_recorded() {
+            self.promised = self.audit.promise(&self.audited)?;
+            self.who = Some(self.caller());
+        }
+        self.is_under_way = true;
+        Ok(())
+    }
+
+    /// Records the call, if it has to be.
+    fn end(&mut self, ended: &Ended<'_>) {
+        self.is_under_way = false;
+        if let (Ended::LoggedIn, Steps::Whole(_, _, name)) = (ended, &self.audited.steps) {
+            self.who = Some(Who { name: name.clone(), proven: "password" });
+        }
+        let (this, mut records) = (&*self, None::<Records>);
+        // Reads come last: a call with too many steps could hide its changes behind them.
+        for is_read in [false, true] {
+            this.audited.steps.each(ended, &mut |step, verdict| {
+                let is_recorded = verdict.is_refused || this.audited.level.records(step.class);
+                if is_recorded && is_read == (step.class == Class::Read) {
+                    records.get_or_insert_with(|| this.records()).add(step, verdict);
+                }
+            });
+        }
+        self.audit.push(records, std::mem::take(&mut self.promised));
+    }
+
+    fn caller(&self) -> Who {
+        self.auditor.authorizer.who(&self.call.identity, self.audited.keyspace.as_deref())
+    }
+
+    fn records(&self) -> Records {
+        let identified;
+        let who = match &self.who {
+            Some(who) => who,
+            None => {
+                identified = self.caller();
+                &identified
+            }
+        };
+        self.audit.records(&Common {
+            wall: self.auditor.clock.wall(),
+            request: self.request,
+            node: self.auditor.topology.local.node(),
+            address: self.call.identity.address(),
+            who,
+            keyspace: self.audited.keyspace.as_deref(),
+        })
+    }
+}
+
+impl Drop for Noted<'_> {
+    fn drop(&mut self) {
+        if self.is_under_way {
+            self.end(&Ended::Left);
+        }
+    }
+}
+
+/// A call that may have to be recorded, as a future.
+pub(crate) trait Recorded<'a, T> {
+    /// Puts the call in a box, with its records if it can have any. `tell` reads its end from its
+    /// answer. A caller that is refused waits afterwards.
+    fn recorded(self, begun: Begun<'a>, tell: fn(&T) -> Ended<'_>) -> Reply<'a, T>;
+}
+
+impl<'a, T, F> Recorded<'a, T> for F
+where
+    T: Send + 'a,
+    F: Future<Output = Result<T, ApiError>> + Send + 'a,
+{
+    #[inline]
+    fn recorded(self, begun: Begun<'a>, tell: fn(&T) -> Ended<'_>) -> Reply<'a, T> {
+        let Begun { authorizer, refused_from, noted } = begun;
+        match noted {
+            None => self.or_else(move |error| authorizer.refuse(error, refused_from)).boxed(),
+            // In a box of its own: the future around it would have room for it twice.
+            Some(noted) => noted.around(self.boxed(), refused_from, tell),
+        }
+    }
+}
+
+impl<'a> Noted<'a> {
+    /// Adds the records to `call`. This knows only the type of its answer, so that it is not
+    /// compiled for each method.
+    fn around<T: Send + 'a>(
+        mut self,
+        call: Reply<'a, T>,
+        refused_from: Option<Deadline>,
+        tell: fn(&T) -> Ended<'_>,
+    ) -> Reply<'a, T> {
+        let auditor = self.auditor;
+        let recorded = async move {
+            self.begin()?;
+            let result = call.await;
+            self.end(&result.as_ref().map_or_else(Ended::Failed, tell));
+            result
+        };
+        recorded.or_else(move |error| auditor.authorizer.refuse(error, refused_from)).boxed()
+    }
+}
+
+/// The end of a call that is done, without a revision.
+pub(crate) fn done<T>(_: &T) -> Ended<'_> {
+    Ended::Done { revision: 0, has_changed: true }
+}
+
+/// The end of a login.
+pub(crate) fn logged_in<T>(_: &T) -> Ended<'_> {
+    Ended::LoggedIn
+}
+
+/// The end of a call that is done, at the revision of its answer.
+pub(crate) fn done_at<T>(answer: &Answer<T>) -> Ended<'_> {
+    done_if(answer, true)
+}
+
+/// The end of a call that may have changed nothing.
+pub(crate) fn done_if<T>(answer: &Answer<T>, has_changed: bool) -> Ended<'_> {
+    Ended::Done { revision: answer.header.revision.0, has_changed }
+}
+
+/// The end of an operation.
+pub(crate) fn ran(answer: &Answer<kv::Outcome>) -> Ended<'_> {
+    Ended::Ran(answer.header.revision.0, &answer.value)
+}
+
+/// The end of a read with etcd's semantics.
+pub(crate) fn ran_read(answer: &Answer<kv::EtcdOutcome>) -> Ended<'_> {
+    Ended::Read(answer.header.revision.0, &answer.value)
+}
+
+/// The ends of the writes of a batch.
+pub(crate) fn each_ran(answer: &Answer<Vec<ItemWritten>>) -> Ended<'_> {
+    let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, ran));
+    Ended::Items(ends.collect())
+}
+
+/// The ends of the reads of a batch.
+pub(crate) fn each_found(answer: &Answer<Vec<ItemFound>>) -> Ended<'_> {
+    let ends = answer.value.iter().map(|item| item.as_ref().map_or_else(Ended::Failed, done));
+    Ended::Items(ends.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::time::Duration;
+
+    use futures_util::stream::BoxStream;
+    use holdfast_kv::command::Put;
+    use holdfast_model::NodeId;
+    use holdfast_runtime::net::Ends;
+    use holdfast_wire::peer::v1 as peer;
+    use holdfast_wire::v1;
+
+    use super::*;
+    use crate::api::{Get, Scan, Write};
+    use crate::audit::{Level, Settings, WhenFull};
+    use crate::auth::Identity;
+    use crate::forward::ForwardSender;
+    use crate::gateway::Gateway;
+    use crate::testing::{Elsewhere, Forwarded, call, gateway_beside};
+
+    /// A node that never answers.
+    #[derive(Debug)]
+    struct Mute;
+
+    impl ForwardSender for Mute {
+        fn forward(
+            &self,
+            _: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            pending().boxed()
+        }
+
+        fn watch(
+            &self,
+            _: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            pending().boxed()
+        }
+    }
+
+    /// A gateway whose keys are at `other`, and which records calls.
+    fn recording(other: Arc<dyn ForwardSender>, level: Level, when_full: WhenFull) -> Gateway {
+        let audit = Audit::new(Settings { level, when_full, ..Settings::default() });
+        let parts = GatewayParts::clone(&gateway_beside(other, 1).shared.parts);
+        Gateway::new(GatewayParts { audit, ..parts })
+    }
+
+    /// Takes the records of a gateway.
+    fn told(gateway: &Gateway) -> Vec<String> {
+        let audit = gateway.shared.parts.audit.as_ref().unwrap();
+        let text = audit.take(NodeId(1), Duration::ZERO).unwrap_or_default();
+        audit.written();
+        String::from_utf8(text).unwrap().lines().map(str::to_owned).collect()
+    }
+
+    fn put() -> Write {
+        let put = Put { key: "k".into(), value: "secret".into(), ..Put::default() };
+        Write { keyspace: String::new(), operation: put.into(), session: None }
+    }
+
+    #[tokio::test]
+    async fn a_write_whose_caller_has_gone_is_recorded_without_its_value() {
+        let gateway = recording(Arc::new(Mute), Level::Writes, WhenFull::Drop);
+        assert!(gateway.write(&call(), put()).now_or_never().is_none());
+        let told = told(&gateway);
+        let [record] = told.as_slice() else { panic!("{told:?}") };
+        let who = r#""user":"anna","proven":"node","keyspace":"default","#;
+        let what = r#""method":"put","key":"k","outcome":"outcome_unknown"}"#;
+        assert!(record.ends_with(&format!("{who}{what}")), "{record}");
+        drop(gateway.write(&call(), put()));
+        assert!(self::told(&gateway).is_empty(), "it never began");
+    }
+
+    #[tokio::test]
+    async fn no_number_of_reads_hides_a_change_of_the_same_call() {
+        use kv::command::{Get, Txn, TxnOperation, TxnStep};
+        let gateway = recording(Arc::new(Mute), Level::All, WhenFull::Drop);
+        let put = Put { key: "changed".into(), ..Put::default() };
+        let get = |_| TxnStep::from(TxnOperation::Get(Get { key: "k".into() }));
+        let success = (0..1_500).map(get).chain([TxnOperation::Put(put).into()]).collect();
+        let operation = Txn { success, ..Txn::default() }.into();
+        let write = Write { keyspace: String::new(), operation, session: None };
+        assert!(gateway.write(&call(), write).await.is_err(), "it has too many steps");
+        let told = told(&gateway);
+        assert_eq!(told.len(), 1_001, "the last line tells how many are left out");
+        assert!(told[0].contains(r#""method":"put","key":"changed""#), "{}", told[0]);
+    }
+
+    #[tokio::test]
+    async fn the_log_tells_who_tried_to_drop_a_keyspace() {
+        let gateway = recording(Arc::new(Mute), Level::Admin, WhenFull::Drop);
+        let remote = "192.0.2.7:9".parse().unwrap();
+        let identity = Identity::of_connection(&Ends::plain(remote, remote));
+        let request = v1::DropKeyspaceRequest { name: "team".to_owned(), force: false };
+        let refused = gateway.drop_keyspace(&Call { identity, ..call() }, request).await;
+        assert!(refused.unwrap_err().is_about_caller());
+        let told = told(&gateway);
+        let [record] = told.as_slice() else { panic!("{told:?}") };
+        let tried =
+            r#""address":"192.0.2.7","keyspace":"team","method":"drop_keyspace","outcome":"#;
+        assert!(record.contains(tried), "{record}");
+    }
+
+    #[tokio::test]
+    async fn reads_are_recorded_on_demand_and_refusals_always() {
+        for (level, expected) in [(Level::Admin, 0), (Level::Writes, 0), (Level::All, 1)] {
+            let gateway = recording(Arc::new(Elsewhere::default()), level, WhenFull::Drop);
+            let scan = Scan { prefix: "a".into(), ..Scan::default() };
+            gateway.scan(&call(), scan).next().await.unwrap().unwrap();
+            let read = told(&gateway);
+            assert_eq!(read.len(), expected, "{level:?}");
+            let range = r#""method":"scan","key":"a","end":"b","outcome":"ok"}"#;
+            assert!(read.iter().all(|record| record.ends_with(range)), "{read:?}");
+            let nobody = Call { identity: Identity::ANONYMOUS, ..call() };
+            let get = Get { key: "k".into(), ..Get::default() };
+            let refused = gateway.get(&nobody, get).await.unwrap_err();
+            assert!(refused.is_about_caller(), "{refused}");
+            let refusals = told(&gateway);
+            let [record] = refusals.as_slice() else { panic!("{refusals:?}") };
+            assert!(record.contains(r#""method":"get","key":"k","outcome":"#), "{record}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_must_be_recorded_is_refused_while_the_log_is_full_and_the_rest_is_served() {
+        let elsewhere = Arc::new(Elsewhere::default());
+        let gateway = recording(elsewhere, Level::Writes, WhenFull::Refuse);
+        let audit = gateway.shared.parts.audit.as_ref().unwrap();
+        let steps = || Steps::Keys(Class::Write, "put", vec!["k".into()]);
+        let audited = gateway.shared.auditor.audited(&call(), None, steps).unwrap();
+        while audit.promise(&audited).is_ok() {}
+        let refused = gateway.write(&call(), put()).await.unwrap_err();
+        assert!(matches!(refused, ApiError::Overloaded { .. }), "{refused}");
+        assert!(gateway.scan(&call(), Scan::default()).next().await.unwrap().is_ok());
+        assert!(told(&gateway).is_empty(), "nothing has happened");
+    }
+}

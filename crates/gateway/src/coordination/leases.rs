@@ -1,0 +1,213 @@
+//! Leases: choosing their ids, and granting, renewing, revoking and reading them.
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{LeaseGrant as GrantCommand, LeaseRevoke, Renew};
+use holdfast_model::{LeaseId, limits as ceiling, position};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::CoordinationService;
+use crate::api::{
+    Answer, ApiError, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, SessionTag,
+};
+use crate::auth::{Keys, Verb};
+use crate::limits;
+use crate::memory::AnswerRoom;
+use crate::query::{Query, ReadSpec, Reply, unexpected};
+use crate::topology::{Locator, keyspace_of};
+
+/// Maximum number of attempts to draw a lease id that does not exist yet.
+const LEASE_DRAWS_MAX: usize = 8;
+
+impl CoordinationService {
+    pub(crate) async fn lease_grant(
+        &self,
+        call: &Call,
+        request: LeaseGrant,
+    ) -> Result<Answer<kv::LeaseOutcome>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        limits::lease_ttl(request.ttl_ms)?;
+        let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
+        self.authorizer.allow(call, Verb::Write, &request.keyspace, keys)?;
+        let at = self.position_of_lease(&request)?;
+        for draw in 0..LEASE_DRAWS_MAX {
+            let id = match request.id.0 {
+                0 => self.draw_lease(at, request.session, draw),
+                _ => request.id,
+            };
+            let operation = GrantCommand { id: id.0, ttl_ms: request.ttl_ms };
+            let place = Locator::Position { keyspace: &request.keyspace, position: id.position() };
+            match self.router.execute_operation(call, place, request.session, operation).await {
+                Ok((header, kv::Outcome::Lease(value))) => return Ok(Answer { header, value }),
+                Ok((_, other)) => return Err(unexpected("lease", &other)),
+                Err(ApiError::AlreadyExists(_))
+                    if request.id.0 == 0 && request.session.is_none() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(ApiError::Internal("no free lease id was found".into()))
+    }
+
+    /// Draws a lease id at position `at`. Inside a session it is derived from the operation's
+    /// number, so that a retry asks for the same lease.
+    fn draw_lease(&self, at: u64, session: Option<SessionTag>, draw: usize) -> LeaseId {
+        let number = match session {
+            Some(tag) => {
+                let mut bytes = [0; 24];
+                let (client, seq) = bytes.split_at_mut(16);
+                client.copy_from_slice(&tag.client.to_bytes());
+                seq.copy_from_slice(&tag.seq.to_le_bytes());
+                xxh3_64(&bytes).wrapping_add(draw as u64)
+            }
+            None => self.entropy.u64(),
+        };
+        // Number 0 at position 0 would be "no lease".
+        LeaseId::new(at, (number as u32).max(1))
+    }
+
+    fn position_of_lease(&self, request: &LeaseGrant) -> Result<u64, ApiError> {
+        if !request.key.is_empty() {
+            self.validator.limits.key(&request.key)?;
+            let at = LeaseId::new(position(&request.key), 0).position();
+            if request.id.0 != 0 && request.id.position() != at {
+                let text = "lease id: its upper half must be that of the key's hash position";
+                return Err(ApiError::Invalid(text.into()));
+            }
+            return Ok(at);
+        }
+        let map = self.topology.map.peek();
+        let ranges = keyspace_of(&map, &request.keyspace)?.ranges;
+        if ranges != 1 {
+            let text = format!("key of a lease: required in a keyspace of {ranges} ranges");
+            return Err(ApiError::Invalid(text));
+        }
+        Ok(match (request.id.0, request.session) {
+            // Half of the ids: those that are also positive as signed numbers.
+            (0, None) => self.entropy.u64() >> 1,
+            (0, Some(tag)) => xxh3_64(&tag.client.to_bytes()) >> 1,
+            _ => request.id.position(),
+        })
+    }
+
+    pub(crate) async fn lease_renew(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        id: LeaseId,
+    ) -> Result<Answer<LeaseRemaining>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
+        let place = Locator::Position { keyspace, position: id.position() };
+        let renew = Renew { leases: vec![id.0] };
+        match self.router.execute_operation(call, place, None, renew).await? {
+            (header, kv::Outcome::Renewed(renewals)) => {
+                let renewal = renewals.first();
+                let expires = renewal.map_or(0, |renewal| renewal.expires_at_ms);
+                let granted_ms = renewal.map_or(0, |renewal| renewal.ttl_ms);
+                let ttl_ms = expires.saturating_sub(header.clock_ms);
+                Ok(Answer { header, value: LeaseRemaining { id, ttl_ms, granted_ms } })
+            }
+            (_, other) => Err(unexpected("renewal", &other)),
+        }
+    }
+
+    pub(crate) async fn lease_revoke(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        id: LeaseId,
+        session: Option<SessionTag>,
+    ) -> Result<Answer<kv::LeaseOutcome>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        self.authorizer.allow(call, Verb::Write, keyspace, Keys::None)?;
+        let place = Locator::Position { keyspace, position: id.position() };
+        match self.router.execute_operation(call, place, session, LeaseRevoke { id: id.0 }).await? {
+            (header, kv::Outcome::Lease(value)) => Ok(Answer { header, value }),
+            (_, other) => Err(unexpected("revoke", &other)),
+        }
+    }
+
+    pub(crate) async fn lease_look(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        id: LeaseId,
+        keys: bool,
+    ) -> Result<Answer<Option<LeaseState>>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
+        let place = Locator::Position { keyspace, position: id.position() };
+        let query = Query::Lease { id, keys };
+        let mut spec = ReadSpec::default();
+        let mut room = None::<AnswerRoom>;
+        // Read twice at most: with room, any number of keys can stay.
+        loop {
+            let served = self.router.read(call, place, &spec, &query).await?;
+            let mut value = match served.reply {
+                Reply::Lease(value) => value,
+                other => return Err(unexpected("lease", &other)),
+            };
+            let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
+            let held = match room.take() {
+                Some(room) => Ok(Some(room.keep(bytes))),
+                None => self.memory.hold_read(bytes),
+            };
+            if let Ok(held) = held {
+                if let Some(lease) = &mut value {
+                    lease.held = held;
+                }
+                return Ok(Answer { header: served.header, value });
+            }
+            drop(value);
+            room = Some(Box::pin(self.memory.read_room(call.deadline)).await?);
+            spec.is_admitted = true;
+        }
+    }
+
+    pub(crate) async fn lease_list(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        after: LeaseId,
+        limit: usize,
+    ) -> Result<Answer<Vec<ListedLease>>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
+        limits::at_most("leases of a list", ceiling::LEASES_LISTED_MAX, limit)?;
+        let place = self.topology.only_range(keyspace)?;
+        let query = Query::Leases { after, limit };
+        let served = self.router.read(call, place, &ReadSpec::default(), &query).await?;
+        match served.reply {
+            Reply::Leases(value) => Ok(Answer { header: served.header, value }),
+            other => Err(unexpected("list of leases", &other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use holdfast_runtime::timeout;
+
+    use super::*;
+    use crate::memory::SMALL_BYTES_MAX;
+    use crate::testing::{Elsewhere, call, gateway_beside};
+
+    #[tokio::test(start_paused = true)]
+    async fn many_keys_of_a_lease_wait_until_other_long_answers_were_sent() {
+        let lease_keys = vec![Bytes::from(vec![7; 2 * SMALL_BYTES_MAX])];
+        let elsewhere = Elsewhere { lease_keys, ..Elsewhere::default() };
+        let gateway = gateway_beside(Arc::new(elsewhere), 1);
+        let call = call();
+        let look = || gateway.services.coordination.lease_look(&call, "", LeaseId(1), true);
+        let first = look().await.unwrap();
+        let mut second = pin!(look());
+        assert!(timeout(Duration::from_millis(200), &mut second).await.is_err());
+        drop(first);
+        let second = second.await.unwrap().value.unwrap();
+        assert_eq!(second.keys.len(), 1);
+    }
+}

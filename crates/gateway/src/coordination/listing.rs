@@ -1,0 +1,201 @@
+//! Lists of leases and locks over all ranges of a keyspace, merged in order.
+//!
+//! Every range holds its own leases and locks, so each is asked for the next ones of a list. If a
+//! range may have more than it returned, the list ends with its last one: the rest is left for the
+//! next part.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_access::Interval;
+use holdfast_model::LeaseId;
+use holdfast_model::limits::{LEASES_LISTED_MAX, LOCKS_LISTED_MAX, NAME_BYTES_MAX};
+
+use super::CoordinationService;
+use crate::api::{
+    Answer, ApiError, Call, LeaseRemaining, ListedLease, ListedLock, ListedLocks, LockList,
+};
+use crate::auth::{Keys, Verb};
+use crate::limits::at_most;
+use crate::lock_owners::shown;
+use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release, unexpected};
+use crate::topology::Locator;
+
+/// Minimum number of locks that each range is asked for.
+const PART_LOCKS_MIN: usize = 16;
+/// Ranges that are asked for their leases at the same time.
+const RANGES_AT_ONCE: usize = 16;
+
+impl CoordinationService {
+    /// Lists held locks; see [`crate::api::Lock::list`].
+    pub(crate) async fn lock_list(
+        &self,
+        call: &Call,
+        request: LockList,
+    ) -> Result<Answer<ListedLocks>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let LockList { keyspace, prefix, after, limit } = request;
+        at_most("bytes of the prefix of a lock's name", NAME_BYTES_MAX, prefix.len())?;
+        at_most("bytes of a lock's name", NAME_BYTES_MAX, after.len())?;
+        at_most("locks of a list", LOCKS_LISTED_MAX, limit)?;
+        let Interval { start, end } = Interval::prefix(&prefix);
+        self.authorizer.allow(
+            call,
+            Verb::Lock,
+            &keyspace,
+            Keys::Interval { start: &start, end: &end },
+        )?;
+        let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
+        let part = (2 * limit / ranges.len().max(1)).clamp(PART_LOCKS_MIN, LOCKS_LISTED_MAX);
+        let spec = ReadSpec::default();
+        let query = Query::Locks { prefix, after, limit: part };
+        let reads = ranges.iter().map(|range| {
+            let place = Locator::Range { keyspace: &keyspace, range: *range };
+            self.router.read(call, place, &spec, &query)
+        });
+        let mut parts = Vec::with_capacity(ranges.len());
+        for served in join_all(reads).await {
+            let served = served.map_err(|error| of_later_release("a list of locks", error))?;
+            parts.push(locks_of(served)?);
+        }
+        let mut value = merged(parts, part, limit);
+        for lock in &mut value.locks {
+            lock.state = shown(&lock.name, std::mem::take(&mut lock.state), call.identity.name());
+        }
+        Ok(Answer { header: self.topology.plain_header(), value })
+    }
+
+    /// Lists leases; see [`crate::api::Lease::remaining`].
+    pub(crate) async fn lease_list_of_all(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        after: LeaseId,
+        limit: usize,
+    ) -> Result<Answer<(Vec<LeaseRemaining>, bool)>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        at_most("leases of a list", LEASES_LISTED_MAX, limit)?;
+        self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
+        let ranges = self.topology.ranges_of_prefix(keyspace, &[])?;
+        let spec = ReadSpec::default();
+        let query = Query::Leases { after, limit };
+        let (mut leases, mut more) = (Vec::new(), false);
+        // Ids are in the order of the ring, so the first ranges have the first leases.
+        for ranges in ranges.chunks(RANGES_AT_ONCE) {
+            let reads = ranges.iter().map(|range| {
+                let place = Locator::Range { keyspace, range: *range };
+                self.router.read(call, place, &spec, &query)
+            });
+            for served in join_all(reads).await {
+                let ReadAnswer { header, reply, .. } = served?;
+                let Reply::Leases(part) = reply else { return Err(unexpected("leases", &reply)) };
+                more |= part.len() >= limit;
+                let left = |lease: ListedLease| LeaseRemaining {
+                    id: lease.id,
+                    ttl_ms: lease.expires_at_ms.saturating_sub(header.clock_ms),
+                    granted_ms: lease.ttl_ms,
+                };
+                leases.extend(part.into_iter().map(left));
+            }
+            more |= leases.len() > limit;
+            if more {
+                break;
+            }
+        }
+        leases.sort_unstable_by_key(|lease| lease.id);
+        leases.truncate(limit);
+        Ok(Answer { header: self.topology.plain_header(), value: (leases, more) })
+    }
+}
+
+fn locks_of(served: ReadAnswer) -> Result<Vec<ListedLock>, ApiError> {
+    let ReadAnswer { header, reply, .. } = served;
+    let Reply::Locks(locks) = reply else { return Err(unexpected("locks", &reply)) };
+    let listed = |(name, state): (Bytes, holdfast_kv::LockState)| {
+        let ttl_ms = state.expires_at_ms.saturating_sub(header.clock_ms);
+        ListedLock { name, state, ttl_ms }
+    };
+    Ok(locks.into_iter().map(listed).collect())
+}
+
+/// Merges what each range returned when it was asked for `part` locks.
+fn merged(parts: Vec<Vec<ListedLock>>, part: usize, limit: usize) -> ListedLocks {
+    // A range that has returned all it was asked for may have more behind its last one.
+    let full = parts.iter().filter(|locks| locks.len() >= part);
+    let known_to = full.filter_map(|locks| locks.last()).map(|lock| lock.name.clone()).min();
+    let mut locks: Vec<ListedLock> = parts.into_iter().flatten().collect();
+    locks.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    if let Some(last) = &known_to {
+        locks.retain(|lock| lock.name <= *last);
+    }
+    let more = known_to.is_some() || locks.len() > limit;
+    locks.truncate(limit);
+    ListedLocks { locks, more }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use holdfast_model::{RangeId, Span};
+
+    use super::*;
+    use crate::testing::{Elsewhere, call, gateway_beside};
+
+    #[tokio::test(start_paused = true)]
+    async fn leases_are_listed_by_id_and_only_as_many_ranges_are_asked_as_have_the_next_ones() {
+        let ids = |span: Span| -> Vec<LeaseId> {
+            (1..=5).map(|number| LeaseId::new(span.start, number)).collect()
+        };
+        let ranges = (1..).map(RangeId).zip(Span::split_ring(64));
+        let leases: BTreeMap<_, _> = ranges.map(|(range, span)| (range, ids(span))).collect();
+        let all: Vec<LeaseId> = leases.values().flatten().copied().collect();
+        let elsewhere = Arc::new(Elsewhere { leases, ..Elsewhere::default() });
+        let gateway = gateway_beside(elsewhere.clone(), 64);
+        let first = gateway
+            .services
+            .coordination
+            .lease_list_of_all(&call(), "", LeaseId(0), 70)
+            .await
+            .unwrap();
+        assert_eq!(elsewhere.reads.load(Relaxed), RANGES_AT_ONCE);
+        let (mut found, mut more) = first.value;
+        while more {
+            let after = found.last().unwrap().id;
+            let next = gateway
+                .services
+                .coordination
+                .lease_list_of_all(&call(), "", after, 70)
+                .await
+                .unwrap();
+            found.extend(next.value.0);
+            more = next.value.1;
+        }
+        assert_eq!(found.iter().map(|lease| lease.id).collect::<Vec<_>>(), all);
+    }
+
+    #[test]
+    fn nothing_is_told_behind_what_a_range_has_not_told_yet() {
+        let part = |names: &[&'static str]| {
+            let lock = |name: &&'static str| ListedLock {
+                name: Bytes::from_static(name.as_bytes()),
+                state: Default::default(),
+                ttl_ms: 0,
+            };
+            names.iter().map(lock).collect::<Vec<_>>()
+        };
+        let told = |parts: &[&[&'static str]], limit| {
+            let parts = parts.iter().map(|names| part(names)).collect();
+            let ListedLocks { locks, more } = merged(parts, 3, limit);
+            (locks.into_iter().map(|lock| lock.name).collect::<Vec<_>>(), more)
+        };
+        let names = |names: &[&'static str]| {
+            names.iter().map(|name| Bytes::from_static(name.as_bytes())).collect::<Vec<_>>()
+        };
+        assert_eq!(told(&[&["b", "d"], &["a", "c"]], 9), (names(&["a", "b", "c", "d"]), false));
+        assert_eq!(told(&[&["b", "z"], &["a", "c", "e"]], 9), (names(&["a", "b", "c", "e"]), true));
+        assert_eq!(told(&[&["b", "d"], &["a", "c"]], 3), (names(&["a", "b", "c"]), true));
+        assert_eq!(told(&[&[], &[]], 3), (Vec::new(), false));
+    }
+}

@@ -1,0 +1,139 @@
+//! Locks, whose stored owners have a mark of their user; see [`crate::lock_owners`].
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{
+    LockAcquire as AcquireCommand, LockKeepAlive as KeepCommand, LockRelease as ReleaseCommand,
+};
+use holdfast_model::{limits as ceiling, position};
+
+use super::CoordinationService;
+use crate::api::{
+    Answer, ApiError, Call, LockAcquire, LockAcquired, LockKeepAlive, LockName, LockRelease,
+    ReadOptions,
+};
+use crate::auth::{Keys, Verb};
+use crate::limits;
+use crate::lock_owners::{NOBODY, marked, shown};
+use crate::query::{Query, Reply, lock_outcome, unexpected};
+use crate::topology::Locator;
+
+/// The first cluster version in which owners have marks. Earlier nodes could not renew such a lock.
+const MARKS_VERSION: u32 = 5;
+
+impl CoordinationService {
+    fn place_of_lock<'a>(&self, call: &Call, lock: &'a LockName) -> Result<Locator<'a>, ApiError> {
+        lock_name(&lock.name)?;
+        self.authorizer.allow(call, Verb::Lock, &lock.keyspace, Keys::One(&lock.name))?;
+        Ok(Locator::Position { keyspace: &lock.keyspace, position: position(&lock.name) })
+    }
+
+    pub(crate) async fn lock_acquire(
+        &self,
+        call: &Call,
+        request: LockAcquire,
+    ) -> Result<Answer<LockAcquired>, ApiError> {
+        self.admission.enter(call, &request.lock.keyspace).await?;
+        limits::ttl(request.ttl_ms)?;
+        let place = self.place_of_lock(call, &request.lock)?;
+        self.topology.refuse_in_etcd(&request.lock.keyspace, "locks; use leases and keys")?;
+        let user = call.identity.name();
+        let operation = AcquireCommand {
+            name: request.lock.name.clone(),
+            owner: self.stored_owner(request.lock.owner.clone(), user),
+            ttl_ms: request.ttl_ms,
+            lease: 0,
+            wait: request.wait,
+            value: request.value,
+        };
+        let (header, lock) = if request.wait {
+            self.router.acquire_waiting(call, place, operation).await?
+        } else {
+            lock_outcome(self.router.execute_operation(call, place, None, operation).await?)?
+        };
+        let token = match lock.standing {
+            kv::LockStanding::Held { token } => token.0,
+            kv::LockStanding::Waiting { .. } | kv::LockStanding::Absent => 0,
+        };
+        let state = shown(&request.lock.name, lock.state, user);
+        Ok(Answer { header, value: LockAcquired { token, state } })
+    }
+
+    pub(crate) async fn lock_keep_alive(
+        &self,
+        call: &Call,
+        request: LockKeepAlive,
+    ) -> Result<Answer<u64>, ApiError> {
+        self.admission.enter(call, &request.lock.keyspace).await?;
+        let place = self.place_of_lock(call, &request.lock)?;
+        let name = request.lock.name.clone();
+        let owner = request.lock.owner.clone();
+        let operation = KeepCommand { name, owner, token: request.token };
+        let (header, lock) =
+            lock_outcome(self.router.execute_operation(call, place, None, operation).await?)?;
+        let left = lock.expires_at_ms.saturating_sub(header.clock_ms);
+        match lock.standing {
+            kv::LockStanding::Absent => Err(ApiError::LockNotHeld),
+            _ => Ok(Answer { header, value: left }),
+        }
+    }
+
+    pub(crate) async fn lock_release(
+        &self,
+        call: &Call,
+        request: LockRelease,
+    ) -> Result<Answer<bool>, ApiError> {
+        self.admission.enter(call, &request.lock.keyspace).await?;
+        let place = self.place_of_lock(call, &request.lock)?;
+        let name = request.lock.name.clone();
+        let owner = request.lock.owner.clone();
+        let operation = ReleaseCommand { name, owner, token: request.token, queue_only: false };
+        let (header, lock) = match self.router.execute_operation(call, place, None, operation).await
+        {
+            Err(ApiError::LockNotHeld) => {
+                return Ok(Answer { header: self.topology.plain_header(), value: false });
+            }
+            released => lock_outcome(released?)?,
+        };
+        Ok(Answer { header, value: lock.changed })
+    }
+
+    pub(crate) async fn lock_inspect(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        name: Bytes,
+        read: ReadOptions,
+    ) -> Result<Answer<kv::LockState>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        lock_name(&name)?;
+        self.authorizer.allow(call, Verb::Lock, keyspace, Keys::One(&name))?;
+        let place = Locator::Position { keyspace, position: position(&name) };
+        let spec = self.topology.spec(place, &read, None);
+        let served = self.router.read(call, place, &spec, &Query::Lock(name.clone())).await?;
+        match served.reply {
+            Reply::Lock(state) => {
+                let value = shown(&name, state, call.identity.name());
+                Ok(Answer { header: served.header, value })
+            }
+            other => Err(unexpected("lock", &other)),
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::hidden_owner`].
+    pub(crate) fn hidden_owner(&self, secret: Bytes) -> Bytes {
+        self.stored_owner(secret, NOBODY)
+    }
+
+    /// Returns the owner under which a lock of `user` is stored.
+    fn stored_owner(&self, secret: Bytes, user: &str) -> Bytes {
+        if self.topology.local.version() >= MARKS_VERSION { marked(secret, user) } else { secret }
+    }
+}
+
+fn lock_name(name: &[u8]) -> Result<(), ApiError> {
+    if name.is_empty() {
+        return Err(ApiError::Invalid("name of a lock: at least 1 byte, given 0".into()));
+    }
+    limits::at_most("bytes of a lock's name", ceiling::NAME_BYTES_MAX, name.len())
+}

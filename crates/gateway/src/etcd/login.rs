@@ -1,0 +1,77 @@
+//! Logins of etcd's clients, as users of a keyspace or of the cluster.
+
+use std::time::Duration;
+
+use holdfast_kv as kv;
+use holdfast_model::ETCD_KEYSPACE;
+use holdfast_runtime::Deadline;
+
+use super::EtcdService;
+use crate::api::{Answer, ApiError, Call, Password, RequiredRole};
+use crate::query::{Query, ReadSpec, Reply, unexpected};
+
+/// Longest time for a question that is asked only because others take as long.
+const VAIN_QUESTION_MAX: Duration = Duration::from_millis(500);
+
+impl EtcdService {
+    /// Serves [`crate::api::Gateway::authenticate`].
+    pub(crate) async fn authenticate(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        name: String,
+        password: Password,
+    ) -> Result<Answer<String>, ApiError> {
+        self.topology.local.admit()?;
+        if !self.topology.is_etcd(keyspace) {
+            match self.admission.enter(call, keyspace).await {
+                // To strangers, all names are those of keyspaces without users of their own. Such a
+                // keyspace is asked first, so that takes its time for any name.
+                Err(error) if error.is_about_caller() => {
+                    if let Ok(place) = self.topology.etcd_range(ETCD_KEYSPACE) {
+                        // Without a leader it does not answer, and the login needs the rest.
+                        let time = VAIN_QUESTION_MAX.min(call.deadline.remaining() / 2);
+                        let soon = Call { deadline: Deadline::after(time), ..call.clone() };
+                        let query = Query::Role(RequiredRole::User);
+                        let _ = self.router.read(&soon, place, &ReadSpec::default(), &query).await;
+                    }
+                    return self.authenticate_in_cluster(call, &name, &password).await;
+                }
+                entered => entered?,
+            }
+        }
+        let place = self.topology.etcd_range(keyspace)?;
+        let address = call.identity.address();
+        let query = Query::Authenticate { name: name.clone(), password: password.clone(), address };
+        let served = match self.router.read(call, place, &ReadSpec::default(), &query).await {
+            // A keyspace without users of its own is open to those of the cluster.
+            Err(ApiError::Auth(kv::AuthRefusal::AuthNotEnabled))
+                if self.authorizer.roles.are_enabled() =>
+            {
+                return self.authenticate_in_cluster(call, &name, &password).await;
+            }
+            // Without an answer in time, it is not known whether the keyspace has a leader.
+            Err(error) if error.is_elsewhere() && call.deadline.has_passed() => {
+                return Err(ApiError::Deadline(error.to_string()));
+            }
+            read => read?,
+        };
+        match served.reply {
+            Reply::Token(Some(value)) => Ok(Answer { header: served.header, value }),
+            Reply::Token(None) => Err(ApiError::Auth(kv::AuthRefusal::AuthFailed)),
+            other => Err(unexpected("password", &other)),
+        }
+    }
+
+    /// Issues a token for a user of the cluster to a client of etcd.
+    async fn authenticate_in_cluster(
+        &self,
+        call: &Call,
+        name: &str,
+        password: &Password,
+    ) -> Result<Answer<String>, ApiError> {
+        let token = self.authorizer.token_of_cluster(call, name, password).await?;
+        let value = token.ok_or(ApiError::Auth(kv::AuthRefusal::AuthFailed))?;
+        Ok(Answer { header: self.topology.plain_header(), value })
+    }
+}

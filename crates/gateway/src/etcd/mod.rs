@@ -1,0 +1,106 @@
+//! Keyspaces of etcd's kind: reads with etcd's semantics, and the state of such a keyspace.
+
+mod login;
+
+use std::sync::Arc;
+
+use holdfast_kv as kv;
+use holdfast_model::Revision;
+use holdfast_replica::Replica;
+
+use crate::admission::Admission;
+use crate::api::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, RequiredRole};
+use crate::auth::{Keys, Verb};
+use crate::disk::{DiskReader, Effort};
+use crate::permissions::Authorizer;
+use crate::query::{Query, Reply, unexpected};
+use crate::router::Router;
+use crate::topology::{Topology, not_hosted};
+use crate::validation::{Validator, check_options};
+
+/// Serves the requests that only keyspaces of etcd's kind have.
+pub(crate) struct EtcdService {
+    pub admission: Arc<Admission>,
+    pub router: Arc<Router>,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    pub validator: Arc<Validator>,
+    pub disk: Arc<DiskReader>,
+}
+
+impl EtcdService {
+    /// Serves [`crate::api::Gateway::etcd_read`].
+    pub(crate) async fn etcd_read(
+        &self,
+        call: &Call,
+        request: EtcdRead,
+    ) -> Result<Answer<kv::EtcdOutcome>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let EtcdRead { keyspace, txn, read } = request;
+        check_options(&read)?;
+        self.authorizer.allow_etcd(call, &keyspace, &txn)?;
+        let place = self.topology.etcd_range(&keyspace)?;
+        let spec = self.topology.spec(place, &read, None);
+        self.validator.validate(&call.identity, &kv::Command::single(txn.clone()))?;
+        let served = self.router.read_monotonic(call, place, &spec, &Query::Etcd(txn)).await?;
+        match served.reply {
+            Reply::Etcd(Ok(value)) => Ok(Answer { header: served.header, value }),
+            other => Err(unexpected("etcd", &other)),
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::keyspace_status`].
+    pub(crate) fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
+        let map = self.topology.map.peek();
+        let ranges = map.ranges_of(keyspace).unwrap_or_default();
+        let [range] = ranges.as_slice() else {
+            return KeyspaceStatus { has_leader: true, ..KeyspaceStatus::default() };
+        };
+        let usage = self.topology.local.usage(range.keyspace);
+        let Some(replica) = self.topology.voter(range.id) else {
+            let has_leader = range.leader.is_some() && !self.router.is_leaderless(range);
+            return KeyspaceStatus { has_leader, usage, ..KeyspaceStatus::default() };
+        };
+        KeyspaceStatus {
+            header: Some(self.monotonic_header(&replica)),
+            oldest: replica.reader().compacted(),
+            has_leader: replica.is_led(),
+            alarms: replica.reader().alarms(),
+            usage,
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::history_hash`].
+    pub(crate) async fn history_hash(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        revision: Revision,
+    ) -> Result<Answer<kv::HistoryHash>, ApiError> {
+        self.admission.enter(call, keyspace).await?;
+        self.authorizer.allow(call, Verb::Admin, keyspace, Keys::None)?;
+        let range = self.topology.resolve(self.topology.etcd_range(keyspace)?)?.range;
+        let replica = self.topology.local.replica(range).ok_or_else(|| not_hosted(range))?;
+        self.authorizer.allow_role(&replica, &call.identity, RequiredRole::Administrator)?;
+        let hash = move |reader: &kv::Reader| reader.history_hash(revision);
+        let value =
+            self.disk.read_disk(Effort::Everything, call.deadline, replica.reader(), hash).await?;
+        Ok(Answer { header: self.own_header(&replica), value })
+    }
+
+    /// The current header of a keyspace of one range, at no revision older than one that this node
+    /// has already returned.
+    fn monotonic_header(&self, replica: &Replica) -> Header {
+        let header = self.own_header(replica);
+        let seen = self.router.seen_revision(replica.options().range);
+        Header { revision: header.revision.max(seen), ..header }
+    }
+
+    /// The header of a replica's own state.
+    fn own_header(&self, replica: &Replica) -> Header {
+        let point = replica.reader().point();
+        let revision = point.revision;
+        let clock_ms = point.clock_ms;
+        Header { revision, clock_ms, ..self.topology.header_of(replica) }
+    }
+}

@@ -1,0 +1,197 @@
+//! The gateway's requests about the cluster and its users.
+
+use std::sync::Arc;
+
+use holdfast_model::{ClusterMap, RangeId};
+use holdfast_wire::v1;
+
+use super::Gateway;
+use crate::admin::{Scope, steps_of, validation};
+use crate::api::{ApiError, Call, Items, Password, Reply};
+use crate::audit::{Class, Steps};
+use crate::auditing::{Recorded, done, logged_in};
+
+/// Defines a method for each change that [`crate::api::ClusterAdmin`] carries out. A row has the
+/// request and its response, the [`Scope`] of the change, and the check of the other fields.
+macro_rules! changes {
+    ($($method:ident($request:ident) -> $response:ident: $scope:expr, $check:expr;)*) => {
+        impl Gateway {$(
+            /// Checks and records a request, and hands it to
+            #[doc = concat!("[`crate::api::ClusterAdmin::", stringify!($method), "`].")]
+            pub fn $method<'a>(
+                &'a self,
+                call: &'a Call,
+                request: v1::$request,
+            ) -> Reply<'a, v1::$response> {
+                let run = |request| self.shared.parts.admin.$method(call, request);
+                self.change(call, stringify!($method), request, $scope, $check, run)
+            }
+        )*}
+    };
+}
+
+changes! {
+    init(InitRequest) -> InitResponse:
+        |_| Scope::NewCluster, validation::init;
+    finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse:
+        |_| Scope::Cluster, |_| Ok(());
+    create_keyspace(CreateKeyspaceRequest) -> CreateKeyspaceResponse:
+        |request| Scope::NewKeyspace(&request.name), validation::create_keyspace;
+    alter_keyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse:
+        |request| Scope::Keyspace(&request.name), validation::alter_keyspace;
+    drop_keyspace(DropKeyspaceRequest) -> DropKeyspaceResponse:
+        |request| Scope::Keyspace(&request.name), validation::drop_keyspace;
+    transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse:
+        |request| Scope::Range(request.range_id), |_| Ok(());
+    move_replica(MoveReplicaRequest) -> MoveReplicaResponse:
+        |request| Scope::Range(request.range_id), validation::move_replica;
+    drain_node(DrainNodeRequest) -> DrainNodeResponse:
+        |request| Scope::Node(request.node_id), |_| Ok(());
+    remove_node(RemoveNodeRequest) -> RemoveNodeResponse:
+        |request| Scope::Node(request.node_id), |_| Ok(());
+    maintain_node(MaintainNodeRequest) -> MaintainNodeResponse:
+        |request| Scope::Node(request.node_id), |_| Ok(());
+}
+
+impl Gateway {
+    /// Records a change in the audit log, checks it, and has `run` carry it out.
+    fn change<'a, R: Send + Sync + 'a, T: Send + 'a>(
+        &'a self,
+        call: &'a Call,
+        method: &'static str,
+        request: R,
+        scope: fn(&R) -> Scope<'_>,
+        check: fn(&R) -> Result<(), ApiError>,
+        run: impl FnOnce(R) -> Reply<'a, T> + Send + 'a,
+    ) -> Reply<'a, T> {
+        let auditor = &self.shared.auditor;
+        let noted = match scope(&request) {
+            Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
+            Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
+            Scope::Range(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
+            Scope::NewKeyspace(name) | Scope::Keyspace(name) => {
+                auditor.note_keyspace(call, method, name)
+            }
+        };
+        async move {
+            self.services.admin.allow_change(call, scope(&request), check(&request)).await?;
+            run(request).await
+        }
+        .recorded(noted, done)
+    }
+
+    /// This node's copy of the map.
+    ///
+    /// # Errors
+    /// [`ApiError::NotReady`] before the node belongs to a cluster.
+    pub fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+        self.services.admin.map(call)
+    }
+
+    /// Streams the map: first as it is, then again after every change.
+    pub fn watch_map(&self, call: &Call) -> Items<Arc<ClusterMap>> {
+        self.services.admin.watch_map(call)
+    }
+
+    /// Returns the state of this node, its replicas and the peers it reaches.
+    pub fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
+        self.services.admin.status(call)
+    }
+
+    /// The state of this node, for adapters that answer from it.
+    pub fn known_status(&self) -> v1::StatusResponse {
+        self.services.admin.known_status()
+    }
+
+    /// Returns the planned moves and the state of all nodes, as known to this node.
+    pub fn moves(&self, call: &Call) -> Result<v1::MovesResponse, ApiError> {
+        self.services.admin.moves(call)
+    }
+
+    /// Returns the keys with the most calls that this node has served during the last seconds,
+    /// except those of keyspaces with users that the caller does not administer.
+    pub fn hot_keys(
+        &self,
+        call: &Call,
+        request: v1::HotKeysRequest,
+    ) -> Result<v1::HotKeysResponse, ApiError> {
+        self.services.admin.hot_keys(call, request)
+    }
+
+    /// Returns a hash of all data in this node's own replica of a range, to compare replicas. Reads
+    /// all of that data.
+    ///
+    /// # Errors
+    /// [`ApiError::NotHere`]: this node hosts no replica of the range.
+    /// [`ApiError::NotReady`]: the node does not serve, or, with
+    /// [`APPLIED_MEANWHILE`](crate::api::APPLIED_MEANWHILE), the state has changed; call again.
+    pub fn state_hash<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::StateHashRequest,
+    ) -> Reply<'a, v1::StateHashResponse> {
+        let range = request.range_id;
+        let noted =
+            self.shared.auditor.note_cluster(call, "state_hash", format_args!("range {range}"));
+        self.services.admin.state_hash(call, request).recorded(noted, done)
+    }
+
+    /// Compares the replicas of a range: first the progress, last the result.
+    ///
+    /// # Errors
+    /// [`ApiError::NotLeader`]: another node leads the range.
+    pub fn check(&self, call: &Call, request: v1::CheckRequest) -> Items<v1::CheckResponse> {
+        let steps = || Steps::Whole(Class::Admin, "check", format!("range {}", request.range_id));
+        let audited = self.shared.auditor.audited(call, None, steps);
+        let parts = self.services.admin.check(call, RangeId(request.range_id));
+        self.shared.auditor.recorded_items(call, audited, parts)
+    }
+
+    /// Issues a token for a user of the cluster, if its password is right.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: the cluster has no users. [`ApiError::Unauthenticated`]:
+    /// the name or the password is wrong; the error does not say which. [`ApiError::Overloaded`]:
+    /// too many passwords are being checked.
+    pub fn login<'a>(
+        &'a self,
+        call: &'a Call,
+        name: &'a str,
+        password: Password,
+    ) -> Reply<'a, v1::LoginResponse> {
+        let noted = self.shared.auditor.note_cluster(call, "log_in", name);
+        self.services.admin.login(call, name, password).recorded(noted, logged_in)
+    }
+
+    /// Returns a token by which another node recognizes this one, to ask it for a caller that may
+    /// administer the cluster; `None` if nodes need none.
+    ///
+    /// # Errors
+    /// As [`Self::hot_keys`]: the caller may not.
+    pub fn token_of_node(&self, call: &Call) -> Result<Option<String>, ApiError> {
+        self.services.admin.token_of_node(call)
+    }
+
+    /// Returns the caller's identity as this node sees it.
+    pub fn whoami(&self, call: &Call) -> v1::WhoamiResponse {
+        self.services.admin.whoami(call)
+    }
+
+    /// Returns all users and roles, without their secrets.
+    pub fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
+        self.services.admin.list_users(call)
+    }
+
+    /// Changes the users or roles.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: the users are not in the state that the change needs.
+    pub fn change_users<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ChangeUsersRequest,
+    ) -> Reply<'a, v1::ChangeUsersResponse> {
+        let noted = self.shared.auditor.note_change(call, || steps_of(request.change.as_ref()));
+        self.services.admin.change_users(call, request).recorded(noted, done)
+    }
+}

@@ -1,0 +1,208 @@
+//! The gateway as the API's services of sessions, leases and locks.
+
+use bytes::Bytes;
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_kv::command::{SessionClose, SessionKeepAlive, SessionOpen};
+use holdfast_model::LeaseId;
+
+use super::Gateway;
+use crate::api::{
+    self, Answer, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
+    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
+    SessionOf, SessionTag,
+};
+use crate::audit::{Class, Ended, Steps};
+use crate::auditing::{Begun, Recorded, done_at, done_if};
+
+impl api::Session for Gateway {
+    fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+        let noted = self.note_session(call, "open_session", &session);
+        let client = session.client.to_bytes().to_vec().into();
+        self.services
+            .coordination
+            .session(call, session, SessionOpen { client }.into())
+            .recorded(noted, done_at)
+    }
+
+    fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+        let noted = self.note_session(call, "keep_session", &session);
+        let client = session.client.to_bytes().to_vec().into();
+        let operation = SessionKeepAlive { client, watermark: session.watermark };
+        self.services.coordination.session(call, session, operation.into()).recorded(noted, done_at)
+    }
+
+    fn close<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
+        let noted = self.note_session(call, "close_session", &session);
+        let client = session.client.to_bytes().to_vec().into();
+        self.services
+            .coordination
+            .session(call, session, SessionClose { client }.into())
+            .recorded(noted, done_at)
+    }
+}
+
+impl api::Lease for Gateway {
+    fn grant<'a>(
+        &'a self,
+        call: &'a Call,
+        request: LeaseGrant,
+    ) -> Reply<'a, Answer<kv::LeaseOutcome>> {
+        let class = Class::Write;
+        let id = request.id;
+        let noted = self.note_lease(call, (class, "grant_lease"), &request.keyspace, id);
+        self.services.coordination.lease_grant(call, request).recorded(noted, done_at)
+    }
+
+    fn renew<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        id: LeaseId,
+    ) -> Reply<'a, Answer<LeaseRemaining>> {
+        let noted = self.note_lease(call, (Class::Read, "renew_lease"), keyspace, id);
+        self.services.coordination.lease_renew(call, keyspace, id).recorded(noted, done_at)
+    }
+
+    fn revoke<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        id: LeaseId,
+        session: Option<SessionTag>,
+    ) -> Reply<'a, Answer<kv::LeaseOutcome>> {
+        let noted = self.note_lease(call, (Class::Write, "revoke_lease"), keyspace, id);
+        self.services
+            .coordination
+            .lease_revoke(call, keyspace, id, session)
+            .recorded(noted, done_at)
+    }
+
+    fn look<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        id: LeaseId,
+        keys: bool,
+    ) -> Reply<'a, Answer<Option<LeaseState>>> {
+        let noted = self.note_lease(call, (Class::Read, "get_lease"), keyspace, id);
+        self.services.coordination.lease_look(call, keyspace, id, keys).recorded(noted, done_at)
+    }
+
+    fn leases<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        after: LeaseId,
+        limit: usize,
+    ) -> Reply<'a, Answer<Vec<ListedLease>>> {
+        let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
+        self.services.coordination.lease_list(call, keyspace, after, limit).recorded(noted, done_at)
+    }
+
+    fn remaining<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        after: LeaseId,
+        limit: usize,
+    ) -> Reply<'a, Answer<(Vec<LeaseRemaining>, bool)>> {
+        let noted = self.note_lease(call, (Class::Read, "list_leases"), keyspace, LeaseId(0));
+        self.services
+            .coordination
+            .lease_list_of_all(call, keyspace, after, limit)
+            .recorded(noted, done_at)
+    }
+}
+
+impl api::Lock for Gateway {
+    fn acquire<'a>(
+        &'a self,
+        call: &'a Call,
+        request: LockAcquire,
+    ) -> Reply<'a, Answer<LockAcquired>> {
+        let noted = self.note_lock(call, (Class::Write, "acquire_lock"), &request.lock);
+        self.services.coordination.lock_acquire(call, request).recorded(noted, acquired)
+    }
+
+    fn keep_alive<'a>(&'a self, call: &'a Call, request: LockKeepAlive) -> Reply<'a, Answer<u64>> {
+        let noted = self.note_lock(call, (Class::Read, "keep_lock"), &request.lock);
+        self.services.coordination.lock_keep_alive(call, request).recorded(noted, done_at)
+    }
+
+    fn release<'a>(&'a self, call: &'a Call, request: LockRelease) -> Reply<'a, Answer<bool>> {
+        let noted = self.note_lock(call, (Class::Write, "release_lock"), &request.lock);
+        self.services.coordination.lock_release(call, request).recorded(noted, released)
+    }
+
+    fn inspect<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        name: Bytes,
+        read: ReadOptions,
+    ) -> Reply<'a, Answer<kv::LockState>> {
+        let steps = || Steps::Keys(Class::Read, "get_lock", vec![name.clone()]);
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.coordination.lock_inspect(call, keyspace, name, read).recorded(noted, done_at)
+    }
+
+    fn list<'a>(&'a self, call: &'a Call, request: LockList) -> Reply<'a, Answer<ListedLocks>> {
+        let noted = self.shared.auditor.note(call, &request.keyspace, || {
+            let Interval { start, end } = Interval::prefix(&request.prefix);
+            Steps::Interval(Class::Read, "list_locks", start, end)
+        });
+        self.services.coordination.lock_list(call, request).recorded(noted, done_at)
+    }
+}
+
+impl Gateway {
+    /// Returns the owner to name in calls for a secret that no caller may see in a lock's state.
+    pub fn hidden_owner(&self, secret: Bytes) -> Bytes {
+        self.services.coordination.hidden_owner(secret)
+    }
+
+    fn note_session<'a>(
+        &'a self,
+        call: &'a Call,
+        method: &'static str,
+        session: &SessionOf,
+    ) -> Begun<'a> {
+        let range = session.range.0;
+        let steps = || Steps::Whole(Class::Read, method, format!("range {range}"));
+        self.shared.auditor.note(call, &session.keyspace, steps)
+    }
+
+    fn note_lease<'a>(
+        &'a self,
+        call: &'a Call,
+        (class, method): (Class, &'static str),
+        keyspace: &str,
+        id: LeaseId,
+    ) -> Begun<'a> {
+        // Id 0 stands for no lease, or for one whose id is still to be chosen.
+        let target = || if id.0 == 0 { String::new() } else { format!("lease {id}") };
+        let steps = || Steps::Whole(class, method, target());
+        self.shared.auditor.note(call, keyspace, steps)
+    }
+
+    fn note_lock<'a>(
+        &'a self,
+        call: &'a Call,
+        (class, method): (Class, &'static str),
+        lock: &LockName,
+    ) -> Begun<'a> {
+        let steps = || Steps::Keys(class, method, vec![lock.name.clone()]);
+        self.shared.auditor.note(call, &lock.keyspace, steps)
+    }
+}
+
+/// The end of an attempt to take a lock, for its record.
+fn acquired(answer: &Answer<LockAcquired>) -> Ended<'_> {
+    done_if(answer, answer.value.token != 0)
+}
+
+/// The end of a release, for its record.
+fn released(answer: &Answer<bool>) -> Ended<'_> {
+    done_if(answer, answer.value)
+}

@@ -1,0 +1,109 @@
+//! The gateway's requests about keyspaces of etcd's kind and their users.
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_model::Revision;
+
+use super::Gateway;
+use crate::api::{Answer, ApiError, Call, EtcdRead, KeyspaceStatus, Password, Reply, RequiredRole};
+use crate::audit::{Class, Steps};
+use crate::auditing::{Recorded, done, done_at, logged_in, ran_read};
+
+impl Gateway {
+    /// Reads with etcd's semantics; see [`crate::api::Kv::etcd_read`].
+    pub fn etcd_read<'a>(
+        &'a self,
+        call: &'a Call,
+        request: EtcdRead,
+    ) -> Reply<'a, Answer<kv::EtcdOutcome>> {
+        let steps = || Steps::Operations(vec![request.txn.clone().into()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.etcd.etcd_read(call, request).recorded(noted, ran_read)
+    }
+
+    /// Returns the state of a keyspace of one range, from memory. For a keyspace that this node
+    /// does not know, the state is empty and assumes a leader: a call will find out. Without a
+    /// replica here, it goes by those that can be reached.
+    pub fn keyspace_status(&self, keyspace: &str) -> KeyspaceStatus {
+        self.services.etcd.keyspace_status(keyspace)
+    }
+
+    /// Returns the hash of all keys of a keyspace of etcd's kind at `revision` (0 = the newest) in
+    /// this node's own replica, to compare replicas. Reads all of them.
+    ///
+    /// # Errors
+    /// [`ApiError::NotHere`] if this node hosts no replica; [`ApiError::Compacted`],
+    /// [`ApiError::FutureRevision`].
+    pub fn history_hash<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        revision: Revision,
+    ) -> Reply<'a, Answer<kv::HistoryHash>> {
+        let steps = || Steps::Whole(Class::Read, "history_hash", String::new());
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.etcd.history_hash(call, keyspace, revision).recorded(noted, done_at)
+    }
+
+    /// Issues a token for the user called `name` of an etcd keyspace, if `password` is right. If
+    /// the keyspace has no users of its own, those of the cluster can log in.
+    ///
+    /// # Errors
+    /// [`ApiError::Auth`]: authentication is not enabled, or the name or the password is wrong; the
+    /// error does not say which. [`ApiError::Overloaded`]: too many passwords are being checked.
+    pub fn authenticate<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        name: String,
+        password: Password,
+    ) -> Reply<'a, Answer<String>> {
+        let steps = || Steps::Whole(Class::Admin, "log_in", name.clone());
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.etcd.authenticate(call, keyspace, name, password).recorded(noted, logged_in)
+    }
+
+    /// Checks that the caller has `role` in an etcd keyspace; without authentication, every caller
+    /// has. For calls about the whole keyspace that need nothing else from a replica.
+    ///
+    /// # Errors
+    /// [`ApiError::Auth`], [`ApiError::Unauthenticated`].
+    pub fn require<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+        role: RequiredRole,
+    ) -> Reply<'a, ()> {
+        // Other calls follow if the caller has the role, so only refusals are recorded.
+        let steps = || {
+            let role = match role {
+                RequiredRole::User => "user",
+                RequiredRole::Administrator => "administrator",
+            };
+            Steps::Whole(Class::Check, "require_role", role.to_owned())
+        };
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.admission.require(call, keyspace, role).recorded(noted, done)
+    }
+
+    /// Hashes a password to store for a user.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`]: too many passwords are being hashed.
+    pub fn hash_password<'a>(&'a self, call: &'a Call, password: Password) -> Reply<'a, Bytes> {
+        self.shared.authorizer.hash_password(call, password)
+    }
+
+    /// Refuses a password hash that would occupy a thread for too long at every login.
+    ///
+    /// # Errors
+    /// [`ApiError::TooLarge`].
+    pub fn check_password_hash(&self, hash: &[u8]) -> Result<(), ApiError> {
+        self.shared.authorizer.check_password_hash(hash)
+    }
+
+    /// Draws a key to make tokens with.
+    pub fn draw_token_key(&self) -> Bytes {
+        self.shared.authorizer.draw_token_key()
+    }
+}

@@ -1,0 +1,231 @@
+//! The gateway as the API's service of keys and values.
+
+use std::collections::BTreeMap;
+
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_model::{RangeId, position};
+
+use super::Gateway;
+use crate::api::{
+    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Found,
+    Get, Header, History, ItemFound, ItemWritten, Items, Reply, Scan, ScanPage, Watch, WatchItem,
+    Write,
+};
+use crate::audit::{Class, Ended, Steps};
+use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
+use crate::topology::Locator;
+
+impl Gateway {
+    /// Reads one key; see [`crate::api::Kv::get`].
+    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<Found>> {
+        let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.get(call, request).recorded(noted, done_at)
+    }
+
+    /// Reads many keys; see [`crate::api::Kv::batch_get`].
+    pub fn batch_get<'a>(
+        &'a self,
+        call: &'a Call,
+        request: BatchGet,
+    ) -> Reply<'a, Answer<Vec<ItemFound>>> {
+        let steps = || Steps::Keys(Class::Read, "get", request.keys.clone());
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.batch_get(call, request).recorded(noted, each_found)
+    }
+
+    /// Carries out one mutation or transaction; see [`crate::api::Kv::write`].
+    pub fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
+        let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.write(call, request).recorded(noted, ran)
+    }
+
+    /// Does the same as [`Gateway::write`] for a conditional put or delete, but only in `range`. If
+    /// its key belongs to another range, the condition fails.
+    pub fn write_in_range<'a>(
+        &'a self,
+        call: &'a Call,
+        request: Write,
+        range: RangeId,
+    ) -> Reply<'a, Answer<kv::Outcome>> {
+        let steps = || Steps::Operations(vec![request.operation.clone()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.write_in_range(call, request, range).recorded(noted, ran)
+    }
+
+    /// Deletes by prefix; see [`crate::api::Kv::delete_prefix`].
+    pub fn delete_prefix<'a>(
+        &'a self,
+        call: &'a Call,
+        request: DeletePrefix,
+    ) -> Reply<'a, Answer<Deleted>> {
+        let noted = self.shared.auditor.note(call, &request.keyspace, || {
+            let Interval { start, end } = Interval::prefix(&request.prefix);
+            Steps::Interval(Class::Write, "delete", start, end)
+        });
+        self.services.kv.delete_prefix(call, request).recorded(noted, deleted)
+    }
+
+    /// Carries out many writes; see [`crate::api::Kv::batch_write`].
+    pub fn batch_write<'a>(
+        &'a self,
+        call: &'a Call,
+        request: BatchWrite,
+    ) -> Reply<'a, Answer<Vec<ItemWritten>>> {
+        let steps = || {
+            let operations = request.items.iter().map(|item| item.operation.clone());
+            Steps::Operations(operations.collect())
+        };
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.batch_write(call, request).recorded(noted, each_ran)
+    }
+
+    /// Reads keys in order; see [`crate::api::Kv::scan`].
+    pub fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {
+        let audited = self.shared.auditor.audited(call, Some(&request.keyspace), || {
+            let Interval { start, end } = match request.prefix.is_empty() {
+                true => Interval { start: request.start.clone(), end: request.end.clone() },
+                false => Interval::prefix(&request.prefix),
+            };
+            Steps::Interval(Class::Read, "scan", start, end)
+        });
+        self.shared.auditor.recorded_items(call, audited, self.services.kv.pages(call, request))
+    }
+
+    /// Follows changes; see [`crate::api::Kv::watch`].
+    pub fn watch(&self, call: &Call, request: Watch) -> Items<WatchItem> {
+        let audited = self.shared.auditor.audited(call, Some(&request.keyspace), || {
+            let key = request.key.clone();
+            match (request.prefix, &request.end) {
+                (true, _) => {
+                    let Interval { start, end } = Interval::prefix(&key);
+                    Steps::Interval(Class::Read, "watch", start, end)
+                }
+                (false, Some(end)) => Steps::Interval(Class::Read, "watch", key, end.clone()),
+                (false, None) => Steps::Keys(Class::Read, "watch", vec![key]),
+            }
+        });
+        let items = self.services.watches.follow(call, request);
+        self.shared.auditor.recorded_items(call, audited, items)
+    }
+
+    /// Returns the range that holds `key`, for a session that is opened there.
+    ///
+    /// # Errors
+    /// [`ApiError::UnknownKeyspace`]; [`ApiError::NotHere`] if this node does not know the range
+    /// yet.
+    pub async fn range_of_key(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        key: &[u8],
+    ) -> Result<RangeId, ApiError> {
+        let refused_from = self.shared.authorizer.refused_from(&call.identity);
+        if let Err(error) = self.services.admission.enter(call, keyspace).await {
+            return self.shared.authorizer.refuse(error, refused_from).await;
+        }
+        let place = Locator::Position { keyspace, position: position(key) };
+        self.shared.topology.resolve(place).map(|target| target.range)
+    }
+
+    /// Returns the current time of the range that has answered with `header`, milliseconds: the
+    /// clock of the header stands still while nothing is written. For the remaining time to live of
+    /// what was read.
+    ///
+    /// `told_ms` is what the range has told; 0 if it is on a node of an earlier release. Wall time
+    /// then stands in for it if it is not hosted here, although it may be ahead by an outage.
+    pub fn range_time_ms(&self, header: &Header, told_ms: u64) -> u64 {
+        if told_ms > 0 {
+            return told_ms.max(header.clock_ms);
+        }
+        let wall = || u64::try_from(self.shared.parts.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let here = self.shared.topology.voter(header.range).map(|replica| replica.range_time_ms());
+        here.unwrap_or_else(wall).max(header.clock_ms)
+    }
+
+    /// Returns the time by which the wall clock is ahead of a range whose current time is
+    /// `range_ms`, milliseconds: that for which the whole cluster was down, for example. 0 if
+    /// `range_ms` is 0, which stands for an unknown time.
+    pub fn ahead_ms(&self, range_ms: u64) -> i64 {
+        let wall = u64::try_from(self.shared.parts.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        let ahead = wall.cast_signed().saturating_sub(range_ms.cast_signed());
+        if range_ms == 0 { 0 } else { ahead }
+    }
+
+    /// Returns [`Gateway::ahead_ms`] as a function of the entries of a scan's first page, each of
+    /// which counts by its own range. Every range is looked up once.
+    pub fn ahead_of_entries(&self, page: &ScanPage) -> impl Fn(&kv::Entry) -> i64 + use<> {
+        let map = self.shared.parts.map.peek();
+        let ranges = page.points.iter().zip(&page.now_ms).filter_map(|((range, _), now_ms)| {
+            Some((map.ranges.get(range)?.span.start, self.ahead_ms(*now_ms)))
+        });
+        let by_start: BTreeMap<u64, i64> = ranges.collect();
+        move |entry: &kv::Entry| {
+            let range = by_start.range(..=position(&entry.key)).next_back();
+            range.map_or(0, |(_, ahead_ms)| *ahead_ms)
+        }
+    }
+}
+
+impl api::Kv for Gateway {
+    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<Found>> {
+        Gateway::get(self, call, request)
+    }
+
+    fn history<'a>(&'a self, call: &'a Call, request: History) -> Reply<'a, Answer<kv::Versions>> {
+        let steps = || Steps::Keys(Class::Read, "history", vec![request.key.clone()]);
+        let noted = self.shared.auditor.note(call, &request.keyspace, steps);
+        self.services.kv.history(call, request).recorded(noted, done_at)
+    }
+
+    fn write<'a>(&'a self, call: &'a Call, request: Write) -> Reply<'a, Answer<kv::Outcome>> {
+        Gateway::write(self, call, request)
+    }
+
+    fn etcd_read<'a>(
+        &'a self,
+        call: &'a Call,
+        request: EtcdRead,
+    ) -> Reply<'a, Answer<kv::EtcdOutcome>> {
+        Gateway::etcd_read(self, call, request)
+    }
+
+    fn delete_prefix<'a>(
+        &'a self,
+        call: &'a Call,
+        request: DeletePrefix,
+    ) -> Reply<'a, Answer<Deleted>> {
+        Gateway::delete_prefix(self, call, request)
+    }
+
+    fn batch_get<'a>(
+        &'a self,
+        call: &'a Call,
+        request: BatchGet,
+    ) -> Reply<'a, Answer<Vec<ItemFound>>> {
+        Gateway::batch_get(self, call, request)
+    }
+
+    fn batch_write<'a>(
+        &'a self,
+        call: &'a Call,
+        request: BatchWrite,
+    ) -> Reply<'a, Answer<Vec<ItemWritten>>> {
+        Gateway::batch_write(self, call, request)
+    }
+
+    fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {
+        Gateway::scan(self, call, request)
+    }
+
+    fn watch(&self, call: &Call, request: Watch) -> Items<WatchItem> {
+        Gateway::watch(self, call, request)
+    }
+}
+
+/// The end of a deletion by prefix, for its record.
+fn deleted(answer: &Answer<Deleted>) -> Ended<'_> {
+    done_if(answer, answer.value.count > 0)
+}

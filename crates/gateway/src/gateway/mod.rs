@@ -1,0 +1,399 @@
+//! The root of the crate: it builds the other types and offers their work as one API.
+//!
+//! A method here describes its request for the audit log and hands it to a service. Outside of
+//! tests, no other module uses a [`Gateway`].
+
+mod admin;
+mod coordination;
+mod etcd;
+mod keys;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
+use holdfast_env::Entropy;
+use holdfast_model::{ClusterMap, KeyspaceKind, NodeDescriptor, NodeId};
+use holdfast_runtime::Deadline;
+use holdfast_runtime::net::Ends;
+use holdfast_runtime::request::{Panicked, contain};
+use holdfast_wire::peer::v1::{
+    ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, KeyspacePort,
+};
+
+use crate::admin::AdminService;
+use crate::admission::Admission;
+use crate::api::{ApiError, Call, Header, Observer, Operation, ReadLevel};
+use crate::arrivals::Arrivals;
+use crate::audit::Steps;
+use crate::auditing::Auditor;
+use crate::auth::{Access, Identity, token_in};
+use crate::coordination::CoordinationService;
+use crate::disk::DiskReader;
+use crate::etcd::EtcdService;
+use crate::forward::ForwardHandler;
+use crate::keys::KvService;
+use crate::limits::Limits;
+use crate::local::{Executor, HotKeyCounter};
+use crate::memory::{AnswerHeld, AnswerMemory, AnswerRoom, NoRoom};
+use crate::origin::name_of;
+use crate::parts::GatewayParts;
+use crate::permissions::Authorizer;
+use crate::roles::Roles;
+use crate::router::Router;
+use crate::timing::RequestTimer;
+use crate::topology::Topology;
+use crate::validation::Validator;
+use crate::watch::{WatchService, serve_forwarded};
+
+/// The API of a node: implements the request traits of [`crate::api`]. Clones share their state.
+#[derive(Clone)]
+pub struct Gateway {
+    // Each is behind one pointer, since some requests clone the gateway.
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) services: Arc<Services>,
+}
+
+/// The components that exist once per node.
+pub(crate) struct Shared {
+    pub parts: GatewayParts,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    pub auditor: Arc<Auditor>,
+    validator: Arc<Validator>,
+    disk: Arc<DiskReader>,
+    memory: Arc<AnswerMemory>,
+    timer: Arc<RequestTimer>,
+    hot_keys: Arc<HotKeyCounter>,
+    arrivals: Arrivals,
+}
+
+/// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
+pub(crate) struct Services {
+    pub router: Arc<Router>,
+    admission: Arc<Admission>,
+    pub kv: Arc<KvService>,
+    watches: Arc<WatchService>,
+    pub coordination: CoordinationService,
+    etcd: EtcdService,
+    admin: Arc<AdminService>,
+}
+
+impl Gateway {
+    /// A gateway of `parts`.
+    pub fn new(parts: GatewayParts) -> Self {
+        let shared = Shared::new(parts);
+        let services = Services::new(&shared, shared.router());
+        Self { shared: Arc::new(shared), services: Arc::new(services) }
+    }
+
+    /// Returns the same gateway for a server whose connections have a thread of their own. Reads
+    /// that arrive there together ask their replica once, which saves most switches of threads.
+    ///
+    /// Each thread needs its own, because reads wait for the thread on which the first one arrived.
+    #[must_use]
+    pub fn for_one_thread(&self) -> Self {
+        let services = Services::new(&self.shared, self.services.router.for_one_thread());
+        Self { shared: self.shared.clone(), services: Arc::new(services) }
+    }
+
+    /// The limits of requests.
+    pub fn limits(&self) -> &Limits {
+        &self.shared.parts.limits
+    }
+
+    /// The rules of the cluster.
+    pub fn roles(&self) -> &Arc<Roles> {
+        &self.shared.parts.roles
+    }
+
+    /// The ports on which `node` serves other protocols, with their keyspaces, the main port first;
+    /// `None` if they are not known.
+    pub fn ports(&self, node: NodeId) -> Option<Vec<KeyspacePort>> {
+        self.shared.parts.local.ports(node)
+    }
+
+    /// The budget of requests that are still arriving.
+    pub fn arrivals(&self) -> &Arrivals {
+        &self.shared.arrivals
+    }
+
+    /// This node; id 0 before it belongs to a cluster.
+    pub fn node(&self) -> NodeId {
+        self.shared.parts.local.node()
+    }
+
+    /// The version of the cluster, as far as this node knows it; all nodes support it.
+    pub fn version(&self) -> u32 {
+        self.shared.parts.local.version()
+    }
+
+    /// Whether a node of the cluster is configured to be reached under the host name `name`.
+    pub fn has_name(&self, name: &str) -> bool {
+        let is_name = |address: &str| name_of(address).eq_ignore_ascii_case(name);
+        let map = self.shared.parts.map.peek();
+        let addresses = |node: &NodeDescriptor| {
+            [&node.client_address, &node.http_address, &node.peer_address]
+                .into_iter()
+                .any(|address| is_name(address))
+        };
+        map.nodes.values().any(addresses)
+            || self.shared.parts.http_names.iter().any(|own| is_name(own))
+    }
+
+    /// Randomness, for identities that an adapter draws for its clients.
+    pub fn entropy(&self) -> &dyn Entropy {
+        &*self.shared.parts.entropy
+    }
+
+    /// The observer of finished calls.
+    pub fn observer(&self) -> &Arc<dyn Observer> {
+        &self.shared.parts.observer
+    }
+
+    /// This node's copy of the map, for adapters that answer from it.
+    pub fn known_map(&self) -> Arc<ClusterMap> {
+        self.shared.parts.map.load()
+    }
+
+    /// The header of an answer that does not come from a single range.
+    pub fn plain_header(&self) -> Header {
+        self.shared.topology.plain_header()
+    }
+
+    /// Time since an arbitrary start, for [`Gateway::finished`].
+    pub fn now(&self) -> Duration {
+        self.shared.timer.now()
+    }
+
+    /// Reports a finished call to metrics and, if it was slow, to the log.
+    pub fn finished(
+        &self,
+        operation: Operation,
+        level: Option<ReadLevel>,
+        error: Option<&ApiError>,
+        started: Duration,
+    ) {
+        self.shared.timer.finished(operation, level, error, started);
+    }
+
+    /// Identifies a caller by the token or API key that it has `shown`, the value of a header, or
+    /// else by the certificate of its connection. Adapters ask once for each call.
+    pub fn caller(&self, ends: Option<&Ends>, shown: Option<&[u8]>) -> Identity {
+        let caller = ends.map_or(Identity::ANONYMOUS, Identity::of_connection);
+        match shown {
+            Some(value) => self.shared.authorizer.identify(caller.showing(token_in(value))),
+            None => caller,
+        }
+    }
+
+    /// Refuses a caller who is a user neither of the cluster nor of `keyspace`, as its call would.
+    /// Adapters check this before they read the body of a request. `describe` returns what is known
+    /// of the request by then, for the audit log.
+    ///
+    /// # Errors
+    /// The refusal, or [`ApiError::NotReady`] if this node cannot tell.
+    pub async fn authenticate_early(
+        &self,
+        call: &Call,
+        keyspace: Option<&str>,
+        describe: impl FnOnce() -> Steps,
+    ) -> Result<(), ApiError> {
+        let Shared { authorizer, auditor, .. } = &*self.shared;
+        let Err(mut error) = authorizer.permit(&call.identity, Access::Observe) else {
+            return Ok(());
+        };
+        let refused_from = authorizer.refused_from(&call.identity);
+        if let Some(keyspace) = keyspace {
+            match Box::pin(self.services.admission.enter(call, keyspace)).await {
+                Ok(()) => return Ok(()),
+                Err(refusal) => error = refusal,
+            }
+        }
+        auditor.record(
+            call,
+            auditor.audited(call, keyspace, describe),
+            &Err::<(), _>(error.clone()),
+        );
+        authorizer.refuse(error, refused_from).await
+    }
+
+    /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
+    pub fn kind_for(&self, call: &Call, keyspace: &str) -> Option<KeyspaceKind> {
+        self.shared.authorizer.kind_for(call, keyspace)
+    }
+
+    /// Whether a caller may know of a keyspace, by the rules of the cluster or as one of the users
+    /// that the keyspace has itself. Only a node with a replica knows the latter.
+    pub fn may_know_of(&self, call: &Call, keyspace: &str) -> bool {
+        self.kind_for(call, keyspace).is_some()
+            || self.shared.authorizer.has_user(&call.identity, keyspace)
+    }
+
+    /// Waits for room for an answer of up to [`holdfast_model::limits::ANSWER_BYTES_MAX`] bytes,
+    /// or of as many as the node has room for.
+    ///
+    /// # Errors
+    /// [`ApiError::Deadline`] if other answers have not been sent by then.
+    pub fn answer_room(
+        &self,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<AnswerRoom, ApiError>> {
+        self.shared.memory.answer_room(deadline)
+    }
+
+    /// Waits for room for an answer of `bytes` that was read already, and holds it until the answer
+    /// has been sent.
+    ///
+    /// # Errors
+    /// As [`Gateway::answer_room`].
+    pub fn hold_answer(
+        &self,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<AnswerHeld, ApiError>> {
+        self.shared.memory.hold_answer(bytes, deadline)
+    }
+
+    /// Takes room for an answer of `bytes` that a single read has returned, unless it is small.
+    ///
+    /// # Errors
+    /// [`NoRoom`]: drop the answer, wait for room, and read it again.
+    pub fn hold_read(&self, bytes: usize) -> Result<Option<AnswerHeld>, NoRoom> {
+        self.shared.memory.hold_read(bytes)
+    }
+
+    /// Takes room for an answer of `bytes` to a write, or none if others take it: the outcome of a
+    /// write must be returned. `None` if it is small.
+    pub fn hold_written(&self, bytes: usize) -> Option<AnswerHeld> {
+        self.shared.memory.hold_written(bytes)
+    }
+}
+
+impl Debug for Gateway {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gateway").field("local", &self.shared.parts.local).finish_non_exhaustive()
+    }
+}
+
+impl ForwardHandler for Gateway {
+    fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
+        let router = self.services.router.clone();
+        let serving = contain(Box::pin(async move { router.serve_forwarded(request).await }));
+        async move {
+            let served = serving.await.unwrap_or_else(|Panicked(id)| Err(ApiError::Defect(id)));
+            served.unwrap_or_else(|error| ForwardResponse {
+                error: Some(error.info()),
+                ..ForwardResponse::default()
+            })
+        }
+        .boxed()
+    }
+
+    fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse> {
+        let answers = serve_forwarded(&self.services.watches, request).boxed();
+        // The origin opens another watch when this one has ended.
+        stream::unfold(answers, |mut answers| async move {
+            let answer = contain(answers.next()).await.ok()??;
+            Some((answer, answers))
+        })
+        .boxed()
+    }
+}
+
+impl Shared {
+    fn new(parts: GatewayParts) -> Self {
+        let topology = Arc::new(Topology { local: parts.local.clone(), map: parts.map.clone() });
+        let disk = Arc::new(DiskReader::new(parts.pool.clone()));
+        let authorizer = Arc::new(Authorizer::new(&parts, topology.clone(), disk.clone()));
+        Self {
+            auditor: Arc::new(Auditor::new(&parts, topology.clone(), authorizer.clone())),
+            validator: Arc::new(Validator::new(parts.limits.clone())),
+            memory: Arc::new(AnswerMemory::new(parts.arriving_bytes_max)),
+            timer: Arc::new(RequestTimer::new(&parts)),
+            hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
+            arrivals: Arrivals::new(parts.arriving_bytes_max),
+            topology,
+            disk,
+            authorizer,
+            parts,
+        }
+    }
+
+    /// Builds the router of the node. It holds state, such as the rates, which its clones share.
+    fn router(&self) -> Router {
+        let Self { parts, topology, authorizer, validator, disk, hot_keys, .. } = self;
+        let executor = Executor::new(
+            parts,
+            topology.clone(),
+            authorizer.clone(),
+            disk.clone(),
+            hot_keys.clone(),
+        );
+        Router::new(parts, topology.clone(), validator.clone(), authorizer.clone(), executor)
+    }
+}
+
+impl Services {
+    fn new(shared: &Shared, router: Router) -> Self {
+        let (parts, router) = (&shared.parts, Arc::new(router));
+        let admission = Arc::new(Admission::new(
+            shared.topology.clone(),
+            shared.authorizer.clone(),
+            router.clone(),
+            parts.admin.clone(),
+        ));
+        let kv = Arc::new(KvService {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            validator: shared.validator.clone(),
+            memory: shared.memory.clone(),
+            timer: shared.timer.clone(),
+        });
+        let watches = Arc::new(WatchService {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            validator: shared.validator.clone(),
+            forward: parts.forward.clone(),
+        });
+        let coordination = CoordinationService {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            validator: shared.validator.clone(),
+            memory: shared.memory.clone(),
+            entropy: parts.entropy.clone(),
+        };
+        let etcd = EtcdService {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            validator: shared.validator.clone(),
+            disk: shared.disk.clone(),
+        };
+        let admin = Arc::new(AdminService {
+            admission: admission.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            auditor: shared.auditor.clone(),
+            disk: shared.disk.clone(),
+            hot_keys: shared.hot_keys.clone(),
+            cluster: parts.admin.clone(),
+            observer: parts.observer.clone(),
+            entropy: parts.entropy.clone(),
+            clock: parts.clock.clone(),
+        });
+        Self { router, admission, kv, watches, coordination, etcd, admin }
+    }
+}

@@ -1,0 +1,255 @@
+//! Reads of keys, one or many.
+
+use futures_util::future::join_all;
+use holdfast_kv as kv;
+use holdfast_model::limits::VERSIONS_LISTED_MAX;
+use holdfast_model::{Revision, position};
+
+use super::KvService;
+use crate::api::{
+    Answer, ApiError, BatchGet, Call, Found, Get, Header, History, ItemFound, Point, ReadLevel,
+};
+use crate::auth::{Keys, Verb};
+use crate::limits::at_most;
+use crate::memory::{AnswerRoom, Room};
+use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release, unexpected};
+use crate::topology::Locator;
+use crate::validation::check_options;
+
+impl KvService {
+    /// Serves [`crate::api::Gateway::get`].
+    pub(crate) async fn get(&self, call: &Call, request: Get) -> Result<Answer<Found>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        self.validator.limits.key(&request.key)?;
+        check_options(&request.read)?;
+        self.authorizer.allow(call, Verb::Read, &request.keyspace, Keys::One(&request.key))?;
+        let position = position(&request.key);
+        let place = Locator::Position { keyspace: &request.keyspace, position };
+        let mut spec = self.topology.spec(place, &request.read, at_revision(request.revision));
+        let query = Query::Get(request.key);
+        let is_monotonic =
+            spec.level == ReadLevel::Follower && self.topology.is_etcd(&request.keyspace);
+        let mut room = None::<AnswerRoom>;
+        // Read twice at most: with room, any value can stay.
+        loop {
+            let served = match is_monotonic {
+                true => self.router.read_monotonic(call, place, &spec, &query).await?,
+                false => self.router.read(call, place, &spec, &query).await?,
+            };
+            let (header, now_ms) = (served.header, served.now_ms);
+            let staleness = served.staleness;
+            let entry = match served.reply {
+                Reply::Get(entry) => entry,
+                Reply::GetMany(entries) => entries.into_iter().next().flatten(),
+                other => return Err(unexpected("get", &other)),
+            };
+            let bytes = entry.as_ref().map_or(0, kv::Entry::weight);
+            let held = match room.take() {
+                Some(room) => Ok(Some(room.keep(bytes))),
+                // The cluster's own work does not wait for clients.
+                None if call.identity.is_system() => Ok(None),
+                None => self.memory.hold_read(bytes),
+            };
+            if let Ok(held) = held {
+                return Ok(Answer { header, value: Found { entry, now_ms, staleness, held } });
+            }
+            drop(entry);
+            // In a box, because this is rare.
+            room = Some(Box::pin(self.memory.read_room(call.deadline)).await?);
+            spec.is_admitted = true;
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::batch_get`].
+    pub(crate) async fn batch_get(
+        &self,
+        call: &Call,
+        mut request: BatchGet,
+    ) -> Result<Answer<Vec<ItemFound>>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let keyspace = &request.keyspace;
+        let keys = &request.keys;
+        at_most("batch keys", self.validator.limits.batch_operations_max, keys.len())?;
+        if keys.is_empty() {
+            return Err(ApiError::Invalid("batch keys: at least 1, given 0".into()));
+        }
+        check_options(&request.read)?;
+        let mut positions = Vec::with_capacity(keys.len());
+        for key in keys {
+            self.validator.limits.key(key)?;
+            self.authorizer.allow(call, Verb::Read, keyspace, Keys::One(key))?;
+            positions.push(position(key));
+        }
+        self.topology.known_keyspace(keyspace)?;
+        let mut reserved = None::<AnswerRoom>;
+        // Read twice at most: nothing is refused once there is room for the largest answer.
+        loop {
+            let room = match reserved.is_some() || call.identity.is_system() {
+                true => Room::default(),
+                false => self.memory.batch_room(),
+            };
+            let mut value = self.read_ranges(call, &request, &positions, &room).await;
+            if !room.is_refused() {
+                let held = match reserved {
+                    Some(reserved) => Some(reserved.keep(room.used())),
+                    None => room.held(),
+                };
+                if let Some(first) = value.iter_mut().flatten().next() {
+                    first.held = held;
+                }
+                return Ok(Answer { header: self.topology.plain_header(), value });
+            }
+            // It holds nothing while it waits, or two batches could wait for each other.
+            drop(value);
+            reserved = Some(self.memory.read_room(call.deadline).await?);
+            request.read.is_admitted = true;
+        }
+    }
+
+    /// Reads the keys of a batch, which are at `positions`, from all their ranges at the same time.
+    async fn read_ranges(
+        &self,
+        call: &Call,
+        request: &BatchGet,
+        positions: &[u64],
+        room: &Room,
+    ) -> Vec<ItemFound> {
+        let BatchGet { keyspace, keys, read } = request;
+        let all: Vec<usize> = (0..keys.len()).collect();
+        let groups = self.topology.group(keyspace, positions, &all);
+        let one = |members: Vec<usize>| {
+            let first = members.first().map_or(0, |index| positions[*index]);
+            let place = Locator::Position { keyspace, position: first };
+            let spec = ReadSpec { room: room.clone(), ..self.topology.spec(place, read, None) };
+            let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
+            async move {
+                let result = self.router.read(call, place, &spec, &query).await;
+                (members, result)
+            }
+        };
+        let mut results: Vec<_> = (0..keys.len()).map(|_| None).collect();
+        for (members, result) in join_all(groups.into_values().map(one)).await {
+            for (slot, found) in members.iter().zip(found_of(result, members.len())) {
+                results[*slot] = Some(found);
+            }
+        }
+        let lost = || Err(ApiError::Internal("a key of a batch has no result".into()));
+        results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
+    }
+
+    /// Serves [`crate::api::Kv::history`].
+    pub(crate) async fn history(
+        &self,
+        call: &Call,
+        request: History,
+    ) -> Result<Answer<kv::Versions>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let History { keyspace, key, limit, read } = request;
+        self.validator.limits.key(&key)?;
+        at_most("versions of a key", VERSIONS_LISTED_MAX, limit)?;
+        check_options(&read)?;
+        self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
+        let place = Locator::Position { keyspace: &keyspace, position: position(&key) };
+        let spec = self.topology.spec(place, &read, None);
+        let served = self.router.read(call, place, &spec, &Query::Versions { key, limit }).await;
+        let served = served.map_err(|error| of_later_release("the history of a key", error))?;
+        match served.reply {
+            Reply::Versions(value) => {
+                // The clock of a read point stands still while nothing is written.
+                let clock_ms = served.now_ms.max(served.header.clock_ms);
+                Ok(Answer { header: Header { clock_ms, ..served.header }, value })
+            }
+            other => Err(unexpected("history", &other)),
+        }
+    }
+}
+
+/// A point that names only a revision; `None` for revision 0.
+fn at_revision(revision: Revision) -> Option<Point> {
+    (revision.0 != 0).then_some(Point { revision, clock_ms: 0 })
+}
+
+/// Splits the answer of a range into one result per key.
+fn found_of(result: Result<ReadAnswer, ApiError>, count: usize) -> Vec<ItemFound> {
+    let served = match result {
+        Ok(served) => served,
+        Err(error) => return vec![Err(error); count],
+    };
+    let (now_ms, staleness) = (served.now_ms, served.staleness);
+    match served.reply {
+        Reply::GetMany(entries) if entries.len() == count => {
+            let found = |entry| Ok(Found { entry, now_ms, staleness, held: None });
+            entries.into_iter().map(found).collect()
+        }
+        other => vec![Err(unexpected("batch", &other)); count],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures_util::future::join;
+    use holdfast_runtime::timeout;
+
+    use super::*;
+    use crate::gateway::Gateway;
+    use crate::memory::SMALL_BYTES_MAX;
+    use crate::testing::{Elsewhere, call, gateway_beside};
+
+    /// A time that is short for a call.
+    const SOON: Duration = Duration::from_millis(200);
+
+    /// Returns a gateway with room for one large answer, beside a node with these values.
+    fn gateway(values: &[(&'static str, usize)]) -> Gateway {
+        let entries = values.iter().map(|(key, bytes)| {
+            let value = Bytes::from(vec![0; *bytes]);
+            (Bytes::from(*key), value)
+        });
+        let entries = entries.collect();
+        gateway_beside(Arc::new(Elsewhere { entries, ..Elsewhere::default() }), 4)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_value_waits_until_another_one_was_sent_and_a_short_one_does_not() {
+        let gateway = gateway(&[("long", 2 * SMALL_BYTES_MAX), ("short", SMALL_BYTES_MAX / 2)]);
+        let (call, of) = (call(), |key: &'static str| Get { key: key.into(), ..Get::default() });
+        let first = gateway.get(&call, of("long")).await.unwrap();
+        let mut second = gateway.get(&call, of("long"));
+        assert!(timeout(SOON, &mut second).await.is_err());
+        assert!(gateway.get(&call, of("short")).await.is_ok());
+        drop(first);
+        assert!(second.await.unwrap().value.entry.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_of_a_range_on_other_nodes_is_the_one_that_they_tell() {
+        const HOURS_AGO_MS: u64 = 60_000;
+        let elsewhere = Elsewhere { now_ms: HOURS_AGO_MS, ..Elsewhere::default() };
+        let gateway = gateway_beside(Arc::new(elsewhere), 1);
+        let found = gateway.get(&call(), Get { key: "k".into(), ..Get::default() }).await.unwrap();
+        let time_ms = gateway.range_time_ms(&found.header, found.value.now_ms);
+        assert_eq!(time_ms, HOURS_AGO_MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_batch_waits_for_others_and_holds_nothing_meanwhile() {
+        let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+        let gateway = gateway(&names.map(|name| (name, SMALL_BYTES_MAX / 2)));
+        let keys: Vec<Bytes> = names.map(Bytes::from).into();
+        let call = call();
+        let read = || gateway.batch_get(&call, BatchGet { keys: keys.clone(), ..<_>::default() });
+        let first = read().await.unwrap();
+        let mut second = read();
+        assert!(timeout(SOON, &mut second).await.is_err());
+        drop(first);
+        let second = second.await.unwrap().value;
+        assert!(second.iter().all(|item| item.as_ref().is_ok_and(|found| found.entry.is_some())));
+        drop(second);
+        let whole =
+            async || read().await.is_ok_and(|answer| answer.value.iter().all(Result::is_ok));
+        assert_eq!(join(whole(), whole()).await, (true, true));
+    }
+}

@@ -1,0 +1,521 @@
+//! Mutations: one, by prefix, and in batches.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_kv::command::{DeleteRange, Txn, TxnOperation};
+use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
+use holdfast_model::{RangeId, position};
+use holdfast_runtime::{Deadline, few_at_once};
+
+use super::KvService;
+use crate::api::{
+    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, ReadLevel,
+    Write,
+};
+use crate::auth::{Keys, Verb};
+use crate::limits::at_most;
+use crate::memory::{Room, too_large};
+use crate::permissions::{access_of, key_of, keys};
+use crate::query::{ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, with_revision};
+use crate::topology::Locator;
+
+/// Maximum number of attempts at the items of a batch whose range was split meanwhile.
+const BATCH_ROUNDS_MAX: usize = 3;
+/// Ranges that write a part of a batch at the same time if they may return entries: each of them
+/// may return as much as the whole answer can hold.
+const RETURNING_RANGES_MAX: usize = 8;
+/// If the first and the last range hold fewer keys with a prefix than this, the others are asked at
+/// the same time.
+const FEW_KEYS: usize = 1_000;
+/// Maximum number of bytes of these keys that are read to find that out.
+const FEW_KEYS_BYTES: usize = 1 << 20;
+/// Time limit for finding that out.
+const FEW_KEYS_WAIT: Duration = Duration::from_secs(1);
+
+impl KvService {
+    /// Serves [`crate::api::Gateway::write`].
+    pub(crate) async fn write(
+        &self,
+        call: &Call,
+        request: Write,
+    ) -> Result<Answer<kv::Outcome>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let Write { keyspace, operation, session } = request;
+        self.authorizer.allow_operation(call, &keyspace, &operation)?;
+        self.topology.fits_kind(&keyspace, &operation)?;
+        let place = match &operation {
+            kv::Operation::Txn(txn) => self.place_of_txn(&keyspace, txn)?,
+            kv::Operation::Etcd(_) | kv::Operation::EtcdAuth(_) | kv::Operation::EtcdAlarm(_) => {
+                self.topology.etcd_range(&keyspace)?
+            }
+            kv::Operation::Compact(_) => self.topology.only_range(&keyspace)?,
+            other => Locator::Position { keyspace: &keyspace, position: position(key_of(other)?) },
+        };
+        let seq = session.map_or(0, |tag| tag.seq);
+        let items = vec![kv::Item { seq, operation: Some(operation) }];
+        let command = self.validator.command(call, session, items)?;
+        let (header, value) = self.router.execute(call, place, command).await?.single()?;
+        Ok(Answer { header, value })
+    }
+
+    /// The place of a transaction, which is that of its first key. The other keys must be in the
+    /// same range.
+    fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, ApiError> {
+        let mut named = Named::default();
+        named.collect(txn);
+        // An interval covers only the keys of the transaction's own range; it determines the range
+        // only if there is no single key.
+        let positions = if named.keys.is_empty() { &named.intervals } else { &named.keys };
+        let Some(&first) = positions.first() else {
+            return Err(ApiError::Invalid("keys of a transaction: at least 1, given 0".into()));
+        };
+        let place = Locator::Position { keyspace, position: first };
+        let map = self.topology.map.peek();
+        if let Ok(range) = map.lookup(keyspace, first)
+            && let Some(other) = positions.iter().find(|p| !range.span.contains(**p))
+        {
+            let text = format!(
+                "keys of a transaction must lie in one range (give them the same {{tag}}): \
+                 positions {first:016x} and {other:016x} do not"
+            );
+            return Err(ApiError::Invalid(text));
+        }
+        Ok(place)
+    }
+
+    /// Serves [`crate::api::Gateway::delete_prefix`].
+    pub(crate) async fn delete_prefix(
+        &self,
+        call: &Call,
+        request: DeletePrefix,
+    ) -> Result<Answer<Deleted>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let DeletePrefix { keyspace, prefix, session } = request;
+        self.validator.limits.prefix(&prefix)?;
+        let interval = Interval::prefix(&prefix);
+        let keys = Keys::Interval { start: &interval.start, end: &interval.end };
+        self.authorizer.allow(call, Verb::Write, &keyspace, keys)?;
+        let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
+        let delete = DeleteRange {
+            start: interval.start.clone(),
+            end: interval.end.clone(),
+            return_previous: false,
+        };
+        let one = |range: RangeId| {
+            let place = Locator::Range { keyspace: &keyspace, range };
+            self.router.execute_operation(call, place, session, delete.clone())
+        };
+        let Some((first, rest)) = ranges.split_first() else { return self.sum_up(0, Vec::new()) };
+        let mut answers = vec![one(*first).await];
+        // The first range may be empty because this call continues an earlier one.
+        let has_few = removed(&answers) < FEW_KEYS as u64
+            && match rest.last() {
+                Some(last) => self.has_few_keys(call, &keyspace, *last, &interval).await,
+                None => true,
+            };
+        if has_few {
+            answers.extend(join_all(rest.iter().map(|range| one(*range))).await);
+            return self.sum_up(ranges.len(), answers);
+        }
+        let mut next = 0;
+        if removed(&answers) < FEW_KEYS as u64 {
+            // Earlier calls have emptied the ranges in this order, and the last one is not empty.
+            let mut end = rest.len().saturating_sub(1);
+            while next < end {
+                let middle = next.midpoint(end);
+                match self.has_few_keys(call, &keyspace, rest[middle], &interval).await {
+                    true => next = middle + 1,
+                    false => end = middle,
+                }
+            }
+        }
+        // A range that answered an earlier attempt gives that answer again, and it counts.
+        answers.extend(join_all(rest[..next].iter().map(|range| one(*range))).await);
+        // Keys are spread by hash, so the other ranges hold about as many. Asked all at once, they
+        // would keep the whole keyspace busy until the last of them is done.
+        for range in &rest[next..] {
+            if removed(&answers) >= RANGE_DELETE_KEYS_MAX as u64
+                || answers.iter().any(Result::is_err)
+            {
+                break;
+            }
+            answers.push(one(*range).await);
+        }
+        self.sum_up(ranges.len(), answers)
+    }
+
+    /// Whether a range has only few keys of an interval; also true if it does not answer soon.
+    async fn has_few_keys(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        range: RangeId,
+        interval: &Interval,
+    ) -> bool {
+        let query = Query::Scan(ScanQuery {
+            start: interval.start.clone(),
+            end: interval.end.clone(),
+            limit: FEW_KEYS,
+            bytes_max: FEW_KEYS_BYTES,
+            spares_long: false,
+            keys_only: true,
+            reverse: false,
+        });
+        // A deletion is never refused for a rate.
+        let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
+        let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
+        let soon = Call { deadline, ..call.clone() };
+        let read = self.router.read(&soon, Locator::Range { keyspace, range }, &spec, &query).await;
+        !matches!(read, Ok(ReadAnswer { reply: Reply::Page(page), .. }) if page.resume.is_some())
+    }
+
+    /// Combines the answers of `ranges` ranges: their sum, or the most serious error. Ranges
+    /// without an answer were not asked yet.
+    fn sum_up(
+        &self,
+        ranges: usize,
+        answers: Vec<Result<(Header, kv::Outcome), ApiError>>,
+    ) -> Result<Answer<Deleted>, ApiError> {
+        let mut deleted = Deleted { more: answers.len() < ranges, ..Deleted::default() };
+        let mut header = self.topology.plain_header();
+        let several = ranges > 1;
+        let mut failed: Option<ApiError> = None;
+        for answer in answers {
+            match answer {
+                Ok((found, outcome)) => {
+                    if let kv::Outcome::Applied(mutation) = &outcome {
+                        deleted.count = deleted.count.saturating_add(mutation.count);
+                        deleted.more |= mutation.more;
+                    }
+                    if !several {
+                        header = found;
+                    }
+                }
+                Err(error) if failed.as_ref().is_some_and(ApiError::is_unknown) => drop(error),
+                Err(error) => failed = Some(error),
+            }
+        }
+        match failed {
+            None => Ok(Answer { header, value: deleted }),
+            Some(error) if deleted.count == 0 => Err(error),
+            // Some ranges have deleted keys and others have not: the outcome is unknown.
+            Some(error) => Err(ApiError::OutcomeUnknown {
+                reason: format!(
+                    "{} keys were deleted, then a range failed: {error}",
+                    deleted.count
+                ),
+                deadline: error.is_late(),
+            }),
+        }
+    }
+
+    /// Serves [`crate::api::Gateway::batch_write`].
+    pub(crate) async fn batch_write(
+        &self,
+        call: &Call,
+        request: BatchWrite,
+    ) -> Result<Answer<Vec<ItemWritten>>, ApiError> {
+        self.admission.enter(call, &request.keyspace).await?;
+        let BatchWrite { keyspace, items, session } = request;
+        let most = self.validator.rules(&call.identity).batch_operations_max;
+        at_most("batch operations", most, items.len())?;
+        if items.is_empty() {
+            return Err(ApiError::Invalid("batch operations: at least 1, given 0".into()));
+        }
+        let mut positions = Vec::with_capacity(items.len());
+        for item in &items {
+            self.authorizer.allow_operation(call, &keyspace, &item.operation)?;
+            self.topology.fits_kind(&keyspace, &item.operation)?;
+            positions.push(position(key_of(&item.operation)?));
+        }
+        let items: Vec<kv::Item> = items
+            .into_iter()
+            .map(|item| kv::Item { seq: item.seq, operation: Some(item.operation) })
+            .collect();
+        // Checked as a whole first: a batch that breaks a limit anywhere changes nothing.
+        let whole = self.validator.command(call, session, items)?;
+        self.topology.known_keyspace(&keyspace)?;
+        let value = self.write_groups(call, &keyspace, whole, &positions).await;
+        // If all items are of one range, the header names it and its leader, as for one call.
+        let mut headers = value.iter().flatten().map(|item| item.header);
+        let header = headers.next().filter(|first| headers.all(|other| other.range == first.range));
+        Ok(Answer { header: header.unwrap_or_else(|| self.topology.plain_header()), value })
+    }
+
+    /// Sends each range its items, all ranges at once unless they may return entries. Items that
+    /// belong to another range by now, since theirs was split, are sent again.
+    async fn write_groups(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        whole: kv::Command,
+        positions: &[u64],
+    ) -> Vec<ItemWritten> {
+        let lost = || Err(ApiError::Internal("an item of a batch has no result".into()));
+        let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
+        let room = Room::default();
+        let may_return = whole.items.iter().any(may_return_entry);
+        let mut open: Vec<usize> = (0..positions.len()).collect();
+        for _ in 0..BATCH_ROUNDS_MAX {
+            let groups = self.topology.group(keyspace, positions, &open);
+            let sent = groups
+                .into_values()
+                .map(|members| self.write_group(call, keyspace, &whole, positions, members, &room));
+            let answers = match may_return {
+                // Many ranges may have no leader, and the others must be reached in time.
+                true => {
+                    few_at_once(sent, RETURNING_RANGES_MAX, |most| most.saturating_mul(2)).await
+                }
+                false => join_all(sent).await,
+            };
+            for (members, outcomes) in answers {
+                for (index, outcome) in members.into_iter().zip(outcomes) {
+                    results[index] = outcome;
+                }
+            }
+            let moved = |index: &usize| results[*index].as_ref().is_err_and(ApiError::is_elsewhere);
+            open.retain(moved);
+            if open.is_empty() || call.direct || call.deadline.has_passed() {
+                break;
+            }
+        }
+        results
+    }
+
+    /// Sends one range its items.
+    async fn write_group(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        whole: &kv::Command,
+        positions: &[u64],
+        members: Vec<usize>,
+        room: &Room,
+    ) -> (Vec<usize>, Vec<ItemWritten>) {
+        let items = members.iter().filter_map(|index| whole.items.get(*index)).cloned().collect();
+        let session = whole.session.clone();
+        let user = whole.user.clone();
+        let command = kv::Command { session, items, user };
+        let first = members.first().map_or(0, |index| positions[*index]);
+        let place = Locator::Position { keyspace, position: first };
+        let outcomes = match self.router.execute(call, place, command).await {
+            Ok(proposed) if proposed.items.len() == members.len() => {
+                let header = proposed.header;
+                let answer =
+                    |value: kv::Outcome| Answer { header: with_revision(header, &value), value };
+                let told = proposed.items.into_iter().map(|item| fitting(room, item));
+                told.map(|item| item.map(answer)).collect()
+            }
+            Ok(proposed) => {
+                let text = format!("{} outcomes of {} items", proposed.items.len(), members.len());
+                vec![Err(ApiError::BadResult(text)); members.len()]
+            }
+            Err(error) => vec![Err(error); members.len()],
+        };
+        (members, outcomes)
+    }
+}
+
+/// Whether the outcome of an item may contain an entry: the previous one, or the current one if a
+/// condition fails.
+fn may_return_entry(item: &kv::Item) -> bool {
+    match &item.operation {
+        Some(kv::Operation::Put(put)) => put.return_previous || put.condition.is_some(),
+        Some(kv::Operation::Delete(delete)) => delete.return_previous || delete.condition.is_some(),
+        _ => false,
+    }
+}
+
+/// Leaves out an entry that does not fit into the answer of a batch any more. Each range does the
+/// same with its own part, but a short batch may name long values in all of them.
+fn fitting(room: &Room, item: ItemResult) -> ItemResult {
+    let told = match &item {
+        Ok(kv::Outcome::Applied(mutation)) => mutation.previous.as_ref(),
+        Ok(kv::Outcome::ConditionFailed { current }) => current.as_ref(),
+        _ => None,
+    };
+    let Some(bytes) = told.map(kv::Entry::weight) else { return item };
+    let taken = room.begin();
+    if taken.add(bytes) {
+        taken.keep();
+        return item;
+    }
+    match item {
+        Ok(kv::Outcome::Applied(mutation)) => {
+            Ok(kv::Outcome::Applied(kv::Mutation { previous: None, ..mutation }))
+        }
+        // Without the entry, it would say that the key does not exist.
+        _ => Err(too_large()),
+    }
+}
+
+/// The number of keys that the ranges have removed.
+fn removed(answers: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
+    let count = |answer: &Result<(Header, kv::Outcome), ApiError>| match answer {
+        Ok((_, kv::Outcome::Applied(mutation))) => mutation.count,
+        _ => 0,
+    };
+    answers.iter().map(count).fold(0, u64::saturating_add)
+}
+
+/// Positions of the keys that a transaction names.
+#[derive(Default)]
+struct Named {
+    keys: Vec<u64>,
+    /// Positions of the first keys of intervals.
+    intervals: Vec<u64>,
+}
+
+impl Named {
+    fn collect(&mut self, txn: &Txn) {
+        for compare in &txn.compares {
+            self.add(keys(&compare.key, &compare.end));
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(TxnOperation::Txn(nested)) => self.collect(nested),
+                Some(operation) => self.add(access_of(operation).1),
+                None => {}
+            }
+        }
+    }
+
+    fn add(&mut self, keys: Keys<'_>) {
+        match keys {
+            Keys::One(key) => self.keys.push(position(key)),
+            Keys::Interval { start, .. } => self.intervals.push(position(start)),
+            Keys::None => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use bytes::Bytes;
+    use futures_util::stream::BoxStream;
+    use holdfast_kv::command::Put;
+    use holdfast_model::NodeId;
+    use holdfast_runtime::sleep;
+    use holdfast_wire::peer::v1 as peer;
+    use holdfast_wire::peer::v1::forward_request::Work;
+    use prost::Message;
+
+    use super::*;
+    use crate::api::BatchWriteItem;
+    use crate::forward::{ForwardError, ForwardSender};
+    use crate::router::to_message;
+    use crate::testing::{Elsewhere, Forwarded, call, gateway_beside};
+
+    /// Another node, which takes a while for each command.
+    #[derive(Debug, Default)]
+    struct Busy {
+        commands: Arc<AtomicUsize>,
+        /// Maximum number of commands at the same time.
+        most: Arc<AtomicUsize>,
+        /// The last of the ranges that give no answer.
+        silent: RangeId,
+    }
+
+    impl ForwardSender for Busy {
+        fn forward(
+            &self,
+            to: NodeId,
+            request: peer::ForwardRequest,
+            time: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            let is_silent = request.range_id <= self.silent.0;
+            let takes = if is_silent { time } else { Duration::from_millis(1) };
+            let Some(Work::Command(command)) = request.work else { panic!("not part of the test") };
+            let items = kv::Command::decode(command).unwrap().items;
+            let (commands, most) = (self.commands.clone(), self.most.clone());
+            Box::pin(async move {
+                most.fetch_max(commands.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+                sleep(takes.min(time)).await;
+                commands.fetch_sub(1, Ordering::Relaxed);
+                if takes >= time {
+                    return Err(ForwardError::Unknown(to, "late".into()));
+                }
+                let written = || Ok(kv::Outcome::Applied(kv::Mutation::default()));
+                let outcomes = items.iter().map(|_| to_message(written())).collect();
+                Ok(peer::ForwardResponse { outcomes, ..peer::ForwardResponse::default() })
+            })
+        }
+
+        fn watch(
+            &self,
+            to: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            Box::pin(async move { Err(ForwardError::NotSent(to, "not part of the test".into())) })
+        }
+    }
+
+    fn puts(return_previous: bool) -> BatchWrite {
+        let item = |number: usize| {
+            let key = number.to_string().into();
+            let put = Put { key, return_previous, ..Put::default() };
+            BatchWriteItem { operation: put.into(), seq: 0 }
+        };
+        let (keyspace, items) = ("default".to_owned(), (0..500).map(item).collect());
+        BatchWrite { keyspace, items, session: None }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_ranges_return_entries_to_a_batch_at_the_same_time() {
+        for (return_previous, expected) in [(true, RETURNING_RANGES_MAX), (false, 32)] {
+            let busy = Busy::default();
+            let most = busy.most.clone();
+            let gateway = gateway_beside(Arc::new(busy), 32);
+            let written = gateway.batch_write(&call(), puts(return_previous)).await.unwrap().value;
+            assert!(written.iter().all(Result::is_ok), "{written:?}");
+            assert_eq!(most.load(Ordering::Relaxed), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_returns_entries_reaches_all_ranges_though_many_give_no_answer() {
+        let silent = RangeId(16);
+        let gateway = gateway_beside(Arc::new(Busy { silent, ..Busy::default() }), 32);
+        let call = Call { deadline: Deadline::after(Duration::from_secs(10)), ..call() };
+        let written = gateway.batch_write(&call, puts(true)).await.unwrap().value;
+        for (number, written) in written.into_iter().enumerate() {
+            let key = number.to_string();
+            let place =
+                Locator::Position { keyspace: "default", position: position(key.as_bytes()) };
+            let range = gateway.shared.topology.resolve(place).unwrap().range;
+            assert_eq!(written.is_ok(), range > silent, "{range:?}: {written:?}");
+        }
+    }
+
+    #[test]
+    fn the_entries_that_a_batch_returns_fit_into_one_answer_however_many_ranges_it_names() {
+        let value = Bytes::from(vec![0; 9 << 20]);
+        let entry = || Some(kv::Entry { key: "k".into(), value: value.clone(), ..<_>::default() });
+        let replaced = |previous| {
+            Ok(kv::Outcome::Applied(kv::Mutation { previous, count: 1, ..<_>::default() }))
+        };
+        let room = Room::default();
+        assert_eq!(fitting(&room, replaced(entry())), replaced(entry()));
+        assert_eq!(fitting(&room, replaced(entry())), replaced(None));
+        let kept = Ok(kv::Outcome::ConditionFailed { current: entry() });
+        assert!(matches!(fitting(&room, kept), Err(ApiError::TooLarge { .. })));
+        let missing = Ok(kv::Outcome::ConditionFailed { current: None });
+        assert_eq!(fitting(&room, missing.clone()), missing);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deletion_finds_out_how_much_there_is_though_the_rate_is_used_up() {
+        let key = |number: usize| Bytes::from(format!("{number:04}"));
+        let entries = (0..2 * FEW_KEYS).map(|number| (key(number), Bytes::new())).collect();
+        let elsewhere = Elsewhere { entries, admits: Some(0), ..Elsewhere::default() };
+        let gateway = gateway_beside(Arc::new(elsewhere), 1);
+        let all = Interval::default();
+        assert!(!gateway.services.kv.has_few_keys(&call(), "default", RangeId(1), &all).await);
+    }
+}

@@ -1,0 +1,291 @@
+//! Reads that arrive together on a thread without replicas, confirmed together.
+//!
+//! A read waits until its replica has confirmed that it is up to date. If the caller is on another
+//! thread than the replica, the question and the answer cost a system call each, and usually a
+//! switch of threads. The replica also begins a round as soon as it has nothing else to do, and so
+//! for the first read, while the next ones are still being decoded. So a server whose connections
+//! have a thread of their own gathers its reads here, and asks the replica once for all of them.
+//!
+//! Invariants:
+//! * The replica is asked after the last of these reads has arrived. Later ones are gathered again.
+//! * A read that is not confirmed in this way asks alone while it has time, and fails as any other.
+//! * Nothing is asked any longer once all callers have gone.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
+use holdfast_replica::{ReadError, ReadRequest, ReadView, Replica};
+use holdfast_runtime::request::contain;
+use holdfast_runtime::{Deadline, spawn, yield_now};
+use tokio::sync::oneshot;
+
+use super::Executor;
+use crate::api::ReadLevel;
+
+/// Maximum number of reads that are gathered; further ones ask alone.
+const READS_MAX: usize = 4_096;
+/// Maximum number of turns of the thread in which reads are gathered.
+const TURNS_MAX: usize = 3;
+/// Time that a read must have left to be gathered: the earliest deadline holds for all.
+const TIME_MIN: Duration = Duration::from_secs(1);
+/// Time that a read must have left to ask alone after all. With less, the common error says more.
+const ALONE_MIN: Duration = Duration::from_millis(100);
+
+/// The answer of a replica to a read that waits.
+pub(super) type Permission = Result<ReadView, ReadError>;
+
+/// The reads that can have a common answer: those of a range at a level.
+type Kind = (RangeId, ReadLevel);
+
+/// The reads that are being gathered, by kind. They wait for a `T`.
+pub(super) struct Gatherings<T>(Mutex<BTreeMap<Kind, Gathered<T>>>);
+
+/// Reads that wait for the same answer.
+struct Gathered<T> {
+    waiting: Vec<oneshot::Sender<T>>,
+    /// The earliest of their deadlines.
+    deadline: Deadline,
+}
+
+/// The duty to ask once for all reads that have gathered. If it is dropped, each asks alone.
+struct Gathering<T> {
+    all: Arc<Gatherings<T>>,
+    kind: Kind,
+    /// Whether further reads may join.
+    is_open: bool,
+}
+
+impl<T> Gatherings<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::default())
+    }
+
+    /// Adds a read, and returns the receiver of its answer. The first read also gets the duty to
+    /// ask. Returns `None` if there are too many.
+    fn join(
+        self: &Arc<Self>,
+        kind: Kind,
+        deadline: Deadline,
+    ) -> Option<(oneshot::Receiver<T>, Option<Gathering<T>>)> {
+        let (waits, answer) = oneshot::channel();
+        let mut open = self.0.lock();
+        let Some(gathered) = open.get_mut(&kind) else {
+            open.insert(kind, Gathered { waiting: vec![waits], deadline });
+            return Some((answer, Some(Gathering { all: self.clone(), kind, is_open: true })));
+        };
+        if gathered.waiting.len() >= READS_MAX {
+            return None;
+        }
+        gathered.waiting.push(waits);
+        gathered.deadline = gathered.deadline.min(deadline);
+        Some((answer, None))
+    }
+}
+
+impl<T: Clone> Gathered<T> {
+    /// Answers all reads with the result of `question`, which ends early if none waits any more.
+    async fn answer_with(mut self, question: impl Future<Output = T>) {
+        tokio::select! {
+            biased;
+            answer = question => self.answer(&answer),
+            () = self.deserted() => {}
+        }
+    }
+
+    /// Returns once all callers have gone.
+    async fn deserted(&mut self) {
+        for waits in &mut self.waiting {
+            waits.closed().await;
+        }
+    }
+
+    fn answer(self, answer: &T) {
+        for waits in self.waiting {
+            // A caller that has gone no longer wants to know.
+            let _ = waits.send(answer.clone());
+        }
+    }
+}
+
+impl<T> Gathering<T> {
+    /// Lets other tasks run while that brings further reads. Returns all of them; none can join
+    /// any more.
+    async fn complete(mut self) -> Option<Gathered<T>> {
+        let mut count = self.count();
+        for _ in 0..TURNS_MAX {
+            yield_now().await;
+            let before = mem::replace(&mut count, self.count());
+            if count == before {
+                break;
+            }
+        }
+        self.end()
+    }
+
+    fn count(&self) -> usize {
+        self.all.0.lock().get(&self.kind).map_or(0, |gathered| gathered.waiting.len())
+    }
+
+    fn end(&mut self) -> Option<Gathered<T>> {
+        // Once it has ended, the entry is that of the next reads.
+        if !mem::take(&mut self.is_open) {
+            return None;
+        }
+        self.all.0.lock().remove(&self.kind)
+    }
+}
+
+impl<T> Drop for Gathering<T> {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+impl Executor {
+    /// Waits until `replica` may answer a read, together with others if this executor gathers them.
+    pub(super) async fn permission(&self, replica: &Replica, request: &ReadRequest) -> Permission {
+        if let Some(gatherings) = self.gatherings.as_ref().filter(|_| can_gather(request))
+            && let Some(permission) = common(gatherings, replica, request).await
+        {
+            return permission;
+        }
+        replica.read(request).await
+    }
+}
+
+/// Whether a read has to wait, for nothing but the confirmation, and has enough time.
+fn can_gather(request: &ReadRequest) -> bool {
+    request.level != ReadLevel::Follower
+        && request.min_point.is_none()
+        && request.deadline.remaining() >= TIME_MIN
+}
+
+/// Returns the answer to all reads that have gathered; `None` if the read has to ask alone.
+async fn common(
+    gatherings: &Arc<Gatherings<Permission>>,
+    replica: &Replica,
+    request: &ReadRequest,
+) -> Option<Permission> {
+    let kind = (replica.options().range, request.level);
+    let (answer, gathering) = gatherings.join(kind, request.deadline)?;
+    if let Some(gathering) = gathering {
+        // A task, because the caller may go while the others wait.
+        spawn(contain(Box::pin(ask(gathering, replica.clone()))));
+    }
+    let permission = answer.await.ok()?;
+    let is_over = permission.is_ok() || request.deadline.remaining() < ALONE_MIN;
+    is_over.then_some(permission)
+}
+
+async fn ask(gathering: Gathering<Permission>, replica: Replica) {
+    let (_, level) = gathering.kind;
+    if let Some(gathered) = gathering.complete().await {
+        let request = ReadRequest::new(level, gathered.deadline);
+        gathered.answer_with(replica.read(&request)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    const KIND: Kind = (RangeId(1), ReadLevel::Linearizable);
+
+    /// Reads at `kind`. The answer is the number of reads that were asked for together.
+    async fn read(all: &Arc<Gatherings<usize>>, kind: Kind) -> usize {
+        let (answer, gathering) = all.join(kind, Deadline::after(TIME_MIN)).unwrap();
+        if let Some(gathering) = gathering {
+            spawn(async move {
+                let gathered = gathering.complete().await.unwrap();
+                let count = gathered.waiting.len();
+                gathered.answer(&count);
+            });
+        }
+        answer.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn reads_of_a_range_that_arrive_together_are_asked_for_once() {
+        let all = Arc::new(Gatherings::new());
+        let late = async {
+            yield_now().await;
+            read(&all, KIND).await
+        };
+        let others = join_all((0..5).map(|_| read(&all, KIND)));
+        let elsewhere = read(&all, (RangeId(2), KIND.1));
+        let answers = tokio::join!(others, late, elsewhere);
+        assert_eq!(answers, (vec![6; 5], 6, 1));
+        assert_eq!(read(&all, KIND).await, 1);
+        assert!(all.0.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_read_that_arrives_after_the_question_does_not_get_its_answer() {
+        let all = Arc::new(Gatherings::new());
+        let (mut first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let asked = gathering.unwrap().complete().await.unwrap();
+        let (mut second, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        asked.answer(&1);
+        assert_eq!(first.try_recv(), Ok(1));
+        assert!(second.try_recv().is_err());
+        gathering.unwrap().complete().await.unwrap().answer(&2);
+        assert_eq!(second.try_recv(), Ok(2));
+    }
+
+    #[tokio::test]
+    async fn the_earliest_deadline_holds_for_all() {
+        let all = Arc::new(Gatherings::<()>::new());
+        let [long, short] = [3 * TIME_MIN, 2 * TIME_MIN].map(Deadline::after);
+        let (_, gathering) = all.join(KIND, long).unwrap();
+        assert!(all.join(KIND, short).unwrap().1.is_none());
+        assert!(all.join(KIND, long).unwrap().1.is_none());
+        assert_eq!(gathering.unwrap().complete().await.unwrap().deadline, short);
+    }
+
+    #[tokio::test]
+    async fn who_waits_for_a_question_that_is_never_asked_learns_it() {
+        let all = Arc::new(Gatherings::<()>::new());
+        let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let (second, none) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        assert!(none.is_none());
+        drop(gathering);
+        assert!(first.await.is_err() && second.await.is_err());
+        assert!(all.join(KIND, Deadline::after(TIME_MIN)).unwrap().1.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_question_ends_once_all_callers_have_gone() {
+        let all = Arc::new(Gatherings::<()>::new());
+        let (first, gathering) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let (second, _) = all.join(KIND, Deadline::after(TIME_MIN)).unwrap();
+        let gathered = gathering.unwrap().complete().await.unwrap();
+        let mut asking = pin!(gathered.answer_with(pending()));
+        drop(first);
+        assert!(asking.as_mut().now_or_never().is_none());
+        drop(second);
+        assert!(asking.now_or_never().is_some());
+    }
+
+    #[test]
+    fn reads_with_little_time_or_a_point_to_reach_ask_alone() {
+        let request = |level, time| ReadRequest::new(level, Deadline::after(time));
+        let long = 10 * TIME_MIN;
+        assert!(can_gather(&request(ReadLevel::Linearizable, long)));
+        assert!(can_gather(&request(ReadLevel::Lease, long)));
+        assert!(!can_gather(&request(ReadLevel::Follower, long)));
+        assert!(!can_gather(&request(ReadLevel::Linearizable, TIME_MIN / 2)));
+        let point = Some((holdfast_model::Revision(7), 0));
+        let continues = ReadRequest { min_point: point, ..request(ReadLevel::Lease, long) };
+        assert!(!can_gather(&continues));
+    }
+}

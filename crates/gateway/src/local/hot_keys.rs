@@ -1,0 +1,272 @@
+//! Counting calls by key at the replica that has served them, and reporting the hot ones.
+//!
+//! Everything that a client does to keys ends here once, whichever protocol and node it came by.
+//! Leases, locks, sessions and the cluster's own work do not count.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_kv as kv;
+use holdfast_kv::command::{EtcdOperation, EtcdTxn, Txn, TxnOperation};
+use holdfast_kv::{EtcdResult, TxnResult};
+use holdfast_model::RangeId;
+use holdfast_wire::v1;
+
+use crate::api::{ApiError, ReadLevel};
+use crate::auth::Identity;
+use crate::hot_keys::{HotKeys, Touch, is_sampled};
+use crate::query::{ItemResult, Query, Reply};
+
+/// Counts the requests that this node serves, by key.
+pub(crate) struct HotKeyCounter {
+    counts: Mutex<HotKeys>,
+    clock: Arc<dyn Clock>,
+}
+
+impl HotKeyCounter {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { counts: Mutex::default(), clock }
+    }
+
+    /// Counts a command that a replica of `range` has carried out.
+    pub(super) fn count_command(
+        &self,
+        range: RangeId,
+        who: &Identity,
+        command: &kv::Command,
+        results: &[ItemResult],
+    ) {
+        if who.is_system() {
+            return;
+        }
+        let mut touched = Touched::new(Touch::Read);
+        for (item, result) in command.items.iter().zip(results) {
+            // An item of another range is counted there.
+            if is_sampled()
+                && let Some(operation) = &item.operation
+                && !result.as_ref().is_err_and(ApiError::is_elsewhere)
+            {
+                touched.operation(operation, result);
+            }
+        }
+        self.count(range, &touched);
+    }
+
+    /// Counts a query that a replica of `range` has answered.
+    pub(super) fn count_query(
+        &self,
+        range: RangeId,
+        who: &Identity,
+        level: ReadLevel,
+        query: &Query,
+        reply: &Reply,
+    ) {
+        if who.is_system() {
+            return;
+        }
+        let read = match level {
+            ReadLevel::Linearizable => Touch::LinearizableRead,
+            ReadLevel::Lease | ReadLevel::Follower => Touch::Read,
+        };
+        let mut touched = Touched::new(read);
+        match (query, reply) {
+            (Query::Get(key), _) if is_sampled() => touched.one(key, read),
+            (Query::GetMany(keys), _) => {
+                keys.iter().filter(|_| is_sampled()).for_each(|key| touched.one(key, read));
+            }
+            (Query::Scan(_), _) if is_sampled() => touched.intervals.push(read),
+            (Query::Etcd(txn), Reply::Etcd(Ok(ran))) if is_sampled() => {
+                touched.etcd(txn, ran.succeeded, &ran.results);
+            }
+            _ => {}
+        }
+        self.count(range, &touched);
+    }
+
+    #[inline]
+    fn count(&self, range: RangeId, touched: &Touched<'_>) {
+        if touched.keys.is_empty() && touched.intervals.is_empty() {
+            return;
+        }
+        let now = self.clock.monotonic();
+        let mut hot_keys = self.counts.lock();
+        for (&key, &touch) in &touched.keys {
+            hot_keys.count(now, range, Some(key), touch);
+        }
+        for &touch in &touched.intervals {
+            hot_keys.count(now, range, None, touch);
+        }
+    }
+
+    /// Returns the counts of keys and ranges, and with `with_history` those of the last hour.
+    pub(crate) fn report(&self, with_history: bool) -> v1::HotKeysResponse {
+        let now = self.clock.monotonic();
+        let mut hot_keys = self.counts.lock();
+        let (keys, ranges) = hot_keys.report(now);
+        let minutes = if with_history { hot_keys.minutes(now) } else { Vec::new() };
+        v1::HotKeysResponse { keys, ranges, minutes, ..v1::HotKeysResponse::default() }
+    }
+}
+
+/// The keys of counted calls.
+struct Touched<'a> {
+    /// The kind of call that reads count as.
+    read: Touch,
+    keys: BTreeMap<&'a [u8], Touch>,
+    /// Calls on intervals of keys.
+    intervals: Vec<Touch>,
+}
+
+impl<'a> Touched<'a> {
+    fn new(read: Touch) -> Self {
+        Self { read, keys: BTreeMap::new(), intervals: Vec::new() }
+    }
+
+    /// Adds a key. One call counts once for it, however often it names it.
+    fn one(&mut self, key: &'a Bytes, touch: Touch) {
+        let counted = self.keys.entry(&key[..]).or_insert(touch);
+        *counted = touch.max(*counted);
+    }
+
+    /// Adds a key if `end` is empty, else an interval.
+    fn one_or_more(&mut self, key: &'a Bytes, end: &Bytes, touch: Touch) {
+        match end.is_empty() {
+            true => self.one(key, touch),
+            false => self.intervals.push(touch),
+        }
+    }
+
+    fn operation(&mut self, operation: &'a kv::Operation, result: &ItemResult) {
+        use kv::Operation as O;
+        match (operation, result) {
+            (O::Put(put), _) => self.one(&put.key, Touch::Write),
+            (O::Delete(delete), _) => self.one(&delete.key, Touch::Write),
+            (O::Increment(increment), _) => self.one(&increment.key, Touch::Increment),
+            (O::DeleteRange(_), _) => self.intervals.push(Touch::Write),
+            (O::Txn(txn), Ok(kv::Outcome::Txn(ran))) => self.txn(txn, ran.succeeded, &ran.results),
+            (O::Etcd(txn), Ok(kv::Outcome::Etcd(ran))) => {
+                self.etcd(txn, ran.succeeded, &ran.results);
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds the keys of the compares and of the branch that ran. Validation bounds the depth.
+    fn txn(&mut self, txn: &'a Txn, succeeded: bool, results: &[TxnResult]) {
+        for compare in &txn.compares {
+            self.one_or_more(&compare.key, &compare.end, self.read);
+        }
+        let steps = if succeeded { &txn.success } else { &txn.failure };
+        for (number, step) in steps.iter().enumerate() {
+            match &step.operation {
+                Some(TxnOperation::Get(get)) => self.one(&get.key, self.read),
+                Some(TxnOperation::Put(put)) => self.one(&put.key, Touch::Write),
+                Some(TxnOperation::Delete(delete)) => self.one(&delete.key, Touch::Write),
+                Some(TxnOperation::Increment(increment)) => {
+                    self.one(&increment.key, Touch::Increment);
+                }
+                Some(TxnOperation::Range(_)) => self.intervals.push(self.read),
+                Some(TxnOperation::DeleteRange(_)) => self.intervals.push(Touch::Write),
+                Some(TxnOperation::Txn(nested)) => {
+                    if let Some(TxnResult::Txn { succeeded, results }) = results.get(number) {
+                        self.txn(nested, *succeeded, results);
+                    }
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Does the same for a transaction of etcd's kind.
+    fn etcd(&mut self, txn: &'a EtcdTxn, succeeded: bool, results: &[EtcdResult]) {
+        for compare in &txn.compares {
+            self.one_or_more(&compare.key, &compare.range_end, self.read);
+        }
+        let steps = if succeeded { &txn.success } else { &txn.failure };
+        for (number, step) in steps.iter().enumerate() {
+            match &step.operation {
+                Some(EtcdOperation::Range(range)) => {
+                    self.one_or_more(&range.key, &range.range_end, self.read);
+                }
+                Some(EtcdOperation::Put(put)) => self.one(&put.key, Touch::Write),
+                Some(EtcdOperation::DeleteRange(delete)) => {
+                    self.one_or_more(&delete.key, &delete.range_end, Touch::Write);
+                }
+                Some(EtcdOperation::Txn(nested)) => {
+                    if let Some(EtcdResult::Txn { succeeded, results }) = results.get(number) {
+                        self.etcd(nested, *succeeded, results);
+                    }
+                }
+                None => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_kv::command::{Compare, EtcdPut, EtcdRange, Get, Increment, Put, RangeRead};
+
+    use super::*;
+
+    fn put(key: &'static str) -> Put {
+        Put { key: key.into(), ..Put::default() }
+    }
+
+    fn names<'a>(touched: &Touched<'a>) -> Vec<(&'a str, Touch)> {
+        let keys = touched.keys.iter();
+        keys.map(|(&key, &touch)| (std::str::from_utf8(key).unwrap(), touch)).collect()
+    }
+
+    #[test]
+    fn a_transaction_counts_once_for_each_key_of_the_branch_that_ran() {
+        let nested = Txn { success: vec![TxnOperation::Put(put("n")).into()], ..Txn::default() };
+        let increment = Increment { key: "i".into(), ..Increment::default() };
+        let success = vec![
+            TxnOperation::Put(put("a")).into(),
+            TxnOperation::Increment(increment).into(),
+            TxnOperation::Range(RangeRead::default()).into(),
+            TxnOperation::Txn(nested).into(),
+        ];
+        let failure = vec![TxnOperation::Get(Get { key: "f".into() }).into()];
+        let compare = |key: &'static str| Compare { key: key.into(), ..Compare::default() };
+        let txn = Txn { compares: vec![compare("a"), compare("c")], success, failure };
+        let operation = kv::Operation::Txn(txn);
+        let inner = TxnResult::Txn { succeeded: true, results: Vec::new() };
+        let put = TxnResult::Put { previous: None };
+        let range = TxnResult::Range { entries: Vec::new(), more: false };
+        let results = vec![put, TxnResult::Increment(1), range, inner];
+        let ran = |succeeded, results| {
+            Ok(kv::Outcome::Txn(kv::TxnOutcome { succeeded, results, ..<_>::default() }))
+        };
+        let mut touched = Touched::new(Touch::Read);
+        touched.operation(&operation, &ran(true, results));
+        let (read, write) = (Touch::Read, Touch::Write);
+        let expected = [("a", write), ("c", read), ("i", Touch::Increment), ("n", write)];
+        assert_eq!((names(&touched).as_slice(), touched.intervals), (&expected[..], vec![read]));
+        let mut touched = Touched::new(Touch::Read);
+        touched.operation(&operation, &ran(false, vec![TxnResult::Get(None)]));
+        assert_eq!(names(&touched), [("a", read), ("c", read), ("f", read)]);
+        let mut touched = Touched::new(Touch::Read);
+        touched.operation(&operation, &Err(ApiError::DuplicateKey));
+        assert!(touched.keys.is_empty(), "nothing ran");
+    }
+
+    #[test]
+    fn etcds_reads_and_writes_count_by_key_and_its_intervals_for_the_range() {
+        let range = |key: &'static str, end: &'static str| {
+            let (key, range_end) = (key.into(), end.into());
+            EtcdOperation::Range(EtcdRange { key, range_end, ..EtcdRange::default() }).into()
+        };
+        let put = EtcdOperation::Put(EtcdPut { key: "p".into(), ..EtcdPut::default() }).into();
+        let success = vec![range("a", ""), range("b", "c"), put];
+        let txn = EtcdTxn { success, ..EtcdTxn::default() };
+        let mut touched = Touched::new(Touch::LinearizableRead);
+        touched.etcd(&txn, true, &[]);
+        assert_eq!(names(&touched), [("a", Touch::LinearizableRead), ("p", Touch::Write)]);
+        assert_eq!(touched.intervals, [Touch::LinearizableRead]);
+    }
+}

@@ -1,0 +1,230 @@
+//! Waiting for a lock at the node that leads its range, for as long as the call lasts.
+//!
+//! The queue is part of the state machine, where a waiter's place expires by its TTL. While the
+//! call lasts, the leader's node keeps the place alive; when the call is dropped, it gives the
+//! place up. It never gives up a lock that was granted: the same owner may have asked again on
+//! another connection and hold it by now. A grant without a waiting caller expires by its TTL.
+//!
+//! A node that is cut off from the others ends the wait, however much time is left: another leader
+//! may have the queue by now, and the caller may be able to reach it when this node cannot.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease, lock_secret};
+use holdfast_replica::{LockWaiter, Replica};
+use holdfast_runtime::request::contain;
+use holdfast_runtime::{Deadline, spawn, timeout};
+
+use super::Executor;
+use super::leadership::{Leadership, leader_lost};
+use crate::api::{ApiError, Header};
+use crate::auth::Identity;
+use crate::query::{Proposed, lock_outcome};
+
+/// Time at the end of a wait that is reserved for leaving the queue: a fifth, at most this.
+const LEAVE_MAX: Duration = Duration::from_millis(250);
+/// Time limit for giving up an abandoned place in the queue; after that, its TTL ends it.
+const GIVE_UP_MAX: Duration = Duration::from_secs(2);
+/// Keep-alives of a place within its TTL.
+const KEEP_ALIVES_PER_TTL: u32 = 3;
+
+impl Executor {
+    /// Takes a lock on a replica of this node, waiting for the grant. Sets `is_queued` if a place
+    /// in the queue may stay after an error.
+    pub(crate) async fn acquire_here(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &mut kv::Command,
+        deadline: Deadline,
+        is_queued: &mut bool,
+    ) -> Result<Proposed, ApiError> {
+        let acquire = match command.items.as_slice() {
+            [kv::Item { operation: Some(kv::Operation::LockAcquire(acquire)), .. }] => {
+                acquire.clone()
+            }
+            _ => return Err(ApiError::Malformed("a lock to wait for: exactly one".into())),
+        };
+        let left = deadline.remaining();
+        let until = Deadline::after(left - (left / 5).min(LEAVE_MAX));
+        // Before the lock is asked for, so that no change of the rules is missed.
+        let mut roles = self.authorizer.roles.changes();
+        loop {
+            let name = acquire.name.clone();
+            let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
+            let Some(grant) = replica.wait_for_grant(name, secret) else {
+                return Err(ApiError::Overloaded {
+                    what: "waiters for locks of the range".into(),
+                    retry_after: LEAVE_MAX,
+                });
+            };
+            let proposed = self.propose(replica, who, command, deadline).await?;
+            if !is_waiting(&proposed) {
+                return Ok(proposed);
+            }
+            let mut place = QueuePlace::new(replica, who, &acquire);
+            let mut leadership = Leadership::of(replica);
+            let ended = tokio::select! {
+                ended = place.wait(self, grant, until) => ended,
+                () = leadership.lost() => Err(leader_lost(replica.options().range)),
+                // Dropping the place gives it up.
+                refused = self.authorizer.lock_refused(replica, who, &acquire.name, &mut roles) => {
+                    return Err(refused);
+                }
+            };
+            // Nothing to give up on drop: it is granted, left below, lost, or asked for elsewhere.
+            place.kept = true;
+            *is_queued = true;
+            match ended? {
+                // The leader knows whether the lock was really granted.
+                Ended::Granted(_) if replica.is_distrusted() => {}
+                Ended::Granted(grant) => {
+                    let clock_ms = replica.reader().point().clock_ms;
+                    return Ok(granted(proposed, &acquire, &grant, clock_ms));
+                }
+                Ended::Held(answer) => return Ok(answer),
+                Ended::Late => {
+                    let mut release = place.release();
+                    return self.propose(replica, who, &mut release, deadline).await;
+                }
+                Ended::Lost => {}
+            }
+        }
+    }
+}
+
+/// The end of a wait in the queue.
+enum Ended {
+    /// The lock was granted.
+    Granted(kv::LockGrant),
+    /// The lock turned out to be held by the waiter.
+    Held(Proposed),
+    /// The deadline passed.
+    Late,
+    /// The place is gone, or may be: the lock has to be asked for again.
+    Lost,
+}
+
+fn is_waiting(proposed: &Proposed) -> bool {
+    let waiting =
+        |lock: &kv::LockOutcome| matches!(lock.standing, kv::LockStanding::Waiting { .. });
+    matches!(proposed.items.first(), Some(Ok(kv::Outcome::Lock(lock))) if waiting(lock))
+}
+
+/// The answer for a waiter that was granted the lock, with the applied clock at that time. The
+/// clock at which it joined the queue would add its wait to the remaining time.
+fn granted(
+    proposed: Proposed,
+    acquire: &LockAcquire,
+    grant: &kv::LockGrant,
+    clock_ms: u64,
+) -> Proposed {
+    let state = kv::LockState {
+        owner: acquire.owner.clone(),
+        token: grant.token,
+        value: acquire.value.clone(),
+        expires_at_ms: grant.expires_at_ms,
+        ..kv::LockState::default()
+    };
+    let lock = kv::LockOutcome {
+        standing: kv::LockStanding::Held { token: grant.token },
+        expires_at_ms: grant.expires_at_ms,
+        changed: true,
+        state,
+    };
+    let clock_ms = clock_ms.max(proposed.header.clock_ms);
+    let header = Header { revision: grant.token, clock_ms, ..proposed.header };
+    Proposed { header, items: vec![Ok(kv::Outcome::Lock(lock))] }
+}
+
+/// A place in a lock's queue, given up when dropped unless `kept` is set.
+struct QueuePlace {
+    replica: Replica,
+    who: Identity,
+    name: Bytes,
+    owner: Bytes,
+    /// The time between two keep-alives.
+    beat: Duration,
+    kept: bool,
+}
+
+impl QueuePlace {
+    fn new(replica: &Replica, who: &Identity, acquire: &LockAcquire) -> Self {
+        let name = acquire.name.clone();
+        let owner = acquire.owner.clone();
+        let beat = Duration::from_millis(acquire.ttl_ms.max(1)) / KEEP_ALIVES_PER_TTL;
+        let replica = replica.clone();
+        let who = who.clone();
+        Self { replica, who, name, owner, beat, kept: false }
+    }
+
+    /// Waits for the grant and keeps the place alive meanwhile.
+    async fn wait(
+        &self,
+        executor: &Executor,
+        mut grant: LockWaiter,
+        until: Deadline,
+    ) -> Result<Ended, ApiError> {
+        loop {
+            match timeout(self.beat.min(until.remaining()), grant.granted()).await {
+                Ok(Some(grant)) => return Ok(Ended::Granted(grant)),
+                Ok(None) => return Ok(Ended::Lost),
+                Err(_) if until.has_passed() => return Ok(Ended::Late),
+                Err(_) => {}
+            }
+            let replica = &self.replica;
+            let mut keep_alive = self.keep_alive();
+            let kept = executor.propose(replica, &self.who, &mut keep_alive, until).await;
+            match kept.and_then(Proposed::single).and_then(lock_outcome) {
+                Ok((header, lock)) => match lock.standing {
+                    kv::LockStanding::Waiting { .. } => {}
+                    kv::LockStanding::Held { .. } => {
+                        let items = vec![Ok(kv::Outcome::Lock(lock))];
+                        return Ok(Ended::Held(Proposed { header, items }));
+                    }
+                    kv::LockStanding::Absent => return Ok(Ended::Lost),
+                },
+                // The TTL of the place passed while this node was paused.
+                Err(ApiError::LockNotHeld) => return Ok(Ended::Lost),
+                // Another leader has the queue now: the origin asks there for the same place.
+                Err(error) if error.is_elsewhere() => return Err(error),
+                // Busy for the moment; the next beat tries again.
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn keep_alive(&self) -> kv::Command {
+        let name = self.name.clone();
+        let owner = self.owner.clone();
+        kv::Command::single(LockKeepAlive { name, owner, token: 0 })
+    }
+
+    fn release(&self) -> kv::Command {
+        let name = self.name.clone();
+        let owner = self.owner.clone();
+        kv::Command::single(LockRelease { name, owner, token: 0, queue_only: true })
+    }
+}
+
+impl Drop for QueuePlace {
+    fn drop(&mut self) {
+        if self.kept {
+            return;
+        }
+        let replica = self.replica.clone();
+        let release = self.release();
+        spawn(contain(Box::pin(async move {
+            if let Err(error) = replica.propose(&release, Deadline::after(GIVE_UP_MAX)).await {
+                // Log levels in configurations select this line by its target.
+                tracing::debug!(
+                    target: "holdfast_gateway::router::lock_wait",
+                    %error,
+                    "a place in a lock's queue is left to its TTL"
+                );
+            }
+        })));
+    }
+}

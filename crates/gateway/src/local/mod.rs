@@ -1,0 +1,70 @@
+//! Operations on a replica of this node, where all requests end, local and forwarded.
+//!
+//! Each operation is authorized, admitted by the rate of its keyspace, carried out and counted.
+//! Nothing here can reach another node, so a forwarded operation is never forwarded again.
+
+mod gathering;
+mod hot_keys;
+mod leadership;
+mod lock_wait;
+mod rates;
+mod read;
+mod write;
+
+use std::sync::Arc;
+
+use holdfast_model::RangeId;
+
+use crate::api::{ApiError, Observer};
+use crate::disk::DiskReader;
+use crate::parts::GatewayParts;
+use crate::permissions::Authorizer;
+use crate::topology::Topology;
+use gathering::{Gatherings, Permission};
+use rates::RateLimiter;
+
+pub(crate) use hot_keys::HotKeyCounter;
+pub(crate) use leadership::{Leadership, leader_lost};
+
+/// Attempts to authorize a call whose keyspace's users keep changing.
+const JUDGED_MAX: usize = 3;
+
+/// Carries out operations on the replicas of this node. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Executor {
+    topology: Arc<Topology>,
+    authorizer: Arc<Authorizer>,
+    disk: Arc<DiskReader>,
+    rates: Arc<RateLimiter>,
+    hot_keys: Arc<HotKeyCounter>,
+    observer: Arc<dyn Observer>,
+    /// The reads that are about to ask their replicas; `None` if each asks alone.
+    gatherings: Option<Arc<Gatherings<Permission>>>,
+}
+
+impl Executor {
+    pub(crate) fn new(
+        parts: &GatewayParts,
+        topology: Arc<Topology>,
+        authorizer: Arc<Authorizer>,
+        disk: Arc<DiskReader>,
+        hot_keys: Arc<HotKeyCounter>,
+    ) -> Self {
+        let rates = Arc::new(RateLimiter::new(parts, topology.clone()));
+        let observer = parts.observer.clone();
+        Self { topology, authorizer, disk, rates, hot_keys, observer, gatherings: None }
+    }
+
+    /// Returns the same executor, but gathering the reads of one thread.
+    pub(crate) fn for_one_thread(&self) -> Self {
+        Self { gatherings: Some(Arc::new(Gatherings::new())), ..self.clone() }
+    }
+}
+
+fn no_leader(range: RangeId) -> ApiError {
+    ApiError::NoQuorum(format!("range {} has no leader that reaches a quorum", range.0))
+}
+
+fn stopped(range: RangeId) -> ApiError {
+    ApiError::NotHere(format!("the replica of range {} on this node has stopped", range.0))
+}

@@ -1,0 +1,166 @@
+//! Admits operations by the rates of their keyspaces, and charges for them; the budgets are in
+//! `access` (`rates.rs`).
+//!
+//! Invariants:
+//! * What frees or keeps something is never refused: deletions, releases, renewals, sessions. It is
+//!   charged, but never more than what is left.
+//! * Keys and values in a response are always charged in full, and an operation that has only read
+//!   them gets them only within the rate.
+//! * If no keyspace has a rate, an operation costs a comparison of two numbers.
+
+use std::sync::Arc;
+
+use holdfast_env::Clock;
+use holdfast_kv as kv;
+use holdfast_model::RangeId;
+use holdfast_replica::grows;
+use prost::Message;
+
+use crate::api::{ApiError, Observer};
+use crate::auth::Identity;
+use crate::charges::{
+    bytes_of_entries, bytes_of_etcd_results, bytes_of_outcome, is_read, was_read,
+};
+use crate::parts::GatewayParts;
+use crate::query::{ItemResult, Query, ReadSpec, Reply};
+use crate::rates::{Admitted, Budget, Exceeded, Rates};
+use crate::topology::Topology;
+
+/// Applies the rates of keyspaces to the operations that this node serves.
+pub(super) struct RateLimiter {
+    budgets: Rates,
+    topology: Arc<Topology>,
+    observer: Arc<dyn Observer>,
+    clock: Arc<dyn Clock>,
+}
+
+impl RateLimiter {
+    pub(super) fn new(parts: &GatewayParts, topology: Arc<Topology>) -> Self {
+        let (observer, clock) = (parts.observer.clone(), parts.clock.clone());
+        Self { budgets: Rates::default(), topology, observer, clock }
+    }
+
+    /// Returns the budget to which operations of `who` on `range` are charged; `None` if its
+    /// keyspace has no rate.
+    pub(super) fn budget(&self, range: RangeId, who: &Identity) -> Option<Arc<Budget>> {
+        if self.budgets.are_none(self.topology.map.revision()) || who.is_system() {
+            return None;
+        }
+        self.budgets.of(&self.topology.map.peek(), range)
+    }
+
+    /// Admits an operation of at least these amounts, unless its keyspace has used up its rate.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    fn admit(&self, budget: &Arc<Budget>, amounts: [u64; 2]) -> Result<Admitted, ApiError> {
+        let admitted = budget.admit(self.clock.monotonic(), amounts, |ranges| self.led(ranges));
+        admitted.map_err(|Exceeded { unit, per_second, wait }| {
+            let keyspace = budget.keyspace();
+            self.observer.limited(keyspace, unit);
+            let what =
+                format!("keyspace {keyspace:?} is limited to {per_second} {unit} per second");
+            ApiError::Overloaded { what, retry_after: wait }
+        })
+    }
+
+    /// Refuses `command` if it may wait and its keyspace has used up its rate. Keep the result
+    /// while the command is under way.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(super) fn admit_command(
+        &self,
+        budget: Option<&Arc<Budget>>,
+        command: &kv::Command,
+    ) -> Result<Option<Admitted>, ApiError> {
+        let budget = budget.filter(|_| is_refusable(command));
+        budget.map(|budget| self.admit(budget, amounts_of(command))).transpose()
+    }
+
+    /// Does the same for `query`, whose bytes are not known yet.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(super) fn admit_query(
+        &self,
+        budget: Option<&Arc<Budget>>,
+        spec: &ReadSpec,
+        query: &Query,
+    ) -> Result<Option<Admitted>, ApiError> {
+        let budget = budget.filter(|_| !spec.is_admitted && !query.is_about_users());
+        budget.map(|budget| self.admit(budget, [operations_of(query), 0])).transpose()
+    }
+
+    /// Charges for a command that was carried out with these `results`. A delete is admitted
+    /// beyond the rate, but if its condition fails it has only read, and is refused after all.
+    pub(super) fn charge_command(
+        &self,
+        budget: &Arc<Budget>,
+        command: &kv::Command,
+        results: &mut [ItemResult],
+    ) {
+        let is_refusable = is_refusable(command);
+        let has_read = |result: &ItemResult| result.as_ref().is_ok_and(was_read);
+        if !is_refusable
+            && results.iter().any(has_read)
+            && let Err(refusal) = self.admit(budget, [0, 0])
+        {
+            for result in results.iter_mut().filter(|result| has_read(result)) {
+                *result = Err(refusal.clone());
+            }
+        }
+        self.charge(budget, amounts_of(command), is_refusable);
+        let returned: usize = results.iter().flatten().map(bytes_of_outcome).sum();
+        if returned > 0 {
+            self.charge(budget, [0, returned as u64], true);
+        }
+    }
+
+    /// Charges for a query that was answered.
+    pub(super) fn charge_query(&self, budget: &Budget, query: &Query, reply: &Reply) {
+        self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
+    }
+
+    fn charge(&self, budget: &Budget, amounts: [u64; 2], refusable: bool) {
+        budget.charge(self.clock.monotonic(), amounts, refusable, |ranges| self.led(ranges));
+        let [operations, bytes] = amounts;
+        self.observer.served(budget.keyspace(), operations, bytes);
+    }
+
+    /// Returns how many of these ranges this node leads.
+    fn led(&self, ranges: &[RangeId]) -> u64 {
+        let replicas = ranges.iter().filter_map(|range| self.topology.local.replica(*range));
+        replicas.filter(|replica| replica.is_leader()).count() as u64
+    }
+}
+
+/// Returns the operations in a command, and their bytes.
+fn amounts_of(command: &kv::Command) -> [u64; 2] {
+    [command.items.len() as u64, command.encoded_len() as u64]
+}
+
+/// Returns the operations that a query counts as.
+fn operations_of(query: &Query) -> u64 {
+    if let Query::GetMany(keys) = query { keys.len() as u64 } else { 1 }
+}
+
+/// Returns the bytes of keys and values in an answer.
+fn bytes_of(reply: &Reply) -> usize {
+    match reply {
+        Reply::Get(entry) => bytes_of_entries(entry),
+        Reply::GetMany(entries) => bytes_of_entries(entries.iter().flatten()),
+        Reply::Page(page) => bytes_of_entries(&page.entries),
+        Reply::Versions(versions) => {
+            bytes_of_entries(versions.events.iter().map(|event| &event.entry))
+        }
+        Reply::Lease(Some(lease)) => lease.keys.iter().map(bytes::Bytes::len).sum(),
+        Reply::Etcd(Ok(ran)) => bytes_of_etcd_results(&ran.results),
+        _ => 0,
+    }
+}
+
+/// Whether a command is refused while its keyspace has used up its rate.
+fn is_refusable(command: &kv::Command) -> bool {
+    grows(command) || command.items.iter().filter_map(|item| item.operation.as_ref()).any(is_read)
+}

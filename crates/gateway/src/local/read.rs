@@ -1,0 +1,409 @@
+//! Queries on a replica of this node: confirming them, and answering from memory or disk.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_kv as kv;
+use holdfast_kv::command::EtcdOperation;
+use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_BYTES_MAX};
+use holdfast_model::{LeaseId, RangeId, Revision};
+use holdfast_replica::{ReadError, ReadRequest, Replica};
+use holdfast_runtime::Deadline;
+
+use super::{Executor, JUDGED_MAX, no_leader, stopped};
+use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
+use crate::auth::Identity;
+use crate::disk::{Effort, engine_error};
+use crate::memory::too_large;
+use crate::permissions::is_outdated;
+use crate::query::{LEASE_KEYS_TOGETHER, Page, Query, ReadAnswer, ReadSpec, Reply, refused};
+use crate::topology::not_hosted;
+use crate::users::Caller;
+
+/// Maximum number of threads that read the keys of one request from the disk at the same time.
+const COLD_PARTS_MAX: usize = 8;
+/// Time that a follower read waits for a revision that it names and this replica has not reached:
+/// another node may have returned that revision to the caller, and it will arrive here soon.
+const REVISION_WAIT: Duration = Duration::from_millis(100);
+/// Maximum number of restarts of a read of the newest state that compaction has overtaken.
+const RESTARTS_MAX: usize = 64;
+
+impl Executor {
+    /// Answers `query` of `who` from `replica`. If `gives_up` returns while the read waits for the
+    /// leader or for entries, it fails with that error.
+    pub(crate) async fn query(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+        gives_up: impl Future<Output = ApiError>,
+    ) -> Result<ReadAnswer, ApiError> {
+        let request = ReadRequest {
+            level: spec.level,
+            max_staleness: spec.max_staleness,
+            min_point: spec.min.map(|point| (point.revision, point.clock_ms)),
+            deadline,
+        };
+        let budget = self.rates.budget(replica.options().range, who);
+        let _admitted = self.rates.admit_query(budget.as_ref(), spec, query)?;
+        await_revision(replica, spec, query, deadline).await;
+        let permitted = tokio::select! {
+            biased;
+            permitted = self.permission(replica, &request) => permitted,
+            error = gives_up => return Err(error),
+        };
+        let view = match permitted {
+            Ok(view) => view,
+            Err(error) => return Err(self.read_error(replica.options().range, error, spec)),
+        };
+        if view.reader.is_corrupt() && !query.is_about_users() {
+            return Err(ApiError::Corrupt);
+        }
+        let header =
+            Header { term: view.term, epoch: view.epoch, ..self.topology.header_of(replica) };
+        let staleness = (spec.level == ReadLevel::Follower)
+            .then_some(view.staleness)
+            .flatten()
+            .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
+        let range = replica.options().range;
+        let answer = self.judged_answer(range, view.reader, who, spec, query, deadline).await?;
+        let (point, mut reply) = answer;
+        if let Reply::Etcd(Err(refusal)) = &reply {
+            return Err(refused(refusal));
+        }
+        let now_ms = replica.range_time_ms();
+        adjust_expiries(&mut reply, point, now_ms);
+        self.hot_keys.count_query(range, who, spec.level, query, &reply);
+        if let Some(budget) = &budget {
+            self.rates.charge_query(budget, query, &reply);
+        }
+        let header = Header { revision: point.revision, clock_ms: point.clock_ms, ..header };
+        Ok(ReadAnswer { header, now_ms, staleness, reply })
+    }
+
+    /// Answers `query` if the users in the state that is read permit it to `who`.
+    async fn judged_answer(
+        &self,
+        range: RangeId,
+        reader: kv::Reader,
+        who: &Identity,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+        if who.is_system() {
+            return self.answer(reader, spec, query, deadline).await;
+        }
+        for _ in 0..JUDGED_MAX {
+            let auth = reader.auth().map_err(engine_error)?;
+            self.authorizer.allow_query(range, &reader, &auth, who, query, deadline).await?;
+            let answer = match query {
+                Query::Role(_) => (reader.point(), Reply::Role),
+                Query::Authenticate { name, password, address } => {
+                    let caller = Caller { name, address: *address };
+                    let token =
+                        self.authorizer.token_for(&auth, caller, password, deadline).await?;
+                    (reader.point(), Reply::Token(token))
+                }
+                query => self.answer(reader.clone(), spec, query, deadline).await?,
+            };
+            let now = reader.auth().map_err(engine_error)?;
+            if !is_outdated(&auth, &now) {
+                return Ok(answer);
+            }
+        }
+        Err(ApiError::Auth(kv::AuthRefusal::AuthOldRevision))
+    }
+
+    fn read_error(&self, range: RangeId, error: ReadError, spec: &ReadSpec) -> ApiError {
+        match error {
+            ReadError::NotLeader { leader: Some((_, node)) } => {
+                self.topology.not_leader(range, Some(node))
+            }
+            ReadError::NotLeader { leader: None } => no_leader(range),
+            ReadError::NoQuorum(reason) => {
+                ApiError::NoQuorum(format!("range {} cannot confirm the read: {reason}", range.0))
+            }
+            ReadError::TooStale { bound } => ApiError::TooStale {
+                asked: spec.max_staleness.unwrap_or_default(),
+                bound: bound.unwrap_or(Duration::MAX),
+            },
+            ReadError::Behind { revision, .. } => ApiError::Behind { revision: revision.0 },
+            ReadError::Deadline => {
+                ApiError::Deadline(format!("range {} did not confirm the read", range.0))
+            }
+            ReadError::Overloaded => ApiError::Overloaded {
+                what: format!("reads that wait on range {}", range.0),
+                retry_after: Duration::from_millis(20),
+            },
+            ReadError::NotMember => not_hosted(range),
+            ReadError::Stopped => stopped(range),
+        }
+    }
+
+    /// Answers `query` at once if memory holds the answer, otherwise on a thread that may wait for
+    /// the disk. Also returns the point the answer was formed at.
+    pub(super) async fn answer(
+        &self,
+        reader: kv::Reader,
+        spec: &ReadSpec,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<(kv::ReadPoint, Reply), ApiError> {
+        let at = spec.at;
+        if let Query::Get(key) = query {
+            let cached =
+                pinned(&reader, at, |at| reader.get_cached(key, at)).map_err(engine_error)?;
+            if let (point, kv::Cached::Answer(entry)) = cached {
+                return Ok((point, Reply::Get(entry)));
+            }
+        }
+        if let Query::GetMany(keys) = query {
+            for _ in 0..RESTARTS_MAX {
+                if let Some(answered) = self.get_many(&reader, spec, keys, deadline).await? {
+                    return Ok(answered);
+                }
+            }
+            return Err(ApiError::NotReady("history was discarded faster than it was read".into()));
+        }
+        let (query, effort) = (query.clone(), query.effort());
+        let read = move |reader: &kv::Reader| pinned(reader, at, |at| look(reader, at, &query));
+        self.disk.read_disk(effort, deadline, &reader, read).await
+    }
+
+    /// Looks `keys` up in memory and reads those that are only on disk in parts, on several threads
+    /// at the same time. Returns `None` if the state was compacted meanwhile: start again.
+    async fn get_many(
+        &self,
+        reader: &kv::Reader,
+        spec: &ReadSpec,
+        keys: &[Bytes],
+        deadline: Deadline,
+    ) -> Result<Option<(kv::ReadPoint, Reply)>, ApiError> {
+        let look = |at| {
+            // Each attempt takes its own room, so that one that a compaction ends does not count.
+            let taken = spec.room.begin();
+            let cached = reader.multi_get_cached_within(keys, at, &|bytes| taken.add(bytes))?;
+            Ok((at, taken, cached))
+        };
+        let (point, (at_point, taken, cached)) =
+            pinned(reader, spec.at, look).map_err(engine_error)?;
+        let mut found = vec![None; keys.len()];
+        let mut cold = Vec::new();
+        for ((cached, slot), key) in
+            cached.ok_or_else(too_large)?.into_iter().zip(&mut found).zip(keys)
+        {
+            match cached {
+                kv::Cached::Answer(entry) => *slot = entry,
+                kv::Cached::NeedsIo => cold.push((key.clone(), slot)),
+            }
+        }
+        // Keys that are next to each other are read together.
+        cold.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        let part_keys = cold.len().div_ceil(COLD_PARTS_MAX).max(1);
+        let reads = cold.chunks(part_keys).map(|part| {
+            let keys: Vec<Bytes> = part.iter().map(|(key, _)| key.clone()).collect();
+            let taken = taken.clone();
+            let read = move |reader: &kv::Reader| {
+                reader.multi_get_within(&keys, at_point, &|bytes| taken.add(bytes))
+            };
+            self.disk.read_disk(Effort::Lookup, deadline, reader, read)
+        });
+        let mut entries = Vec::with_capacity(cold.len());
+        for read in join_all(reads).await {
+            match read {
+                Ok(part) => entries.extend(part.ok_or_else(too_large)?),
+                Err(ApiError::Compacted { .. }) if spec.at.is_none() => return Ok(None),
+                Err(error) => return Err(error),
+            }
+        }
+        for ((_, slot), entry) in cold.into_iter().zip(entries) {
+            *slot = entry;
+        }
+        taken.keep();
+        Ok(Some((point, Reply::GetMany(found))))
+    }
+}
+
+/// Adjusts the expiry times of leases and locks; see [`adjusted_expiry`].
+fn adjust_expiries(reply: &mut Reply, point: kv::ReadPoint, now_ms: u64) {
+    let adjust = |expires_at_ms: &mut u64| {
+        *expires_at_ms = adjusted_expiry(*expires_at_ms, point, now_ms);
+    };
+    match reply {
+        Reply::Lease(Some(lease)) => adjust(&mut lease.expires_at_ms),
+        Reply::Leases(leases) => {
+            leases.iter_mut().for_each(|lease| adjust(&mut lease.expires_at_ms));
+        }
+        Reply::Lock(lock) if lock.is_held() => adjust(&mut lock.expires_at_ms),
+        Reply::Locks(locks) => {
+            locks.iter_mut().for_each(|(_, lock)| adjust(&mut lock.expires_at_ms));
+        }
+        _ => {}
+    }
+}
+
+/// The expiry time to return beside the clock of `point`, so that their difference is the remaining
+/// time at range time `now_ms`. The clock of a read point stands still while nothing is written,
+/// and the header cannot carry another one: callers send it back in order to read nothing older.
+fn adjusted_expiry(expires_at_ms: u64, point: kv::ReadPoint, now_ms: u64) -> u64 {
+    point.clock_ms.saturating_add(expires_at_ms.saturating_sub(now_ms.max(point.clock_ms)))
+}
+
+/// Waits a moment for a revision that a follower read names. The read itself finds out whether the
+/// revision has arrived.
+async fn await_revision(replica: &Replica, spec: &ReadSpec, query: &Query, deadline: Deadline) {
+    let named = named_revision(spec, query);
+    if spec.level != ReadLevel::Follower || named <= replica.reader().point().revision {
+        return;
+    }
+    let deadline = Deadline::after(REVISION_WAIT.min(deadline.remaining()));
+    let request = ReadRequest::new(ReadLevel::Follower, deadline);
+    let _ = replica.read(&ReadRequest { min_point: Some((named, 0)), ..request }).await;
+}
+
+/// The newest revision that a read names; 0 if it names none.
+fn named_revision(spec: &ReadSpec, query: &Query) -> Revision {
+    let at = spec.at.map_or(Revision(0), |point| point.revision);
+    let Query::Etcd(txn) = query else { return at };
+    let steps = txn.success.iter().chain(&txn.failure);
+    let ranges = steps.filter_map(|step| match &step.operation {
+        Some(EtcdOperation::Range(range)) => u64::try_from(range.revision).ok(),
+        _ => None,
+    });
+    ranges.max().map_or(at, |revision| at.max(Revision(revision)))
+}
+
+/// Runs `read` at one point: the requested one or the newest. If the newest is compacted before it
+/// was read, `read` runs again at a newer one.
+fn pinned<T>(
+    reader: &kv::Reader,
+    at: Option<Point>,
+    read: impl Fn(kv::At) -> kv::Result<T>,
+) -> kv::Result<(kv::ReadPoint, T)> {
+    let mut restarts = 0;
+    loop {
+        let newest = reader.point();
+        let (point, at_point) = match at {
+            None => (newest, kv::At::Point(newest)),
+            Some(Point { revision, clock_ms: 0 }) => (newest, kv::At::Revision(revision)),
+            Some(Point { revision, clock_ms }) => {
+                let point = kv::ReadPoint { revision, clock_ms, ..newest };
+                (point, kv::At::Point(point))
+            }
+        };
+        match read(at_point) {
+            Err(kv::Error::Compacted { .. }) if at.is_none() && restarts < RESTARTS_MAX => {
+                restarts += 1;
+            }
+            answer => return answer.map(|answer| (point, answer)),
+        }
+    }
+}
+
+/// Answers `query` from the engine; waits for the disk.
+fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
+    match query {
+        Query::Get(key) => reader.get(key, at).map(Reply::Get),
+        Query::GetMany(keys) => reader.multi_get(keys, at).map(Reply::GetMany),
+        Query::Scan(scan) => {
+            let request = kv::ScanRequest {
+                start: scan.start.clone(),
+                end: scan.end.clone(),
+                limit: scan.limit,
+                bytes_max: scan.bytes_max,
+                spares_long: scan.spares_long,
+                keys_only: scan.keys_only,
+                reverse: scan.reverse,
+                at,
+            };
+            let page = reader.scan(&request)?;
+            let kv::Page { entries, resume, next_is_long, .. } = page;
+            Ok(Reply::Page(Page { entries, resume, next_is_long }))
+        }
+        Query::Lease { id, keys } => lease(reader, *id, *keys),
+        Query::Leases { after, limit } => {
+            let listed = |lease: kv::LeaseInfo| ListedLease {
+                id: lease.id,
+                ttl_ms: lease.ttl_ms,
+                expires_at_ms: lease.expires_at_ms,
+            };
+            let found = reader.leases(*after, *limit)?;
+            Ok(Reply::Leases(found.into_iter().map(listed).collect()))
+        }
+        Query::Lock(name) => reader.lock(name).map(Reply::Lock),
+        Query::Locks { prefix, after, limit } => {
+            reader.locks(prefix, after, *limit).map(Reply::Locks)
+        }
+        // With one more value of any length they still fit into a message between nodes.
+        Query::Versions { key, limit } => {
+            reader.versions(key, *limit, SCAN_PAGE_BYTES_MAX, at).map(Reply::Versions)
+        }
+        Query::Etcd(txn) => reader.etcd(txn, at).map(Reply::Etcd),
+        Query::Role(_) => Ok(Reply::Role),
+        // The engine knows no passwords.
+        Query::Authenticate { .. } => Ok(Reply::Token(None)),
+    }
+}
+
+fn lease(reader: &kv::Reader, id: LeaseId, keys: bool) -> kv::Result<Reply> {
+    let Some(info) = reader.lease(id)? else { return Ok(Reply::Lease(None)) };
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while keys && found.len() < RANGE_DELETE_KEYS_MAX {
+        let after = found.last().cloned().unwrap_or_default();
+        let page = reader.lease_keys(id, &after, LEASE_KEYS_TOGETHER)?;
+        bytes += page.iter().map(Bytes::len).sum::<usize>();
+        if bytes > REQUEST_BYTES_MAX {
+            let limit = REQUEST_BYTES_MAX as u64;
+            return Ok(Reply::Etcd(Err(kv::Refusal::ResultTooLarge { limit })));
+        }
+        let is_last = page.len() < LEASE_KEYS_TOGETHER;
+        found.extend(page);
+        if is_last {
+            break;
+        }
+    }
+    let ttl_ms = info.ttl_ms;
+    let expires_at_ms = info.expires_at_ms;
+    Ok(Reply::Lease(Some(LeaseState { ttl_ms, expires_at_ms, keys: found, held: None })))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_kv::command::{EtcdPut, EtcdRange, EtcdTxn};
+
+    use super::*;
+
+    #[test]
+    fn a_read_names_the_newest_revision_of_its_point_and_its_ranges() {
+        let at = |revision| EtcdRange { revision, ..EtcdRange::default() };
+        let step = |revision| EtcdOperation::Range(at(revision)).into();
+        let put = EtcdOperation::Put(EtcdPut::default()).into();
+        let txn =
+            |success, failure| Query::Etcd(EtcdTxn { success, failure, ..EtcdTxn::default() });
+        let (now, then) = (ReadSpec::default(), Point { revision: Revision(5), clock_ms: 0 });
+        let then = ReadSpec { at: Some(then), ..ReadSpec::default() };
+        let named = |spec, query| named_revision(spec, &query).0;
+        assert_eq!(named(&now, txn(vec![step(3), step(-1)], vec![step(7), put])), 7);
+        assert_eq!(named(&now, txn(vec![step(0)], vec![])), 0);
+        assert_eq!(named(&then, Query::Get("k".into())), 5);
+        assert_eq!(named(&now, Query::Get("k".into())), 0);
+    }
+
+    #[test]
+    fn what_is_left_of_a_life_shrinks_while_the_clock_of_the_read_point_stands_still() {
+        let point = kv::ReadPoint {
+            revision: Revision(1),
+            index: holdfast_model::LogIndex(1),
+            clock_ms: 10_000,
+        };
+        let left = |now_ms| adjusted_expiry(40_000, point, now_ms) - point.clock_ms;
+        assert_eq!(
+            [9_000, 10_000, 35_000, 40_000, 41_000].map(left),
+            [30_000, 30_000, 5_000, 0, 0]
+        );
+    }
+}

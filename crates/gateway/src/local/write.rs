@@ -1,0 +1,165 @@
+//! Commands on a replica of this node: proposing them, and the errors of those that fail.
+
+use std::time::Duration;
+
+use holdfast_kv as kv;
+use holdfast_model::{LeaseId, RangeId};
+use holdfast_replica::{ProposeError, Replica};
+use holdfast_runtime::Deadline;
+
+use super::{Executor, JUDGED_MAX, no_leader, stopped};
+use crate::api::{ApiError, Header};
+use crate::auth::Identity;
+use crate::query::{Proposed, sorted};
+
+impl Executor {
+    /// Authorizes `command` of `who`, stamps it with the user, and proposes it on `replica`.
+    pub(crate) async fn propose(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &mut kv::Command,
+        deadline: Deadline,
+    ) -> Result<Proposed, ApiError> {
+        let mut judged = 0;
+        let budget = self.rates.budget(replica.options().range, who);
+        loop {
+            self.authorizer.allow_command(replica, who, command, deadline).await?;
+            let _admitted = self.rates.admit_command(budget.as_ref(), command)?;
+            judged += 1;
+            let mut proposed = self.propose_or_renew(replica, command, deadline).await?;
+            if judged >= JUDGED_MAX || !proposed.is_outdated() {
+                self.hot_keys.count_command(replica.options().range, who, command, &proposed.items);
+                if let Some(budget) = &budget {
+                    self.rates.charge_command(budget, command, &mut proposed.items);
+                }
+                return Ok(proposed);
+            }
+        }
+    }
+
+    async fn propose_or_renew(
+        &self,
+        replica: &Replica,
+        command: &kv::Command,
+        deadline: Deadline,
+    ) -> Result<Proposed, ApiError> {
+        if let Some(leases) = renewals_of(command) {
+            return self.renew(replica, leases, deadline).await;
+        }
+        let mut proposed = replica.propose(command, deadline).await;
+        let range = replica.options().range;
+        if proposed == Err(ProposeError::DiskFull) && self.topology.local.has_room_again(range) {
+            // A deletion makes room at once, not only when sizes are compared again.
+            proposed = replica.propose(command, deadline).await;
+        }
+        match proposed {
+            Ok(committed) => Ok(Proposed {
+                header: Header {
+                    revision: committed.point.revision,
+                    clock_ms: committed.point.clock_ms,
+                    term: committed.term,
+                    epoch: committed.epoch,
+                    ..self.topology.header_of(replica)
+                },
+                items: committed.outcomes.into_iter().map(sorted).collect(),
+            }),
+            Err(error) => Err(self.proposal_error(range, error, deadline)),
+        }
+    }
+
+    /// Renews leases together with other renewals at the same time.
+    async fn renew(
+        &self,
+        replica: &Replica,
+        leases: Vec<LeaseId>,
+        deadline: Deadline,
+    ) -> Result<Proposed, ApiError> {
+        match replica.renew(leases, deadline).await {
+            Ok(renewed) => {
+                let header = Header {
+                    revision: renewed.point.revision,
+                    clock_ms: renewed.point.clock_ms,
+                    term: renewed.term,
+                    epoch: renewed.epoch,
+                    ..self.topology.header_of(replica)
+                };
+                Ok(Proposed { header, items: vec![Ok(kv::Outcome::Renewed(renewed.renewals))] })
+            }
+            Err(error) => Err(self.proposal_error(replica.options().range, error, deadline)),
+        }
+    }
+
+    fn proposal_error(&self, range: RangeId, error: ProposeError, deadline: Deadline) -> ApiError {
+        match error {
+            ProposeError::NotLeader { leader: Some((_, node)) } => {
+                self.topology.not_leader(range, Some(node))
+            }
+            ProposeError::NotLeader { leader: None } => no_leader(range),
+            ProposeError::Overloaded { budget, retry_after } => {
+                ApiError::Overloaded { what: budget.to_owned(), retry_after }
+            }
+            ProposeError::DiskFull => self.no_growth(range),
+            ProposeError::DiskBehind { retry_after } => self.disk_behind(range, retry_after),
+            ProposeError::TooLarge { bytes, max } => ApiError::TooLarge {
+                what: "bytes of one change".to_owned(),
+                limit: max as u64,
+                given: bytes as u64,
+            },
+            ProposeError::Deadline => ApiError::Deadline(format!("range {} is busy", range.0)),
+            ProposeError::Unknown(reason) => ApiError::OutcomeUnknown {
+                reason: reason.to_owned(),
+                deadline: deadline.has_passed(),
+            },
+            ProposeError::Stopped => stopped(range),
+        }
+    }
+
+    /// The reason why a range led by this node refuses growth.
+    fn no_growth(&self, range: RangeId) -> ApiError {
+        if let Some(error) = self.quota_used_up(range) {
+            return error;
+        }
+        // Growth is refused only until another node has taken the range over; the call can wait.
+        if self.topology.local.is_leaving_for_room(range) {
+            return ApiError::NotReady(format!(
+                "the disk of the leader of range {} is full; another node is taking over",
+                range.0
+            ));
+        }
+        ApiError::DisksFull(self.topology.local.full_disks(range))
+    }
+
+    /// The reason why a range led by this node takes no writes until its disk has caught up.
+    fn disk_behind(&self, range: RangeId, retry_after: Duration) -> ApiError {
+        // Another node may lead already: this one learns of it only when its disk answers.
+        if self.topology.local.is_leaving_for_room(range) {
+            return ApiError::NotReady(format!(
+                "the disk of the leader of range {} is behind; another node is taking over",
+                range.0
+            ));
+        }
+        ApiError::Overloaded { what: "writes that wait for the disk".to_owned(), retry_after }
+    }
+
+    /// The error that refuses growth in a range whose keyspace has used up its quota, which counts
+    /// as a refusal; `None` if it has not.
+    fn quota_used_up(&self, range: RangeId) -> Option<ApiError> {
+        let map = self.topology.map.peek();
+        let usage = self.topology.local.usage(map.ranges.get(&range)?.keyspace)?;
+        let (unit, quota, used) = usage.used_up()?;
+        let keyspace = self.topology.keyspace_of_range(range)?;
+        self.observer.limited(&keyspace, unit);
+        Some(ApiError::QuotaUsedUp { keyspace, quota, used, unit })
+    }
+}
+
+/// The leases of a command that only renews.
+fn renewals_of(command: &kv::Command) -> Option<Vec<LeaseId>> {
+    match (&command.session, command.items.as_slice()) {
+        (None, [kv::Item { operation: Some(kv::Operation::Renew(renew)), .. }]) => {
+            Some(renew.leases.iter().copied().map(LeaseId).collect())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,177 @@
+//! The budget of bytes for an answer of many keys.
+//!
+//! A batch asks several ranges, and each reads on several threads: all of them take from one
+//! [`Room`], so that the memory of one request is bounded however its keys are spread. An answer
+//! that is no longer small also takes its part of the room that a node has for all of them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::limits::REQUEST_BYTES_MAX;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{AnswerHeld, AnswerRoom, SMALL_BYTES_MAX};
+use crate::api::ApiError;
+
+/// The bytes left of one answer. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Room {
+    left: Arc<AtomicUsize>,
+    /// `None` if the answer has its room already, or needs none.
+    share: Option<Arc<NodeShare>>,
+}
+
+/// The part of an answer in the room that a node has for all of them.
+#[derive(Debug)]
+struct NodeShare {
+    all: Arc<Semaphore>,
+    /// Locked because several threads read for one answer.
+    taken: Mutex<Option<OwnedSemaphorePermit>>,
+    is_refused: AtomicBool,
+}
+
+impl Default for Room {
+    fn default() -> Self {
+        Self { left: Arc::new(AtomicUsize::new(REQUEST_BYTES_MAX)), share: None }
+    }
+}
+
+impl Room {
+    /// The room of an answer that takes its part of `all` as it grows.
+    pub fn within(all: Arc<Semaphore>) -> Self {
+        let taken = Mutex::default();
+        let is_refused = AtomicBool::new(false);
+        let share = Some(Arc::new(NodeShare { all, taken, is_refused }));
+        Self { share, ..Self::default() }
+    }
+
+    /// Begins an attempt to fill part of the answer.
+    pub fn begin(&self) -> Taken {
+        let bytes = AtomicUsize::new(0);
+        let is_kept = AtomicBool::new(false);
+        Taken(Arc::new(Attempt { room: self.clone(), bytes, is_kept }))
+    }
+
+    /// Bytes of the answer so far.
+    pub fn used(&self) -> usize {
+        REQUEST_BYTES_MAX.saturating_sub(self.left.load(Ordering::Relaxed))
+    }
+
+    /// Whether other answers have left no room for a part of this one.
+    pub fn is_refused(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.is_refused.load(Ordering::Relaxed))
+    }
+
+    /// Returns the part of the whole answer, which it keeps until it has been sent. A small one has
+    /// none.
+    pub fn held(&self) -> Option<AnswerHeld> {
+        let taken = self.share.as_ref()?.taken.lock().take()?;
+        Some(AnswerRoom::of(taken).keep(self.used()))
+    }
+}
+
+impl NodeShare {
+    /// Takes what an answer of `bytes` still lacks; returns false if there is no room for it now.
+    fn grow(&self, bytes: usize) -> bool {
+        if bytes <= SMALL_BYTES_MAX {
+            return true;
+        }
+        let mut taken = self.taken.lock();
+        let has = taken.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let lacks = u32::try_from(bytes.saturating_sub(has)).unwrap_or(u32::MAX);
+        let Ok(more) = self.all.clone().try_acquire_many_owned(lacks) else {
+            self.is_refused.store(true, Ordering::Relaxed);
+            return false;
+        };
+        match taken.as_mut() {
+            Some(taken) => taken.merge(more),
+            None => *taken = Some(more),
+        }
+        true
+    }
+}
+
+/// Bytes that an attempt has taken; given back when the last clone is dropped, unless the attempt
+/// is kept.
+#[derive(Clone, Debug)]
+pub(crate) struct Taken(Arc<Attempt>);
+
+#[derive(Debug)]
+struct Attempt {
+    room: Room,
+    bytes: AtomicUsize,
+    is_kept: AtomicBool,
+}
+
+impl Taken {
+    /// Takes `bytes`; returns false if fewer are left, or if other answers take the room.
+    pub fn add(&self, bytes: usize) -> bool {
+        let Attempt { room, bytes: taken, .. } = &*self.0;
+        let take = |left: usize| left.checked_sub(bytes);
+        if room.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_err() {
+            return false;
+        }
+        taken.fetch_add(bytes, Ordering::Relaxed);
+        room.share.as_ref().is_none_or(|share| share.grow(room.used()))
+    }
+
+    /// Keeps the bytes, since the attempt has become part of the answer.
+    pub fn keep(&self) {
+        self.0.is_kept.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        if !*self.is_kept.get_mut() {
+            self.room.left.fetch_add(*self.bytes.get_mut(), Ordering::Relaxed);
+        }
+    }
+}
+
+/// The error of a batch whose answer has no room for all that it asks for.
+pub(crate) fn too_large() -> ApiError {
+    let what = "bytes of a batch's answer; ask for fewer keys at a time";
+    ApiError::too_large(what, REQUEST_BYTES_MAX, REQUEST_BYTES_MAX + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_failed_leaves_its_room_to_the_next_one() {
+        let room = Room::default();
+        let failed = room.begin();
+        assert!(failed.add(REQUEST_BYTES_MAX) && !failed.add(1));
+        drop(failed);
+        let answered = room.begin();
+        assert!(answered.add(REQUEST_BYTES_MAX - 5));
+        answered.keep();
+        drop(answered);
+        let other = room.clone().begin();
+        assert!(!other.add(6) && other.add(5));
+    }
+
+    #[test]
+    fn an_answer_takes_a_part_of_the_room_of_all_once_it_is_no_longer_small() {
+        let all = Arc::new(Semaphore::new(4 * SMALL_BYTES_MAX));
+        let [first, second, small] = [(); 3].map(|()| Room::within(all.clone()));
+        let answer = first.begin();
+        assert!(answer.add(SMALL_BYTES_MAX));
+        assert_eq!(all.available_permits(), 4 * SMALL_BYTES_MAX);
+        assert!(answer.add(SMALL_BYTES_MAX) && answer.add(SMALL_BYTES_MAX));
+        assert_eq!(all.available_permits(), SMALL_BYTES_MAX);
+        assert!(!second.begin().add(2 * SMALL_BYTES_MAX) && second.is_refused());
+        assert!(small.begin().add(SMALL_BYTES_MAX) && !small.is_refused());
+        answer.keep();
+        drop(answer);
+        let held = first.held();
+        assert!(!first.is_refused() && second.held().is_none());
+        drop((first, second));
+        assert_eq!(all.available_permits(), SMALL_BYTES_MAX, "until it has been sent");
+        drop(held);
+        assert_eq!(all.available_permits(), 4 * SMALL_BYTES_MAX);
+    }
+}

@@ -1,0 +1,113 @@
+//! The services of the node from which a gateway is built.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use holdfast_env::{Clock, Entropy};
+use holdfast_model::{KeyspaceId, NodeId, RangeId};
+use holdfast_replica::Replica;
+use holdfast_runtime::Pool;
+use holdfast_wire::peer::v1::KeyspacePort;
+
+use crate::api::{ApiError, ClusterAdmin, Observer, Point, Usage};
+use crate::audit::Audit;
+use crate::forward::ForwardSender;
+use crate::limits::Limits;
+use crate::map::MapCache;
+use crate::roles::Roles;
+use crate::users::Settings;
+
+/// The services of the node that the gateway needs.
+pub trait LocalNode: Send + Sync + Debug + 'static {
+    /// This node; id 0 before it belongs to a cluster.
+    fn node(&self) -> NodeId;
+
+    /// This node's replica of `range`, if it hosts one. Every call needs it, so it must be a lookup
+    /// in memory.
+    fn replica(&self, range: RangeId) -> Option<Replica>;
+
+    /// Returns the newest point of the replicas of `range` that have left this node: callers may
+    /// have seen it. It is returned only once. Cost: one atomic load if there is none.
+    fn take_last_point(&self, _range: RangeId) -> Option<Point> {
+        None
+    }
+
+    /// Checks that the node accepts requests now.
+    ///
+    /// # Errors
+    /// [`ApiError::NotReady`] while it starts, is empty, or drains.
+    fn admit(&self) -> Result<(), ApiError>;
+
+    /// The version of the cluster, as far as this node knows it; all nodes support it.
+    fn version(&self) -> u32 {
+        0
+    }
+
+    /// Whether the disk of this node has written nothing for a moment although data waits.
+    fn is_disk_silent(&self) -> bool {
+        false
+    }
+
+    /// Whether this node is about to hand the leadership of `range` to one with more disk space.
+    fn is_leaving_for_room(&self, _range: RangeId) -> bool {
+        false
+    }
+
+    /// The nodes whose full disks make this node's replica of `range` refuse growth.
+    fn full_disks(&self, _range: RangeId) -> Vec<NodeId> {
+        vec![self.node()]
+    }
+
+    /// The space that `keyspace` uses, if it has a quota.
+    fn usage(&self, _keyspace: KeyspaceId) -> Option<Usage> {
+        None
+    }
+
+    /// Whether `range` takes growth again, which a replica of this node has just refused because of
+    /// a quota.
+    fn has_room_again(&self, _range: RangeId) -> bool {
+        false
+    }
+
+    /// The client ports of `node` that other protocols are served on, the main one first; `None` if
+    /// they are not known.
+    fn ports(&self, _node: NodeId) -> Option<Vec<KeyspacePort>> {
+        None
+    }
+}
+
+/// The parts of a [`Gateway`](crate::api::Gateway).
+#[derive(Clone)]
+pub struct GatewayParts {
+    /// The node it belongs to.
+    pub local: Arc<dyn LocalNode>,
+    /// The node's copy of the cluster map.
+    pub map: Arc<MapCache>,
+    /// Forwards operations to other nodes.
+    pub forward: Arc<dyn ForwardSender>,
+    /// Founding, keyspaces, leadership, users.
+    pub admin: Arc<dyn ClusterAdmin>,
+    /// The node's copy of the cluster's users, with what they may do.
+    pub roles: Arc<Roles>,
+    /// Counts calls.
+    pub observer: Arc<dyn Observer>,
+    /// Records calls; `None` if no call is to be recorded.
+    pub audit: Option<Arc<Audit>>,
+    /// Limits of requests; validated.
+    pub limits: Limits,
+    /// Settings for the users of keyspaces.
+    pub users: Settings,
+    /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
+    /// applies separately to the large answers that are on their way to clients.
+    pub arriving_bytes_max: usize,
+    /// Threads that may block, used only for the reads of requests from disk.
+    pub pool: Pool,
+    /// Threads that hash passwords, up to [`HASH_THREADS_MAX`](crate::users::HASH_THREADS_MAX).
+    pub password_pool: Pool,
+    /// The clock, for durations of calls and ages of tokens.
+    pub clock: Arc<dyn Clock>,
+    /// Randomness, for lease ids, owners of locks and jitter.
+    pub entropy: Arc<dyn Entropy>,
+    /// Host names by which the HTTP port can be reached, besides the addresses in the map.
+    pub http_names: Vec<String>,
+}

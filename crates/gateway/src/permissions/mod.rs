@@ -1,0 +1,206 @@
+//! Authentication of callers and authorization of their requests.
+//!
+//! A request is checked twice: by the rules of the cluster at the node that was asked (this file
+//! and `operations`), and again at the replica that serves it (`replica`).
+
+mod operations;
+mod passwords;
+mod refusals;
+mod replica;
+
+use std::sync::Arc;
+
+use arc_swap::Guard;
+use holdfast_env::{Clock, Entropy};
+use holdfast_model::{KeyspaceKind, RangeId, SYSTEM_KEYSPACE};
+use holdfast_runtime::Pool;
+
+use crate::api::{ApiError, Call, RequiredRole};
+use crate::audit::Who;
+use crate::auth::{Access, Identity, Keys, Verb};
+use crate::disk::DiskReader;
+use crate::parts::GatewayParts;
+use crate::roles::{Roles, Rules};
+use crate::topology::Topology;
+use crate::users::Users;
+
+pub(crate) use operations::{access_of, key_of, keys};
+pub(crate) use replica::{AllowedBy, is_outdated};
+
+/// Identifies callers and decides what they may do.
+pub(crate) struct Authorizer {
+    /// The node's copy of the cluster's users.
+    pub roles: Arc<Roles>,
+    /// Tokens and passwords.
+    users: Users,
+    password_pool: Pool,
+    topology: Arc<Topology>,
+    /// Reads the keys of leases.
+    disk: Arc<DiskReader>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl Authorizer {
+    pub(crate) fn new(
+        parts: &GatewayParts,
+        topology: Arc<Topology>,
+        disk: Arc<DiskReader>,
+    ) -> Self {
+        Self {
+            roles: parts.roles.clone(),
+            users: Users::new(parts.users),
+            password_pool: parts.password_pool.clone(),
+            topology,
+            disk,
+            clock: parts.clock.clone(),
+            entropy: parts.entropy.clone(),
+        }
+    }
+
+    /// Checks the token or API key that a caller has presented.
+    pub(crate) fn identify(&self, caller: Identity) -> Identity {
+        self.roles.identify(caller, self.clock.wall())
+    }
+
+    /// Returns the caller of something that may last. The other node vouches for it, but a key that
+    /// is deleted later must end it here, so this node has to know the key.
+    pub(crate) fn caller_for_long(
+        &self,
+        caller: Identity,
+        users_revision: u64,
+    ) -> Result<Identity, ApiError> {
+        // The users themselves come with a watch of the cluster.
+        if !caller.is_system() && self.roles.revision() < users_revision {
+            let text = "this node does not know the newest users of the cluster yet";
+            return Err(ApiError::NotReady(text.into()));
+        }
+        Ok(self.identify(caller))
+    }
+
+    /// Returns the name for which this node vouches to others. For a stream, it does so only as
+    /// long as the proof is valid.
+    pub(crate) fn vouched<'a>(&self, who: &'a Identity) -> &'a str {
+        if who.name().is_empty() {
+            return "";
+        }
+        let rules = self.roles.rules();
+        let is_proven = rules.as_deref().is_none_or(|rules| rules.is_proven(who));
+        if is_proven { who.name() } else { "" }
+    }
+
+    /// Returns the name of a caller and the proof of it.
+    pub(crate) fn who(&self, identity: &Identity, keyspace: Option<&str>) -> Who {
+        let proven = identity.proof().kind();
+        match keyspace.and_then(|keyspace| self.user_of_keyspace(identity, keyspace)) {
+            Some(name) if identity.token().is_some() => Who { name, proven: "token" },
+            Some(name) => Who { name, proven },
+            None => Who { name: identity.name().to_owned(), proven },
+        }
+    }
+
+    /// Returns the name of a caller among the users that an etcd keyspace has itself; `None` if it
+    /// is none of them, or if this node has no replica of the keyspace, which is needed to find
+    /// out.
+    fn user_of_keyspace(&self, identity: &Identity, keyspace: &str) -> Option<String> {
+        if !self.topology.is_etcd(keyspace) {
+            return None;
+        }
+        let range = self.topology.resolve(self.topology.only_range(keyspace).ok()?).ok()?.range;
+        let auth = self.topology.local.replica(range)?.reader().auth().ok()?;
+        self.users.who(&auth, identity, &*self.clock).ok()?
+    }
+
+    /// Checks an access by the rules of the cluster.
+    pub(crate) fn permit(&self, who: &Identity, access: Access<'_>) -> Result<(), ApiError> {
+        if who.is_system() {
+            return Ok(());
+        }
+        if let Access::In { keyspace: SYSTEM_KEYSPACE, .. } = access {
+            return Err(ApiError::PermissionDenied);
+        }
+        if self.is_open() {
+            return Ok(());
+        }
+        match self.known_rules(who)?.as_deref() {
+            Some(rules) => rules.judge(who, access),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether every caller may do everything. Each call is judged several times, so that a cluster
+    /// without users must not pay for the rules: this costs three plain loads.
+    pub(crate) fn is_open(&self) -> bool {
+        self.roles.are_open(self.topology.map.revision())
+    }
+
+    /// Returns the rules by which to judge `who`. There are none before the cluster has users.
+    ///
+    /// # Errors
+    /// [`ApiError::NotReady`]: this node does not know them. Those whom a certificate makes
+    /// administrators get in anyway.
+    pub(crate) fn known_rules(
+        &self,
+        who: &Identity,
+    ) -> Result<Guard<Option<Arc<Rules>>>, ApiError> {
+        let (roles, now) = (&self.roles, || self.clock.monotonic());
+        let doubt = roles.doubt(&self.topology.map.peek(), now);
+        match doubt.filter(|_| !who.is_system() && !who.is_always_administrator()) {
+            Some(doubt) => Err(ApiError::NotReady(doubt.into())),
+            None => Ok(roles.rules()),
+        }
+    }
+
+    /// Checks an access to a keyspace. One of etcd's kind may have users of its own, which only its
+    /// replicas know, so these decide what the rules of the cluster refuse.
+    pub(crate) fn allow(
+        &self,
+        call: &Call,
+        verb: Verb,
+        keyspace: &str,
+        keys: Keys<'_>,
+    ) -> Result<(), ApiError> {
+        match self.permit(&call.identity, Access::In { keyspace, verb, keys }) {
+            // Such a keyspace has no locks.
+            Err(error) if error.is_about_caller() && verb != Verb::Lock => {
+                if self.topology.is_etcd(keyspace) { Ok(()) } else { Err(error) }
+            }
+            judged => judged,
+        }
+    }
+
+    /// Allows changes to the cluster as a whole.
+    pub(crate) fn administer(&self, call: &Call) -> Result<(), ApiError> {
+        self.permit(&call.identity, Access::Administer)
+    }
+
+    /// Allows changes to the keyspace of a range by the rules of the cluster alone, which takes no
+    /// time.
+    pub(crate) fn allow_range(&self, call: &Call, range: RangeId) -> Result<(), ApiError> {
+        match self.topology.keyspace_of_range(range).filter(|keyspace| keyspace != SYSTEM_KEYSPACE)
+        {
+            Some(keyspace) => self.allow(call, Verb::Admin, &keyspace, Keys::None),
+            None => self.administer(call),
+        }
+    }
+
+    /// Whether a caller may know of a keyspace: whether it may do anything there.
+    pub(crate) fn sees(&self, who: &Identity, keyspace: &str) -> bool {
+        let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
+        keyspace == SYSTEM_KEYSPACE || self.permit(who, access).is_ok()
+    }
+
+    /// The kind of a keyspace; `None` if the caller may not know of it, or this node does not.
+    pub(crate) fn kind_for(&self, call: &Call, keyspace: &str) -> Option<KeyspaceKind> {
+        let kind = self.topology.kind_of(keyspace).ok()?;
+        self.sees(&call.identity, keyspace).then_some(kind)
+    }
+
+    /// Whether this node's replica of a keyspace of etcd's kind lets `who` in.
+    pub(crate) fn has_user(&self, who: &Identity, keyspace: &str) -> bool {
+        let target =
+            self.topology.etcd_range(keyspace).and_then(|place| self.topology.resolve(place));
+        let replica = target.ok().and_then(|target| self.topology.voter(target.range));
+        replica.is_some_and(|replica| self.allow_role(&replica, who, RequiredRole::User).is_ok())
+    }
+}

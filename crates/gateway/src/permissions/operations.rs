@@ -1,0 +1,123 @@
+//! The permissions that operations need, checked at the node that was asked.
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{EtcdAlarmAction, EtcdKeys, EtcdOperation, EtcdTxn, Txn, TxnOperation};
+
+use super::Authorizer;
+use crate::api::{ApiError, Call};
+use crate::auth::{Keys, Verb};
+
+impl Authorizer {
+    /// Checks the permissions for every key that an operation names.
+    pub(crate) fn allow_operation(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        operation: &kv::Operation,
+    ) -> Result<(), ApiError> {
+        match operation {
+            kv::Operation::Txn(txn) => self.allow_txn(call, keyspace, txn),
+            kv::Operation::Etcd(txn) => self.allow_etcd(call, keyspace, txn),
+            kv::Operation::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::List => {
+                self.allow(call, Verb::Any, keyspace, Keys::None)
+            }
+            kv::Operation::Compact(_)
+            | kv::Operation::EtcdAuth(_)
+            | kv::Operation::EtcdAlarm(_) => self.allow(call, Verb::Admin, keyspace, Keys::None),
+            other => self.allow(call, Verb::Write, keyspace, Keys::One(key_of(other)?)),
+        }
+    }
+
+    fn allow_txn(&self, call: &Call, keyspace: &str, txn: &Txn) -> Result<(), ApiError> {
+        for compare in &txn.compares {
+            let keys = keys(&compare.key, &compare.end);
+            self.allow(call, Verb::Read, keyspace, keys)?;
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(TxnOperation::Txn(nested)) => self.allow_txn(call, keyspace, nested)?,
+                Some(operation) => {
+                    let (verb, keys) = access_of(operation);
+                    self.allow(call, verb, keyspace, keys)?;
+                }
+                None => return Err(ApiError::Invalid("operation of a transaction: none".into())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the permissions for every compare and every step of both branches. A step that
+    /// returns previous entries also reads them.
+    pub(crate) fn allow_etcd(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        txn: &EtcdTxn,
+    ) -> Result<(), ApiError> {
+        let may = |verb, keys: EtcdKeys| {
+            let keys = match &keys {
+                EtcdKeys::One(key) => Keys::One(key),
+                EtcdKeys::Interval(start, end) => Keys::Interval { start, end },
+            };
+            self.allow(call, verb, keyspace, keys)
+        };
+        for compare in &txn.compares {
+            may(Verb::Read, compare.keys())?;
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(EtcdOperation::Range(range)) => may(Verb::Read, range.keys())?,
+                Some(EtcdOperation::Put(put)) => {
+                    let keys = EtcdKeys::One(put.key.clone());
+                    if put.return_previous {
+                        may(Verb::Read, keys.clone())?;
+                    }
+                    may(Verb::Write, keys)?;
+                }
+                Some(EtcdOperation::DeleteRange(delete)) => {
+                    if delete.return_previous {
+                        may(Verb::Read, delete.keys())?;
+                    }
+                    may(Verb::Write, delete.keys())?;
+                }
+                Some(EtcdOperation::Txn(nested)) => self.allow_etcd(call, keyspace, nested)?,
+                None => return Err(ApiError::Invalid("operation of a transaction: none".into())),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The key of a single operation.
+pub(crate) fn key_of(operation: &kv::Operation) -> Result<&Bytes, ApiError> {
+    match operation {
+        kv::Operation::Put(put) => Ok(&put.key),
+        kv::Operation::Delete(delete) => Ok(&delete.key),
+        kv::Operation::Increment(increment) => Ok(&increment.key),
+        _ => Err(ApiError::Invalid("operation: put, delete, increment or transaction".into())),
+    }
+}
+
+/// The keys of a compare: one if `end` is empty, else an interval.
+pub(crate) fn keys<'a>(start: &'a Bytes, end: &'a Bytes) -> Keys<'a> {
+    if end.is_empty() { Keys::One(start) } else { Keys::Interval { start, end } }
+}
+
+/// The access of one step of a transaction. A write that also returns the previous entry counts
+/// only as a write; the replica checks the rest.
+pub(crate) fn access_of(operation: &TxnOperation) -> (Verb, Keys<'_>) {
+    match operation {
+        TxnOperation::Get(get) => (Verb::Read, Keys::One(&get.key)),
+        TxnOperation::Range(range) => {
+            (Verb::Read, Keys::Interval { start: &range.start, end: &range.end })
+        }
+        TxnOperation::Put(put) => (Verb::Write, Keys::One(&put.key)),
+        TxnOperation::Delete(delete) => (Verb::Write, Keys::One(&delete.key)),
+        TxnOperation::DeleteRange(delete) => {
+            (Verb::Write, Keys::Interval { start: &delete.start, end: &delete.end })
+        }
+        TxnOperation::Increment(increment) => (Verb::Write, Keys::One(&increment.key)),
+        TxnOperation::Txn(_) => (Verb::Write, Keys::None),
+    }
+}

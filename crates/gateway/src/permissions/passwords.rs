@@ -1,0 +1,85 @@
+//! Passwords: hashing them, and exchanging them for tokens.
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::AuthStore;
+use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
+use holdfast_runtime::{BoxFuture, Deadline};
+
+use super::Authorizer;
+use crate::api::{ApiError, Call, Password};
+use crate::users::Caller;
+
+impl Authorizer {
+    /// Hashes a password to store for a user.
+    pub(crate) fn hash_password<'a>(
+        &'a self,
+        call: &'a Call,
+        password: Password,
+    ) -> BoxFuture<'a, Result<Bytes, ApiError>> {
+        Box::pin(async move {
+            let (pool, entropy) = (&self.password_pool, &*self.entropy);
+            self.users.hash(password, pool, entropy, call.deadline).await
+        })
+    }
+
+    /// Refuses a password hash that would occupy a thread for too long at every login.
+    pub(crate) fn check_password_hash(&self, hash: &[u8]) -> Result<(), ApiError> {
+        self.users.check_hash(hash)
+    }
+
+    /// Draws a key to make tokens with.
+    pub(crate) fn draw_token_key(&self) -> Bytes {
+        let mut key = [0; AUTH_TOKEN_KEY_BYTES];
+        self.entropy.fill(&mut key);
+        Bytes::copy_from_slice(&key)
+    }
+
+    /// Issues a token for the user in `auth` that `caller` claims to be; `None` if the password is
+    /// wrong.
+    pub(crate) async fn token_for(
+        &self,
+        auth: &AuthStore,
+        caller: Caller<'_>,
+        password: &Password,
+        deadline: Deadline,
+    ) -> Result<Option<String>, ApiError> {
+        let off = || ApiError::Auth(kv::AuthRefusal::AuthNotEnabled);
+        if !auth.is_enabled() {
+            return Err(off());
+        }
+        let pool = &self.password_pool;
+        let clock = &*self.clock;
+        let entropy = &*self.entropy;
+        if !self.users.is_right(auth, caller, password, pool, entropy, deadline).await? {
+            return Ok(None);
+        }
+        self.users.token_for(auth, caller.name, clock, entropy).ok_or_else(off).map(Some)
+    }
+
+    /// Makes a token for a user of the cluster; `None` if the password is wrong.
+    pub(crate) async fn token_of_cluster(
+        &self,
+        call: &Call,
+        name: &str,
+        password: &Password,
+    ) -> Result<Option<String>, ApiError> {
+        let without_users = || {
+            let text = "users are not enabled: every caller may do everything";
+            ApiError::FailedPrecondition(text.into())
+        };
+        let rules = self.rules_of_cluster(&call.identity)?.ok_or_else(without_users)?;
+        let caller = Caller { name, address: call.identity.address() };
+        let pool = &self.password_pool;
+        let entropy = &*self.entropy;
+        let users = &self.users;
+        let checked =
+            users.is_right_in_cluster(&rules, caller, password, pool, entropy, call.deadline);
+        if !checked.await? {
+            return Ok(None);
+        }
+        // Of the users as of then: if the password was changed meanwhile, the token is not valid.
+        let token = rules.token_for(name, self.clock.wall(), entropy);
+        token.ok_or_else(without_users).map(Some)
+    }
+}

@@ -1,0 +1,211 @@
+//! The time of refusals, which must not reveal what exists.
+//!
+//! A refusal takes other steps for a user or a keyspace that exists than for one that does not.
+//! They differ by microseconds, which a caller could find out by asking ten thousand times. So
+//! callers learn of a refusal after a random time, in which such a difference is lost.
+//!
+//! One difference is larger. Only its replicas know the users that an etcd keyspace has itself, and
+//! to ask them takes longer than to find no such keyspace. So a caller that may be one of these
+//! users learns of no refusal before replicas usually answer, whatever it has asked for. The work
+//! of the replicas can still delay what follows on a busy machine, so the random time is longer.
+//!
+//! The wait follows the call, which has given back its turns, its locks and its room by then.
+
+use std::time::Duration;
+
+use holdfast_runtime::{BoxFuture, Deadline, sleep};
+
+use super::Authorizer;
+use crate::api::ApiError;
+use crate::auth::Identity;
+
+/// Shortest wait.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+/// Length of the interval from which waits are drawn evenly, microseconds.
+const WAIT_SPREAD_US: u64 = 2_000;
+/// The same, if replicas may have been asked.
+const WAIT_SPREAD_ASKED_US: u64 = 12_000;
+/// Time in which the replicas of a keyspace usually answer whether it has a user.
+const REPLICAS_ASKED: Duration = Duration::from_millis(5);
+
+impl Authorizer {
+    /// Returns the time before which `who` must not learn that the call that begins now is refused;
+    /// `None` if there is none.
+    #[inline]
+    pub(crate) fn refused_from(&self, who: &Identity) -> Option<Deadline> {
+        let is_asked_for = !self.is_open() && who.may_be_of_keyspace();
+        is_asked_for.then(|| Deadline::after(REPLICAS_ASKED))
+    }
+
+    /// Returns the error of a call that has ended. If it is about the caller, this waits until
+    /// `from`, and then for a random time.
+    pub(crate) fn refuse<'a, T: Send + 'a>(
+        &'a self,
+        error: ApiError,
+        from: Option<Deadline>,
+    ) -> BoxFuture<'a, Result<T, ApiError>> {
+        Box::pin(async move {
+            if error.is_about_caller() {
+                let mut spread_us = WAIT_SPREAD_US;
+                if let Some(from) = from {
+                    from.wait().await;
+                    spread_us = WAIT_SPREAD_ASKED_US;
+                }
+                let more = self.entropy.u64() % spread_us;
+                sleep(WAIT_MIN + Duration::from_micros(more)).await;
+            }
+            Err(error)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::StreamExt;
+    use futures_util::stream::BoxStream;
+    use holdfast_model::NodeId;
+    use holdfast_runtime::timeout;
+    use holdfast_wire::peer::v1 as peer;
+    use holdfast_wire::v1;
+    use holdfast_wire::v1::change_users_request::Change;
+
+    use super::*;
+    use crate::api::{Call, Get, Scan};
+    use crate::forward::{ForwardError, ForwardSender};
+    use crate::testing::{Forwarded, call, gateway_hiding};
+    use crate::users::Password;
+
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    /// Precision of timers.
+    const TICK: Duration = Duration::from_millis(1);
+
+    /// Another node, whose replicas refuse every caller after some time. Counts the questions.
+    #[derive(Debug, Default)]
+    struct Slow(AtomicUsize);
+
+    impl ForwardSender for Slow {
+        fn forward(
+            &self,
+            to: NodeId,
+            _: peer::ForwardRequest,
+            time: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Box::pin(async move {
+                if timeout(time, sleep(REPLICAS_ASKED - TICK)).await.is_err() {
+                    return Err(ForwardError::Unknown(to, "it is slow".into()));
+                }
+                let error = Some(ApiError::PermissionDenied.info());
+                Ok(peer::ForwardResponse { error, ..<_>::default() })
+            })
+        }
+
+        fn watch(
+            &self,
+            to: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            Box::pin(async move { Err(ForwardError::NotSent(to, "not part of any test".into())) })
+        }
+    }
+
+    /// Returns the error of a call, if there is one, and the time that the call took.
+    async fn timed<T>(
+        call: impl Future<Output = Result<T, ApiError>>,
+    ) -> (Option<ApiError>, Duration) {
+        let clock = Deadline::after(HOUR);
+        let error = call.await.err();
+        (error, HOUR - clock.remaining())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_takes_as_long_whether_or_not_the_keyspace_exists() {
+        let other = Arc::new(Slow::default());
+        let gateway = gateway_hiding(other.clone());
+        let showing = |token: &[u8]| Identity::ANONYMOUS.showing(token);
+        let callers = [
+            (Identity::ANONYMOUS, 0),
+            (showing(b"hft_nonsense"), 0),
+            (showing(b"nonsense"), 32),
+            (Identity::named("ben"), 32),
+        ];
+        for (identity, questions) in callers {
+            let (shortest, spread_us) = match questions {
+                0 => (WAIT_MIN, WAIT_SPREAD_US),
+                _ => (REPLICAS_ASKED + WAIT_MIN, WAIT_SPREAD_ASKED_US),
+            };
+            for keyspace in ["hidden", "missing"] {
+                let mut times = Vec::new();
+                for _ in 0..32 {
+                    let call = Call { identity: identity.clone(), ..call() };
+                    let get = Get { keyspace: keyspace.into(), key: "k".into(), ..Get::default() };
+                    let (error, took) = timed(gateway.get(&call, get)).await;
+                    assert!(error.is_some_and(|error| error.is_about_caller()));
+                    times.push(took);
+                }
+                times.sort_unstable();
+                let longest = shortest + Duration::from_micros(spread_us) + TICK;
+                let (first, last) = (times[0], times[31]);
+                let is_random = shortest <= first && first < last && last <= longest;
+                assert!(is_random, "{identity:?} in {keyspace}: {times:?}");
+            }
+            assert_eq!(other.0.swap(0, Ordering::Relaxed), questions, "{identity:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_a_short_nor_a_direct_call_finds_out_whether_a_keyspace_exists() {
+        let gateway = gateway_hiding(Arc::new(Slow::default()));
+        for (time, direct) in [(TICK, false), (HOUR, true)] {
+            for keyspace in ["hidden", "missing"] {
+                let (identity, deadline) = (Identity::named("ben"), Deadline::after(time));
+                let call = Call { identity, deadline, direct };
+                let get = Get { keyspace: keyspace.into(), key: "k".into(), ..Get::default() };
+                let told = gateway.get(&call, get).await.err().map(|error| error.to_string());
+                let expected = Some(ApiError::PermissionDenied.to_string());
+                assert_eq!(told, expected, "{keyspace} in {time:?}, direct: {direct}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_that_another_node_does_not_answer_in_time_says_so() {
+        let gateway = gateway_hiding(Arc::new(Slow::default()));
+        let (identity, deadline) = (Identity::ANONYMOUS, Deadline::after(TICK));
+        let call = Call { identity, deadline, direct: false };
+        let login = gateway.authenticate(&call, "hidden", "ben".into(), Password::new("guess"));
+        let error = login.await.err();
+        assert!(matches!(error, Some(ApiError::Deadline(_))), "{error:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_kind_of_refusal_is_late_and_no_other_answer() {
+        let gateway = gateway_hiding(Arc::new(Slow::default()));
+        let change = || {
+            let change = Some(Change::AddRole("new".to_owned()));
+            v1::ChangeUsersRequest { change }
+        };
+        let nobody = Call { identity: Identity::ANONYMOUS, ..call() };
+        let scan = async { gateway.scan(&nobody, Scan::default()).next().await.unwrap() };
+        let refused = [
+            timed(scan).await,
+            timed(gateway.login(&nobody, "anna", Password::new("guess"))).await,
+            timed(gateway.login(&nobody, "adam", Password::new("guess"))).await,
+            timed(gateway.range_of_key(&nobody, "hidden", b"k")).await,
+            timed(gateway.change_users(&nobody, change())).await,
+        ];
+        for (error, took) in refused {
+            assert!(error.as_ref().is_some_and(ApiError::is_about_caller), "{error:?}");
+            assert!(took >= WAIT_MIN, "{error:?} after {took:?}");
+        }
+        let anna = call();
+        assert_eq!(timed(gateway.change_users(&anna, change())).await, (None, Duration::ZERO));
+        let get = Get { keyspace: "missing".into(), key: "k".into(), ..Get::default() };
+        let unknown = ApiError::UnknownKeyspace("missing".to_owned());
+        assert_eq!(timed(gateway.get(&anna, get)).await, (Some(unknown), Duration::ZERO));
+    }
+}

@@ -1,0 +1,503 @@
+//! Permissions, checked at the replica that serves a call.
+//!
+//! Every operation that reaches a replica through the gateway, from whichever API, local or
+//! forwarded, is authorized in this file. In a keyspace with users of its own, the users in that
+//! replica's own state decide. In all others the rules of the cluster do, if it has users. The node
+//! that was asked has checked most of it before, but it knows neither the users of a keyspace nor
+//! the keys of a lease.
+//!
+//! A command is authorized against the current state but applied to a later one. So it is stamped
+//! with its user and the revision of the keyspace's users it was checked against, and apply refuses
+//! it if that revision is outdated. Apply also checks what only it can know (which keys are
+//! attached to a lease that ends). An answer that was read while they changed is not returned.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::pending;
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_kv::auth::{etcd_accesses, leases_of};
+use holdfast_kv::command::{Condition, EtcdAlarmAction, EtcdKeys, Txn, TxnOperation, User};
+use holdfast_kv::{AuthAccess, AuthRefusal, AuthStore};
+use holdfast_model::limits::LEASES_LISTED_MAX;
+use holdfast_model::{KeyspaceKind, LeaseId, RangeId};
+use holdfast_replica::Replica;
+use holdfast_runtime::Deadline;
+use tokio::sync::watch::Receiver;
+
+use super::Authorizer;
+use crate::api::{ApiError, RequiredRole};
+use crate::auth::{Access, Identity, Keys, Verb};
+use crate::disk::{Effort, engine_error};
+use crate::query::{LEASE_KEYS_TOGETHER, Query};
+use crate::roles::Rules;
+
+/// The caller of an operation, with the rules that judge it.
+enum Caller<'a> {
+    /// In a keyspace with users of its own.
+    OfKeyspace {
+        auth: &'a AuthStore,
+        /// Empty if the caller has shown neither a token nor a certificate.
+        name: String,
+    },
+    /// In any other keyspace of a cluster with users.
+    OfCluster { rules: Arc<Rules>, who: &'a Identity, keyspace: String },
+}
+
+/// The users under which a watch began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AllowedBy {
+    /// Those of the cluster, or none.
+    Cluster,
+    /// Those that the keyspace has itself.
+    Keyspace,
+}
+
+impl Authorizer {
+    /// Authorizes `command` for `replica` and stamps it with its user.
+    ///
+    /// # Errors
+    /// [`ApiError::Unauthenticated`], [`ApiError::PermissionDenied`], [`ApiError::Auth`].
+    pub(crate) async fn allow_command(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &mut kv::Command,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        if who.is_system() {
+            return Ok(());
+        }
+        let reader = replica.reader();
+        let range = replica.options().range;
+        let auth = reader.auth().map_err(engine_error)?;
+        let caller = self.checked_caller(range, &auth, who)?;
+        if let Some(caller) = &caller {
+            // A transaction may have no steps.
+            caller.may_in_cluster(Verb::Any, Keys::None)?;
+            for operation in command.items.iter().filter_map(|item| item.operation.as_ref()) {
+                caller.operation(operation)?;
+                let leases = caller.leases(operation);
+                if !leases.is_empty() {
+                    self.allow_leases(reader, caller, AuthAccess::Write, leases, deadline).await?;
+                }
+            }
+        }
+        match caller {
+            Some(Caller::OfKeyspace { name, .. }) => command.user = Some(stamp(&name, &auth)),
+            // If the keyspace gets users before this is applied, the caller counts as anonymous.
+            _ if self.may_have_users(range) => command.user = Some(stamp("", &auth)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that `query` may be answered from `reader`, a state of `range`. The answer may be
+    /// returned only if [`is_outdated`] is false for the users in `auth`.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) async fn allow_query(
+        &self,
+        range: RangeId,
+        reader: &kv::Reader,
+        auth: &AuthStore,
+        who: &Identity,
+        query: &Query,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        if let Query::Authenticate { .. } = query {
+            // Clients present their expired token even when they ask for another one.
+            return Ok(());
+        }
+        let Some(caller) = self.checked_caller(range, auth, who)? else { return Ok(()) };
+        // Some queries name no keys.
+        caller.may_in_cluster(Verb::Any, Keys::None)?;
+        match query {
+            Query::Get(key) => caller.reads_one(key),
+            Query::GetMany(keys) => keys.iter().try_for_each(|key| caller.reads_one(key)),
+            Query::Scan(scan) => caller.reads(&scan.start, &scan.end),
+            Query::Lock(name) => caller.sees_locks(EtcdKeys::One(name.clone())),
+            Query::Locks { prefix, .. } => {
+                let Interval { start, end } = Interval::prefix(prefix);
+                caller.sees_locks(EtcdKeys::Interval(start, end))
+            }
+            Query::Versions { key, .. } => caller.reads_one(key),
+            Query::Etcd(txn) => etcd_accesses(txn, &mut |access| caller.may(&access)),
+            Query::Lease { keys: false, .. } => caller.is_somebody(Verb::Read),
+            Query::Lease { id, keys: true } => {
+                let leases = BTreeSet::from([*id]);
+                self.allow_leases(reader, &caller, AuthAccess::Read, leases, deadline).await
+            }
+            Query::Leases { after, limit } => {
+                let (after, limit) = (*after, (*limit).min(LEASES_LISTED_MAX));
+                caller.is_somebody(Verb::Read)?;
+                let listed = move |reader: &kv::Reader| reader.leases(after, limit);
+                let listed = self.disk.read_disk(Effort::Walk, deadline, reader, listed).await?;
+                let leases = listed.iter().map(|lease| lease.id).collect();
+                self.allow_leases(reader, &caller, AuthAccess::Read, leases, deadline).await
+            }
+            Query::Role(RequiredRole::User) => caller.is_somebody(Verb::Any),
+            Query::Role(RequiredRole::Administrator) => caller.may(&AuthAccess::Admin),
+            Query::Authenticate { .. } => Ok(()),
+        }
+    }
+
+    /// Checks that `who` may watch the keys of `interval` at `replica`. Returns whose users have
+    /// allowed it.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_watch(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        interval: &Interval,
+    ) -> Result<AllowedBy, ApiError> {
+        let auth = replica.reader().auth().map_err(engine_error)?;
+        if let Some(caller) = self.checked_caller(replica.options().range, &auth, who)? {
+            caller.watches(interval)?;
+        }
+        Ok(if auth.is_enabled() { AllowedBy::Keyspace } else { AllowedBy::Cluster })
+    }
+
+    /// Checks that `who` may still watch, after the rules of the cluster have changed. A keyspace
+    /// with users of its own judges a watch only when it begins, as etcd does. So a watch that
+    /// began before it had them stays under the rules of the cluster.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn still_allow_watch(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        interval: &Interval,
+        allowed_by: AllowedBy,
+    ) -> Result<(), ApiError> {
+        let has_own_users = replica.reader().auth().map_err(engine_error)?.is_enabled();
+        if who.is_system() || (allowed_by == AllowedBy::Keyspace && has_own_users) {
+            return Ok(());
+        }
+        let caller = self.caller_of_cluster(replica.options().range, who)?;
+        caller.map_or(Ok(()), |caller| caller.watches(interval))
+    }
+
+    /// Waits until the rules of the cluster change so that `who` may no longer take the lock
+    /// `name`. Returns the reason.
+    pub(crate) async fn lock_refused(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        name: &Bytes,
+        changes: &mut Receiver<u64>,
+    ) -> ApiError {
+        let judge = || {
+            let auth = replica.reader().auth().map_err(engine_error)?;
+            let caller = self.checked_caller(replica.options().range, &auth, who)?;
+            caller.map_or(Ok(()), |caller| caller.locks(name))
+        };
+        while changes.changed().await.is_ok() {
+            if let Err(refused) = judge() {
+                return refused;
+            }
+        }
+        pending().await
+    }
+
+    /// Checks that `who` has `role` in the keyspace of `replica`.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_role(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        role: RequiredRole,
+    ) -> Result<(), ApiError> {
+        let auth = replica.reader().auth().map_err(engine_error)?;
+        match (self.checked_caller(replica.options().range, &auth, who)?, role) {
+            (None, _) => Ok(()),
+            (Some(caller), RequiredRole::User) => caller.is_somebody(Verb::Any),
+            (Some(caller), RequiredRole::Administrator) => caller.may(&AuthAccess::Admin),
+        }
+    }
+
+    /// Returns the caller whose permissions have to be checked; `None` if neither the keyspace nor
+    /// the cluster has users, or for the cluster itself.
+    fn checked_caller<'a>(
+        &self,
+        range: RangeId,
+        auth: &'a AuthStore,
+        who: &'a Identity,
+    ) -> Result<Option<Caller<'a>>, ApiError> {
+        if who.is_system() {
+            return Ok(None);
+        }
+        if !auth.is_enabled() {
+            return self.caller_of_cluster(range, who);
+        }
+        let own = self.users.who(auth, who, &*self.clock);
+        let is_known = matches!(&own, Ok(Some(name)) if auth.user(name).is_some());
+        let stranger = if is_known { None } else { self.caller_of_cluster(range, who)? };
+        if let Some(stranger) = stranger {
+            // The refusals of a keyspace with users of its own would reveal that it exists.
+            stranger.may_in_cluster(Verb::Any, Keys::None)?;
+        }
+        Ok(Some(Caller::OfKeyspace { auth, name: own?.unwrap_or_default() }))
+    }
+
+    /// Returns the caller as the rules of the cluster judge it; `None` if there are none.
+    fn caller_of_cluster<'a>(
+        &self,
+        range: RangeId,
+        who: &'a Identity,
+    ) -> Result<Option<Caller<'a>>, ApiError> {
+        let Some(rules) = self.rules_of_cluster(who)? else { return Ok(None) };
+        let keyspace = self.topology.keyspace_of_range(range).ok_or_else(|| {
+            ApiError::NotHere(format!("this node does not know the keyspace of range {}", range.0))
+        })?;
+        Ok(Some(Caller::OfCluster { rules, who, keyspace }))
+    }
+
+    /// The rules of the cluster; `None` if `who` may do everything without them.
+    pub(crate) fn rules_of_cluster(&self, who: &Identity) -> Result<Option<Arc<Rules>>, ApiError> {
+        if self.is_open() {
+            return Ok(None);
+        }
+        let rules = self.known_rules(who)?;
+        Ok(rules.as_ref().filter(|rules| rules.is_enabled()).cloned())
+    }
+
+    /// Checks that `caller` has `access` to every key attached to the leases. If it has it to all
+    /// keys, it always does; leases that do not exist have no keys.
+    async fn allow_leases(
+        &self,
+        reader: &kv::Reader,
+        caller: &Caller<'_>,
+        access: fn(EtcdKeys) -> AuthAccess,
+        leases: BTreeSet<LeaseId>,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        if caller.may_all(access)? {
+            return Ok(());
+        }
+        for id in leases {
+            let mut after = Bytes::new();
+            loop {
+                let from = after.clone();
+                let page =
+                    move |reader: &kv::Reader| reader.lease_keys(id, &from, LEASE_KEYS_TOGETHER);
+                let page = self.disk.read_disk(Effort::Lookup, deadline, reader, page).await?;
+                let is_last = page.len() < LEASE_KEYS_TOGETHER;
+                for key in page {
+                    after = key.clone();
+                    caller.may(&access(EtcdKeys::One(key)))?;
+                }
+                if is_last {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a range can belong to a keyspace with users of its own. The answer only decides
+    /// whether a command carries a few bytes more, so a map that lags does no harm.
+    fn may_have_users(&self, range: RangeId) -> bool {
+        let map = self.topology.map.peek();
+        map.keyspace_of_range(range).is_none_or(|keyspace| keyspace.kind == KeyspaceKind::Etcd)
+    }
+}
+
+/// Whether an answer that was authorized against `before` must be withheld because users have
+/// changed to `after` since.
+pub(crate) fn is_outdated(before: &Arc<AuthStore>, after: &Arc<AuthStore>) -> bool {
+    after.is_enabled() && (!before.is_enabled() || before.revision() != after.revision())
+}
+
+/// The user of a command, as apply checks it.
+fn stamp(name: &str, auth: &AuthStore) -> User {
+    User { name: name.to_owned().into(), auth_revision: auth.revision() }
+}
+
+impl Caller<'_> {
+    fn may(&self, access: &AuthAccess) -> Result<(), ApiError> {
+        match (self, access) {
+            (Self::OfKeyspace { auth, name }, access) => {
+                auth.check(name, access).map_err(ApiError::Auth)
+            }
+            (_, AuthAccess::Read(keys)) => self.may_in_cluster(Verb::Read, keys_of(keys)),
+            (_, AuthAccess::Write(keys)) => self.may_in_cluster(Verb::Write, keys_of(keys)),
+            (_, AuthAccess::Admin) => self.may_in_cluster(Verb::Admin, Keys::None),
+        }
+    }
+
+    /// Checks an access by the rules of the cluster; a keyspace with users of its own ignores them.
+    fn may_in_cluster(&self, verb: Verb, keys: Keys<'_>) -> Result<(), ApiError> {
+        match self {
+            Self::OfKeyspace { .. } => Ok(()),
+            Self::OfCluster { rules, who, keyspace } => {
+                rules.judge(who, Access::In { keyspace, verb, keys })
+            }
+        }
+    }
+
+    /// Checks that the caller may do anything of this kind at all.
+    fn is_somebody(&self, verb: Verb) -> Result<(), ApiError> {
+        match self {
+            Self::OfKeyspace { name, .. } if name.is_empty() => {
+                Err(ApiError::Auth(AuthRefusal::UserEmpty))
+            }
+            _ => self.may_in_cluster(verb, Keys::None),
+        }
+    }
+
+    /// Whether the caller has `access` to all keys, and so to those of any lease.
+    fn may_all(&self, access: fn(EtcdKeys) -> AuthAccess) -> Result<bool, ApiError> {
+        let everything = access(EtcdKeys::Interval(Bytes::new(), Bytes::new()));
+        let (verb, access) = match (self, &everything) {
+            (Self::OfKeyspace { .. }, _) => (Verb::Any, &AuthAccess::Admin),
+            (_, AuthAccess::Read(_)) => (Verb::Read, &everything),
+            _ => (Verb::Write, &everything),
+        };
+        self.is_somebody(verb)?;
+        Ok(self.may(access).is_ok())
+    }
+
+    fn reads_one(&self, key: &Bytes) -> Result<(), ApiError> {
+        self.may(&AuthAccess::Read(EtcdKeys::One(key.clone())))
+    }
+
+    fn writes_one(&self, key: &Bytes) -> Result<(), ApiError> {
+        self.may(&AuthAccess::Write(EtcdKeys::One(key.clone())))
+    }
+
+    /// Checks a read of `[start, end)`; an empty end is no end.
+    fn reads(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
+        self.may(&AuthAccess::Read(EtcdKeys::Interval(start.clone(), end.clone())))
+    }
+
+    fn writes(&self, start: &Bytes, end: &Bytes) -> Result<(), ApiError> {
+        self.may(&AuthAccess::Write(EtcdKeys::Interval(start.clone(), end.clone())))
+    }
+
+    fn watches(&self, interval: &Interval) -> Result<(), ApiError> {
+        let Interval { start, end } = interval;
+        match self {
+            Self::OfKeyspace { .. } => self.reads(start, end),
+            Self::OfCluster { .. } => {
+                self.may_in_cluster(Verb::Watch, Keys::Interval { start, end })
+            }
+        }
+    }
+
+    fn sees_locks(&self, names: EtcdKeys) -> Result<(), ApiError> {
+        match self {
+            Self::OfKeyspace { .. } => self.may(&AuthAccess::Read(names)),
+            Self::OfCluster { .. } => self.may_in_cluster(Verb::Lock, keys_of(&names)),
+        }
+    }
+
+    /// Checks an operation on a lock, which also reveals its holder.
+    fn locks(&self, name: &Bytes) -> Result<(), ApiError> {
+        match self {
+            Self::OfKeyspace { .. } => self.changes(name, true, None),
+            Self::OfCluster { .. } => self.may_in_cluster(Verb::Lock, Keys::One(name)),
+        }
+    }
+
+    /// Checks a write of a key. It is also a read if it has a condition or returns the old entry.
+    fn changes(
+        &self,
+        key: &Bytes,
+        previous: bool,
+        condition: Option<&Condition>,
+    ) -> Result<(), ApiError> {
+        self.writes_one(key)?;
+        if previous || condition.is_some() { self.reads_one(key) } else { Ok(()) }
+    }
+
+    /// Returns the leases of an operation whose keys the caller must be allowed to write. For users
+    /// of a keyspace, apply checks those that an operation ends or attaches to.
+    fn leases(&self, operation: &kv::Operation) -> BTreeSet<LeaseId> {
+        match (self, operation) {
+            (_, kv::Operation::Renew(renew)) => renew.leases.iter().copied().map(LeaseId).collect(),
+            (Self::OfCluster { .. }, operation) => leases_of(operation),
+            (Self::OfKeyspace { .. }, _) => BTreeSet::new(),
+        }
+    }
+
+    fn operation(&self, operation: &kv::Operation) -> Result<(), ApiError> {
+        use kv::Operation as O;
+        match operation {
+            O::Put(put) => self.changes(&put.key, put.return_previous, put.condition.as_ref()),
+            O::Delete(delete) => {
+                self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
+            }
+            // The sum reveals the previous value.
+            O::Increment(increment) => self.changes(&increment.key, true, None),
+            O::DeleteRange(delete) => {
+                self.deletes(&delete.start, &delete.end, delete.return_previous)
+            }
+            O::Txn(txn) => self.txn(txn),
+            O::Etcd(txn) => etcd_accesses(txn, &mut |access| self.may(&access)),
+            // The keys of a lease are checked by `allow_leases`, or by apply.
+            O::LeaseGrant(_) | O::LeaseRevoke(_) | O::Renew(_) => self.is_somebody(Verb::Write),
+            O::SessionOpen(_) | O::SessionKeepAlive(_) | O::SessionClose(_) => {
+                self.is_somebody(Verb::Write)
+            }
+            O::LockAcquire(lock) => self.locks(&lock.name),
+            O::LockKeepAlive(lock) => self.locks(&lock.name),
+            O::LockRelease(lock) => self.locks(&lock.name),
+            O::EtcdAlarm(alarm) if alarm.action() == EtcdAlarmAction::List => {
+                self.is_somebody(Verb::Any)
+            }
+            O::EtcdAlarm(_) | O::Compact(_) => self.may(&AuthAccess::Admin),
+            // In a keyspace with users, apply decides, by the state that it changes.
+            O::EtcdAuth(_) => self.may_in_cluster(Verb::Admin, Keys::None),
+            // The range proposes these itself; they do not come through a gateway.
+            O::Expire(_) | O::Configure(_) | O::Noop(()) => self.may(&AuthAccess::Admin),
+        }
+    }
+
+    fn deletes(&self, start: &Bytes, end: &Bytes, previous: bool) -> Result<(), ApiError> {
+        self.writes(start, end)?;
+        if previous { self.reads(start, end) } else { Ok(()) }
+    }
+
+    /// Checks everything that a native transaction may touch, in both branches. Validation bounds
+    /// its depth.
+    fn txn(&self, txn: &Txn) -> Result<(), ApiError> {
+        for compare in &txn.compares {
+            match compare.end.is_empty() {
+                true => self.reads_one(&compare.key)?,
+                false => self.reads(&compare.key, &compare.end)?,
+            }
+        }
+        let steps = txn.success.iter().chain(&txn.failure);
+        steps.filter_map(|step| step.operation.as_ref()).try_for_each(|step| match step {
+            TxnOperation::Get(get) => self.reads_one(&get.key),
+            TxnOperation::Range(range) => self.reads(&range.start, &range.end),
+            TxnOperation::Put(put) => {
+                self.changes(&put.key, put.return_previous, put.condition.as_ref())
+            }
+            TxnOperation::Delete(delete) => {
+                self.changes(&delete.key, delete.return_previous, delete.condition.as_ref())
+            }
+            TxnOperation::DeleteRange(delete) => {
+                self.deletes(&delete.start, &delete.end, delete.return_previous)
+            }
+            TxnOperation::Increment(increment) => self.changes(&increment.key, true, None),
+            TxnOperation::Txn(nested) => self.txn(nested),
+        })
+    }
+}
+
+fn keys_of(keys: &EtcdKeys) -> Keys<'_> {
+    match keys {
+        EtcdKeys::One(key) => Keys::One(key),
+        EtcdKeys::Interval(start, end) => Keys::Interval { start, end },
+    }
+}

@@ -1,0 +1,294 @@
+//! The reads that a replica serves, and the results of reads and commands, on any node.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_model::LeaseId;
+use holdfast_wire::v1::ErrorCode;
+
+use crate::api::{
+    ApiError, Header, LeaseState, ListedLease, Password, Point, ReadLevel, RequiredRole, Staleness,
+};
+use crate::disk::Effort;
+use crate::memory::Room;
+
+/// The result of one item in the terms of the API: an outcome that is not a refusal, or an error.
+pub(crate) type ItemResult = Result<kv::Outcome, ApiError>;
+
+/// Time that a caller should wait for room in a full table.
+const FULL_RETRY: Duration = Duration::from_millis(100);
+/// Keys of a lease that are read together.
+pub(crate) const LEASE_KEYS_TOGETHER: usize = 1_000;
+
+/// The result of a command that was carried out.
+#[derive(Clone, Debug)]
+pub(crate) struct Proposed {
+    pub header: Header,
+    /// One per item.
+    pub items: Vec<ItemResult>,
+}
+
+impl Proposed {
+    /// Returns the error if every item belongs to another range. If only some do, because the range
+    /// was split under a batch, others may have been carried out and must not be repeated.
+    pub fn elsewhere(&self) -> Option<&ApiError> {
+        let is_elsewhere = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_elsewhere);
+        let error = self.items.first().and_then(|item| item.as_ref().err());
+        error.filter(|_| self.items.iter().all(is_elsewhere))
+    }
+
+    /// Whether nothing was carried out because users changed after the command was authorized.
+    pub fn is_outdated(&self) -> bool {
+        let outdated = Err(ApiError::Auth(kv::AuthRefusal::AuthOldRevision));
+        !self.items.is_empty() && self.items.iter().all(|item| *item == outdated)
+    }
+
+    /// The outcome of a command of one item, and the header at its revision.
+    pub fn single(self) -> Result<(Header, kv::Outcome), ApiError> {
+        let missing = || Err(ApiError::BadResult("a command came back without its outcome".into()));
+        let outcome = self.items.into_iter().next().unwrap_or_else(missing)?;
+        Ok((with_revision(self.header, &outcome), outcome))
+    }
+}
+
+/// The requirements of a read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadSpec {
+    pub level: ReadLevel,
+    pub max_staleness: Option<Duration>,
+    /// The point that the replica must have reached.
+    pub min: Option<Point>,
+    /// The point to read at instead of the newest. With a clock of 0 it is an older revision that a
+    /// user named, at which expired keys are not hidden.
+    pub at: Option<Point>,
+    /// Bytes that lookups of many keys may still add to their common answer.
+    pub room: Room,
+    /// Whether this is a part of a call that the keyspace's rate has admitted. It is charged, but
+    /// not refused: the call would have to begin again, and would cost as much each time.
+    pub is_admitted: bool,
+}
+
+/// A read operation on a replica.
+#[derive(Clone, Debug)]
+pub(crate) enum Query {
+    Get(Bytes),
+    GetMany(Vec<Bytes>),
+    Scan(ScanQuery),
+    Lease {
+        id: LeaseId,
+        keys: bool,
+    },
+    /// Leases after one, by id.
+    Leases {
+        after: LeaseId,
+        limit: usize,
+    },
+    Lock(Bytes),
+    /// Held locks after one, by name.
+    Locks {
+        prefix: Bytes,
+        after: Bytes,
+        limit: usize,
+    },
+    /// The versions of a key.
+    Versions {
+        key: Bytes,
+        limit: usize,
+    },
+    /// A transaction that only reads.
+    Etcd(kv::command::EtcdTxn),
+    /// Whether the caller has a role in the keyspace.
+    Role(RequiredRole),
+    /// A token for the user, if the password is right.
+    Authenticate {
+        name: String,
+        password: Password,
+        /// The address that the caller comes from, if it is known.
+        address: Option<IpAddr>,
+    },
+}
+
+impl Query {
+    /// Effort of the read if memory does not hold the answer.
+    pub fn effort(&self) -> Effort {
+        match self {
+            Self::Scan(_)
+            | Self::Leases { .. }
+            | Self::Locks { .. }
+            | Self::Versions { .. }
+            | Self::Etcd(_) => Effort::Walk,
+            _ => Effort::Lookup,
+        }
+    }
+
+    /// Whether the query is about users, not about keys.
+    pub fn is_about_users(&self) -> bool {
+        matches!(self, Self::Role(_) | Self::Authenticate { .. })
+    }
+}
+
+/// Part of a scan.
+#[derive(Clone, Debug)]
+pub(crate) struct ScanQuery {
+    pub start: Bytes,
+    /// Empty = to the last key.
+    pub end: Bytes,
+    pub limit: usize,
+    pub bytes_max: usize,
+    /// Whether a first entry that is longer than `bytes_max` by itself is left out.
+    pub spares_long: bool,
+    pub keys_only: bool,
+    pub reverse: bool,
+}
+
+/// The answer of a replica.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Reply {
+    Get(Option<kv::Entry>),
+    GetMany(Vec<Option<kv::Entry>>),
+    Page(Page),
+    Lease(Option<LeaseState>),
+    Leases(Vec<ListedLease>),
+    Lock(kv::LockState),
+    Locks(Vec<(Bytes, kv::LockState)>),
+    Versions(kv::Versions),
+    /// A refusal, of any query, becomes an error before the answer leaves the replica's node.
+    Etcd(Result<kv::EtcdOutcome, kv::Refusal>),
+    /// The caller has the role.
+    Role,
+    /// A token; `None` if the password is wrong.
+    Token(Option<String>),
+}
+
+/// Entries in the order of the scan.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Page {
+    pub entries: Vec<kv::Entry>,
+    /// The key the next part begins with (reverse: ends before); `None` = nothing is left.
+    pub resume: Option<Bytes>,
+    /// Whether the next entry was left out because it is long.
+    pub next_is_long: bool,
+}
+
+/// An answered read.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadAnswer {
+    pub header: Header,
+    /// The current time of the range, milliseconds; 0 if a node of an earlier release answered.
+    pub now_ms: u64,
+    pub staleness: Option<Staleness>,
+    pub reply: Reply,
+}
+
+impl ReadAnswer {
+    /// The point the answer was formed at.
+    pub fn point(&self) -> Point {
+        Point { revision: self.header.revision, clock_ms: self.header.clock_ms }
+    }
+}
+
+/// Turns a refusal into an error; other outcomes stay as they are.
+pub(crate) fn sorted(outcome: kv::Outcome) -> ItemResult {
+    match outcome {
+        kv::Outcome::Refused(refusal) => Err(refused(&refusal)),
+        outcome => Ok(outcome),
+    }
+}
+
+/// Converts a refusal into an error for the caller.
+pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
+    use kv::Refusal as R;
+    let text = refusal.to_string();
+    match *refusal {
+        R::SessionExpired => ApiError::SessionExpired,
+        R::SessionStale { watermark } => ApiError::SessionStale { watermark },
+        R::SessionUnanswered { .. }
+        | R::SessionMemory { .. }
+        | R::SessionTableFull { .. }
+        | R::LockQueueFull { .. } => ApiError::Overloaded { what: text, retry_after: FULL_RETRY },
+        R::SessionOwner => ApiError::PermissionDenied,
+        R::WrongSpan { .. } => ApiError::NotHere(text),
+        R::NotANumber | R::Overflow => ApiError::NotANumber(text),
+        R::LeaseNotFound => ApiError::LeaseNotFound,
+        R::LeaseExists => ApiError::AlreadyExists("the lease".into()),
+        R::LeaseFull { .. } | R::StaleConfiguration { .. } | R::TooManyAlarms { .. } => {
+            ApiError::FailedPrecondition(text)
+        }
+        R::Auth(refusal) => ApiError::Auth(refusal),
+        R::NoSpace => ApiError::DiskFull,
+        R::Corrupt => ApiError::Corrupt,
+        R::LockNotHeld => ApiError::LockNotHeld,
+        R::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
+        R::FutureRevision { newest } => ApiError::FutureRevision { newest: newest.0 },
+        R::DuplicateKey => ApiError::DuplicateKey,
+        R::SessionPayload
+        | R::TooManyKeys { .. }
+        | R::ResultTooLarge { .. }
+        | R::Malformed { .. } => ApiError::Invalid(text),
+    }
+}
+
+/// The header of a change, with the revision that it made if the outcome has one. Nodes of an
+/// earlier release answer with the revision of the whole batch.
+pub(crate) fn with_revision(header: Header, outcome: &kv::Outcome) -> Header {
+    let revision = match outcome {
+        kv::Outcome::Applied(mutation) => mutation.revision,
+        kv::Outcome::Txn(txn) => txn.revision,
+        kv::Outcome::Etcd(etcd) => etcd.revision,
+        kv::Outcome::Lease(lease) => lease.revision,
+        _ => header.revision,
+    };
+    Header { revision, ..header }
+}
+
+/// Extracts the outcome of a lock operation from an answer.
+pub(crate) fn lock_outcome(
+    (header, outcome): (Header, kv::Outcome),
+) -> Result<(Header, kv::LockOutcome), ApiError> {
+    match outcome {
+        kv::Outcome::Lock(lock) => Ok((header, lock)),
+        other => Err(unexpected("lock", &other)),
+    }
+}
+
+/// The error for an answer of the wrong kind, which is a defect.
+pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ApiError {
+    ApiError::unexpected(what, answer)
+}
+
+/// Explains the error of a node of an earlier release, which does not know the query.
+pub(crate) fn of_later_release(what: &str, error: ApiError) -> ApiError {
+    match error.info().code() {
+        ErrorCode::Malformed => {
+            let text = format!("{what} (it is on a node of an earlier release)");
+            ApiError::Unimplemented(text)
+        }
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_of_which_an_item_was_carried_out_is_not_sent_again_as_a_whole() {
+        let moved = || Err(ApiError::NotHere("the key is not in this range".into()));
+        let done = || Ok(kv::Outcome::Applied(kv::Mutation::default()));
+        let proposed = |items| Proposed { header: Header::default(), items };
+        assert!(proposed(vec![moved(), moved()]).elsewhere().is_some());
+        assert!(proposed(vec![moved(), done()]).elsewhere().is_none());
+        assert!(proposed(vec![done(), moved()]).elsewhere().is_none());
+        assert!(proposed(vec![Err(ApiError::LeaseNotFound)]).elsewhere().is_none());
+        assert!(proposed(Vec::new()).elsewhere().is_none());
+    }
+
+    #[test]
+    fn a_defect_tells_no_values() {
+        let entry = kv::Entry { value: "secret".into(), ..kv::Entry::default() };
+        let error = unexpected("lease", &Reply::Get(Some(entry))).to_string();
+        assert!(error.ends_with("answered with Get"), "{error}");
+    }
+}

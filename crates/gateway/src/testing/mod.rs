@@ -1,0 +1,230 @@
+//! Gateways for tests, on a node that hosts no replica.
+
+mod elsewhere;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use holdfast_env::sim::{SimClock, SimEntropy, SimTime};
+use holdfast_model::{
+    ClusterId, ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceKind, NodeId, RangeDescriptor,
+    RangeEpoch, RangeId, ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span,
+};
+use holdfast_replica::Replica;
+use holdfast_runtime::{Deadline, Pool};
+use holdfast_wire::peer::v1 as peer;
+use holdfast_wire::system::v1::{AuthRecord, AuthUser};
+use holdfast_wire::v1::{self, Permission, Role};
+
+use crate::api::{ApiError, Call, ClusterAdmin, Items, Reply, Silent};
+use crate::auth::Identity;
+use crate::forward::{ForwardError, ForwardSender};
+use crate::gateway::Gateway;
+use crate::limits::Limits;
+use crate::map::MapCache;
+use crate::parts::{GatewayParts, LocalNode};
+use crate::roles::{ROOT, Roles, UserChange};
+use crate::users::Settings;
+
+pub(crate) use elsewhere::Elsewhere;
+
+pub(crate) type Forwarded<T> = BoxFuture<'static, Result<T, ForwardError>>;
+
+/// A node that hosts no range and knows no other node.
+#[derive(Debug)]
+pub(crate) struct Alone;
+
+impl LocalNode for Alone {
+    fn node(&self) -> NodeId {
+        NodeId(1)
+    }
+
+    fn replica(&self, _: RangeId) -> Option<Replica> {
+        None
+    }
+
+    fn admit(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+}
+
+impl ForwardSender for Alone {
+    fn forward(
+        &self,
+        to: NodeId,
+        _: peer::ForwardRequest,
+        _: Duration,
+    ) -> Forwarded<peer::ForwardResponse> {
+        Box::pin(async move { Err(ForwardError::NotSent(to, "alone".into())) })
+    }
+
+    fn watch(
+        &self,
+        to: NodeId,
+        _: peer::ForwardWatchRequest,
+    ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+        Box::pin(async move { Err(ForwardError::NotSent(to, "alone".into())) })
+    }
+}
+
+macro_rules! not_asked {
+    ($($name:ident: $asked:ident -> $answer:ident),*) => {
+        $(fn $name<'a>(&'a self, _: &'a Call, _: v1::$asked) -> Reply<'a, v1::$answer> {
+            Box::pin(async { Err(ApiError::Internal("not part of this test".into())) })
+        })*
+    };
+}
+
+impl ClusterAdmin for Alone {
+    fn status(&self) -> v1::StatusResponse {
+        v1::StatusResponse::default()
+    }
+
+    fn moves(&self) -> v1::MovesResponse {
+        v1::MovesResponse::default()
+    }
+
+    fn check(&self, _: RangeId) -> Items<v1::CheckResponse> {
+        futures_util::stream::empty().boxed()
+    }
+
+    fn look_for_keyspace<'a>(&'a self, _: &'a Call, _: &'a str) -> Reply<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn users<'a>(&'a self, _: &'a Call) -> Reply<'a, AuthRecord> {
+        Box::pin(async { Ok(users()) })
+    }
+
+    fn change_users<'a>(&'a self, _: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+        Box::pin(async move { change(&mut users()) })
+    }
+
+    not_asked!(
+        init: InitRequest -> InitResponse,
+        transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
+        create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,
+        alter_keyspace: AlterKeyspaceRequest -> AlterKeyspaceResponse,
+        drop_keyspace: DropKeyspaceRequest -> DropKeyspaceResponse,
+        finalize_upgrade: FinalizeUpgradeRequest -> FinalizeUpgradeResponse,
+        move_replica: MoveReplicaRequest -> MoveReplicaResponse,
+        drain_node: DrainNodeRequest -> DrainNodeResponse,
+        remove_node: RemoveNodeRequest -> RemoveNodeResponse,
+        maintain_node: MaintainNodeRequest -> MaintainNodeResponse
+    );
+}
+
+/// The users `anna`, who may do everything, and `ben`, who may read in the keyspace `shop`.
+pub(crate) fn users() -> AuthRecord {
+    let user = |name: &str, role: &str| AuthUser {
+        name: name.into(),
+        roles: vec![role.into()],
+        password_hash: "hash".into(),
+        ..AuthUser::default()
+    };
+    let keyspace = "shop".to_owned();
+    let permissions = vec![Permission { keyspace, read: true, ..Permission::default() }];
+    AuthRecord {
+        enabled: true,
+        revision: 1,
+        users: vec![user("anna", ROOT), user("ben", "reader")],
+        roles: vec![Role { name: "reader".into(), permissions }],
+        ..AuthRecord::default()
+    }
+}
+
+pub(crate) fn gateway() -> Gateway {
+    gateway_with(Arc::new(Alone))
+}
+
+fn gateway_with(forward: Arc<dyn ForwardSender>) -> Gateway {
+    let roles = Arc::<Roles>::default();
+    roles.publish(Some(&users()), 1);
+    gateway_of(forward, roles)
+}
+
+pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> Gateway {
+    Gateway::new(GatewayParts {
+        local: Arc::new(Alone),
+        map: Arc::new(MapCache::new(ClusterMap::new(ClusterId(7), Revision(1)))),
+        forward,
+        admin: Arc::new(Alone),
+        roles,
+        observer: Arc::new(Silent),
+        audit: None,
+        limits: Limits::default(),
+        users: Settings::default(),
+        arriving_bytes_max: 1 << 20,
+        pool: Pool::inline(),
+        password_pool: Pool::inline(),
+        clock: Arc::new(SimClock::new(SimTime::new())),
+        entropy: Arc::new(SimEntropy::new(1)),
+        http_names: vec!["kv.example.org".to_owned()],
+    })
+}
+
+pub(crate) fn range(id: u64, span: Span, replicas: Vec<ReplicaDescriptor>) -> RangeDescriptor {
+    RangeDescriptor {
+        id: RangeId(id),
+        keyspace: KeyspaceId(1),
+        span,
+        epoch: RangeEpoch(1),
+        membership_log: (1, 1),
+        replicas,
+        leader: None,
+    }
+}
+
+pub(crate) fn replica(id: u64, role: ReplicaRole) -> ReplicaDescriptor {
+    ReplicaDescriptor { id: ReplicaId(id), node: NodeId(id), role }
+}
+
+fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
+    KeyspaceDescriptor {
+        id: KeyspaceId(1),
+        name: name.into(),
+        ranges,
+        replication_factor: 1,
+        history: Default::default(),
+        compaction: Default::default(),
+        kind,
+        quota_bytes: 0,
+        limits: Default::default(),
+    }
+}
+
+/// A gateway that finds all `ranges` of the keyspace `default` at the `other` node.
+pub(crate) fn gateway_beside(other: Arc<dyn ForwardSender>, ranges: u32) -> Gateway {
+    let gateway = gateway_with(other);
+    let mut map = ClusterMap::new(ClusterId(7), Revision(2));
+    map.keyspaces.insert("default".into(), keyspace("default", ranges, KeyspaceKind::Native));
+    for (id, span) in (1..).zip(Span::split_ring(ranges)) {
+        map.put_range(range(id, span, vec![replica(2, ReplicaRole::Voter)]));
+    }
+    gateway.shared.parts.map.publish(map);
+    gateway
+}
+
+/// A gateway that finds the keyspace `hidden`, which is of etcd's kind, at the `other` node.
+pub(crate) fn gateway_hiding(other: Arc<dyn ForwardSender>) -> Gateway {
+    gateway_beside_etcd("hidden", other)
+}
+
+/// A gateway that finds the keyspace `name`, which is of etcd's kind, at the `other` node.
+pub(crate) fn gateway_beside_etcd(name: &str, other: Arc<dyn ForwardSender>) -> Gateway {
+    let gateway = gateway_with(other);
+    let mut map = ClusterMap::new(ClusterId(7), Revision(2));
+    map.keyspaces.insert(name.into(), keyspace(name, 1, KeyspaceKind::Etcd));
+    map.put_range(range(1, Span::ALL, vec![replica(2, ReplicaRole::Voter)]));
+    gateway.shared.parts.map.publish(map);
+    gateway
+}
+
+/// A permitted call that may take a second.
+pub(crate) fn call() -> Call {
+    let deadline = Deadline::after(Duration::from_secs(1));
+    Call { identity: Identity::named("anna"), deadline, direct: false }
+}

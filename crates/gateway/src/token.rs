@@ -1,0 +1,314 @@
+//! Resume tokens of scans and watches: the position that was reached in every span.
+//!
+//! Opaque to clients. A token is bound to the request it was issued for by a fingerprint of
+//! keyspace, interval and direction. With another request it is refused, since the answer would
+//! have gaps. Points are stored per span, not per range, so that a token survives a split: every
+//! range that owns part of a span continues where the span stopped.
+//!
+//! Layout, little-endian:
+//! ```text
+//! offset  size  field
+//!      0     1  magic: 0x48
+//!      1     1  version: 1
+//!      2     1  kind: 1 = scan, 2 = watch
+//!      3     1  reserved: 0
+//!      4     8  fingerprint of the request
+//!     12     2  length of the last key; 0xffff = there is none
+//!     14     2  number of spans
+//!     16     …  last key (scan: the last one delivered)
+//!      …    32  per span: start 8, end 8 (0 = top of the ring), revision 8, clock in ms 8
+//!      …     8  xxh3-64 of everything before, seed 0x686f_6c64
+//! ```
+
+use bytes::{BufMut, Bytes, BytesMut};
+use holdfast_access::Interval;
+use holdfast_model::{Revision, Span, limits};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+use crate::api::Point;
+use crate::errors::ApiError;
+use crate::limits::at_most;
+
+const MAGIC: u8 = 0x48;
+const VERSION: u8 = 1;
+const SEED: u64 = 0x686f_6c64;
+const HEAD_BYTES: usize = 16;
+const SPAN_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 8;
+const DAMAGED: &str = "the resume token is damaged";
+const NO_KEY: u16 = u16::MAX;
+/// Maximum number of spans of a token: the most ranges a keyspace can have, split generously.
+const SPANS_MAX: usize = 4_096;
+
+/// The kind of request that a token belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// A scan.
+    Scan = 1,
+    /// A watch.
+    Watch = 2,
+}
+
+/// The position that was reached in one span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SpanPosition {
+    /// The span.
+    pub span: Span,
+    /// Scan: the pinned read point. Watch: everything up to it has been delivered.
+    pub point: Point,
+}
+
+/// The position of a watch, as its resume token states it.
+///
+/// For adapters that give their clients tokens of their own, for example for a place between two
+/// events of one revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchPosition {
+    /// Identifies the watched keys; a position is useless for others.
+    pub fingerprint: u64,
+    /// Spans in the order of the ring, each with the revision up to which everything was delivered.
+    pub reached: Vec<(Span, Revision)>,
+}
+
+impl WatchPosition {
+    /// Reads the resume token of a watch.
+    ///
+    /// # Errors
+    /// [`ApiError::Malformed`].
+    pub fn of(token: &Bytes) -> Result<Self, ApiError> {
+        let token = Token::parse(token).filter(|token| token.kind == Kind::Watch);
+        let token = token.ok_or_else(|| ApiError::Malformed(DAMAGED.into()))?;
+        let mut reached: Vec<_> =
+            token.seen.iter().map(|seen| (seen.span, seen.point.revision)).collect();
+        reached.sort_unstable();
+        Ok(Self { fingerprint: token.fingerprint, reached })
+    }
+
+    /// Returns the resume token of this position.
+    ///
+    /// # Errors
+    /// [`ApiError::TooLarge`]: it has more spans than any keyspace.
+    pub fn token(&self) -> Result<Bytes, ApiError> {
+        at_most("spans of a token", SPANS_MAX, self.reached.len())?;
+        let seen = |(span, revision): &(Span, Revision)| SpanPosition {
+            span: *span,
+            point: Point { revision: *revision, clock_ms: 0 },
+        };
+        let seen = self.reached.iter().map(seen).collect();
+        let fingerprint = self.fingerprint;
+        Ok(Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode())
+    }
+}
+
+/// A decoded token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Token {
+    /// The kind of request it belongs to.
+    pub kind: Kind,
+    /// Fingerprint of the request; see [`fingerprint`].
+    pub fingerprint: u64,
+    /// Scan: the last key that was delivered, if any.
+    pub last_key: Option<Bytes>,
+    /// The position in every span.
+    pub seen: Vec<SpanPosition>,
+}
+
+/// Hashes the parts that distinguish requests. The length of each part is hashed too, so that none
+/// runs into the next.
+pub(crate) fn fingerprint(parts: &[&[u8]]) -> u64 {
+    let mut hash = Xxh3::with_seed(SEED);
+    for part in parts {
+        hash.update(&(part.len() as u64).to_le_bytes());
+        hash.update(part);
+    }
+    hash.digest()
+}
+
+impl Token {
+    /// Encodes the token for a client.
+    pub fn encode(&self) -> Bytes {
+        assert!(self.seen.len() <= SPANS_MAX, "{} spans in a token", self.seen.len());
+        let key = self.last_key.as_deref().unwrap_or_default();
+        let length = HEAD_BYTES + key.len() + self.seen.len() * SPAN_BYTES + CHECKSUM_BYTES;
+        let mut buffer = BytesMut::with_capacity(length);
+        buffer.put_slice(&[MAGIC, VERSION, self.kind as u8, 0]);
+        buffer.put_u64_le(self.fingerprint);
+        buffer.put_u16_le(match &self.last_key {
+            Some(key) => u16::try_from(key.len()).unwrap_or(NO_KEY),
+            None => NO_KEY,
+        });
+        buffer.put_u16_le(u16::try_from(self.seen.len()).unwrap_or(u16::MAX));
+        buffer.put_slice(key);
+        for seen in &self.seen {
+            buffer.put_u64_le(seen.span.start);
+            buffer.put_u64_le(seen.span.end);
+            buffer.put_u64_le(seen.point.revision.0);
+            buffer.put_u64_le(seen.point.clock_ms);
+        }
+        buffer.put_u64_le(xxh3_64_with_seed(&buffer, SEED));
+        buffer.freeze()
+    }
+
+    /// Decodes a token that was issued for the request with this `fingerprint`.
+    ///
+    /// # Errors
+    /// [`ApiError::Malformed`] if the token was cut or changed, or belongs to another request.
+    pub fn decode(bytes: &Bytes, kind: Kind, fingerprint: u64) -> Result<Self, ApiError> {
+        let token = Self::parse(bytes).ok_or_else(|| ApiError::Malformed(DAMAGED.into()))?;
+        if token.kind != kind || token.fingerprint != fingerprint {
+            let text = "the resume token belongs to another request";
+            return Err(ApiError::Malformed(text.into()));
+        }
+        Ok(token)
+    }
+
+    /// Returns the token if a scan of `asked` can have issued it.
+    ///
+    /// Any client can make a token with a valid checksum. One that continues after a key outside of
+    /// `asked` would lead to keys for which no permission was checked.
+    ///
+    /// # Errors
+    /// [`ApiError::Malformed`].
+    pub fn within(self, asked: &Interval) -> Result<Self, ApiError> {
+        match &self.last_key {
+            Some(key) if !asked.contains(key) => {
+                let text = "the resume token continues at a key that was not asked for";
+                Err(ApiError::Malformed(text.into()))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    fn parse(bytes: &Bytes) -> Option<Self> {
+        let body = bytes.len().checked_sub(CHECKSUM_BYTES).filter(|body| *body >= HEAD_BYTES)?;
+        let checksum = word(bytes, body)?;
+        if xxh3_64_with_seed(bytes.get(..body)?, SEED) != checksum {
+            return None;
+        }
+        if bytes.get(..2)? != [MAGIC, VERSION] || bytes.get(3)? != &0 {
+            return None;
+        }
+        let kind = match bytes.get(2)? {
+            1 => Kind::Scan,
+            2 => Kind::Watch,
+            _ => return None,
+        };
+        let key_length = u16::from_le_bytes(bytes.get(12..14)?.try_into().ok()?);
+        let spans = usize::from(u16::from_le_bytes(bytes.get(14..16)?.try_into().ok()?));
+        let key_bytes = if key_length == NO_KEY { 0 } else { usize::from(key_length) };
+        let first = HEAD_BYTES + key_bytes;
+        let fits = first + spans * SPAN_BYTES == body && spans <= SPANS_MAX;
+        if !fits || key_bytes > limits::KEY_BYTES_MAX {
+            return None;
+        }
+        let last_key = (key_length != NO_KEY).then(|| bytes.slice(HEAD_BYTES..first));
+        let seen = (0..spans)
+            .map(|index| read_seen(bytes, first + index * SPAN_BYTES))
+            .collect::<Option<Vec<_>>>()?;
+        Some(Self { kind, fingerprint: word(bytes, 4)?, last_key, seen })
+    }
+}
+
+fn read_seen(bytes: &Bytes, at: usize) -> Option<SpanPosition> {
+    // The highest possible revision is refused, since a watch continues at the next one.
+    let revision = word(bytes, at + 16).filter(|revision| *revision < u64::MAX)?;
+    Some(SpanPosition {
+        span: Span::new(word(bytes, at)?, word(bytes, at + 8)?)?,
+        point: Point { revision: Revision(revision), clock_ms: word(bytes, at + 24)? },
+    })
+}
+
+fn word(bytes: &Bytes, at: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token() -> Token {
+        let seen = |span, revision, clock_ms| SpanPosition {
+            span,
+            point: Point { revision: Revision(revision), clock_ms },
+        };
+        let spans = Span::split_ring(2);
+        Token {
+            kind: Kind::Scan,
+            fingerprint: fingerprint(&[b"default", b"a", b""]),
+            last_key: Some("key".into()),
+            seen: vec![seen(spans[0], 7, 1_000), seen(spans[1], 9, 2_000)],
+        }
+    }
+
+    #[test]
+    fn a_token_decodes_to_what_was_encoded() {
+        let mut token = token();
+        for key in [None, Some(Bytes::new()), Some(Bytes::from(vec![1; 4096]))] {
+            token.last_key = key;
+            let decoded = Token::decode(&token.encode(), Kind::Scan, token.fingerprint);
+            assert_eq!(decoded.unwrap(), token);
+        }
+    }
+
+    #[test]
+    fn a_token_changed_in_any_byte_or_cut_anywhere_is_refused() {
+        let token = token();
+        let bytes = token.encode();
+        for at in 0..bytes.len() {
+            let mut changed = bytes.to_vec();
+            changed[at] ^= 0x10;
+            let decoded = Token::decode(&changed.into(), Kind::Scan, token.fingerprint);
+            assert!(decoded.is_err(), "byte {at}");
+            let cut = Token::decode(&bytes.slice(..at), Kind::Scan, token.fingerprint);
+            assert!(cut.is_err(), "cut at {at}");
+        }
+    }
+
+    #[test]
+    fn a_token_with_a_revision_that_has_no_next_one_is_refused() {
+        let mut token = token();
+        for (revision, is_fine) in [(u64::MAX - 1, true), (u64::MAX, false)] {
+            token.seen[1].point.revision = Revision(revision);
+            let decoded = Token::decode(&token.encode(), Kind::Scan, token.fingerprint);
+            assert_eq!(decoded.is_ok(), is_fine, "{revision}");
+        }
+    }
+
+    #[test]
+    fn a_position_gives_back_the_token_it_was_read_from() {
+        let mut token = Token { kind: Kind::Watch, last_key: None, ..token() };
+        token.seen.iter_mut().for_each(|seen| seen.point.clock_ms = 0);
+        let position = WatchPosition::of(&token.encode()).unwrap();
+        assert_eq!(position.reached.len(), 2);
+        assert_eq!(position.token().unwrap(), token.encode());
+        assert!(WatchPosition::of(&self::token().encode()).is_err(), "that of a scan");
+    }
+
+    #[test]
+    fn a_token_of_another_question_is_refused() {
+        let token = token();
+        let bytes = token.encode();
+        let other = fingerprint(&[b"default", b"", b"a"]);
+        assert_ne!(other, token.fingerprint);
+        assert!(Token::decode(&bytes, Kind::Scan, other).is_err());
+        assert!(Token::decode(&bytes, Kind::Watch, token.fingerprint).is_err());
+    }
+
+    #[test]
+    fn a_token_that_leads_out_of_what_is_asked_is_refused() {
+        let bounded = Interval { start: "b".into(), end: "d".into() };
+        let open = Interval { start: "b".into(), end: Bytes::new() };
+        let is_fine = |key: Option<&'static str>, asked: &Interval| {
+            Token { last_key: key.map(Bytes::from), ..token() }.within(asked).is_ok()
+        };
+        assert!([None, Some("b"), Some("c/7")].iter().all(|key| is_fine(*key, &bounded)));
+        assert!(["", "a", "d", "e"].iter().all(|key| !is_fine(Some(key), &bounded)));
+        assert!(is_fine(Some("e"), &open) && !is_fine(Some("a"), &open));
+    }
+
+    #[test]
+    fn the_bytes_of_version_1_stay_what_they_are() {
+        let golden = include_bytes!("../tests/golden/resume_token_v1.bin");
+        assert_eq!(token().encode(), golden.as_slice());
+    }
+}

@@ -1,0 +1,115 @@
+//! The ranges that can hold an interval of keys.
+
+use holdfast_model::{ClusterMap, RangeId, hashed_part, position};
+
+use super::{Topology, keyspace_of, no_range, range_of};
+use crate::api::ApiError;
+
+/// The position that all keys starting with `prefix` share; `None` unless the prefix contains a
+/// whole `{tag}`.
+fn position_of_prefix(prefix: &[u8]) -> Option<u64> {
+    let tagged = hashed_part(prefix).len() < prefix.len();
+    tagged.then(|| position(prefix))
+}
+
+impl Topology {
+    /// The ranges that can contain keys starting with `prefix`, in ring order; never empty.
+    pub(crate) fn ranges_of_prefix(
+        &self,
+        keyspace: &str,
+        prefix: &[u8],
+    ) -> Result<Vec<RangeId>, ApiError> {
+        let map = self.map.peek();
+        if let Some(position) = position_of_prefix(prefix) {
+            let range = map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?;
+            return Ok(vec![range.id]);
+        }
+        all_ranges(&map, keyspace)
+    }
+
+    /// The ranges that a scan or watch covers: the named one, that of a key, or those of a prefix.
+    pub(crate) fn ranges_of_question(
+        &self,
+        keyspace: &str,
+        named: RangeId,
+        prefix: &[u8],
+        one_key: bool,
+    ) -> Result<Vec<RangeId>, ApiError> {
+        let map = self.map.peek();
+        if named.0 != 0 {
+            return range_of(&map, keyspace, named).map(|range| vec![range.id]);
+        }
+        if one_key {
+            let at = position(prefix);
+            let range = map.lookup(keyspace, at).map_err(|error| no_range(&map, error))?;
+            return Ok(vec![range.id]);
+        }
+        self.ranges_of_prefix(keyspace, prefix)
+    }
+}
+
+/// Every range of a keyspace, which must cover the ring in this copy of the map.
+fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<RangeId>, ApiError> {
+    let name = &keyspace_of(map, keyspace)?.name;
+    let ranges = map.ranges_of(keyspace).map_err(|error| no_range(map, error))?;
+    let mut next = Some(0);
+    for range in &ranges {
+        if next != Some(range.span.start) {
+            break;
+        }
+        next = (range.span.end != 0).then_some(range.span.end);
+    }
+    if next.is_some() {
+        let text = format!("keyspace {name:?} is not completely known to this node yet");
+        return Err(ApiError::NotHere(text));
+    }
+    Ok(ranges.iter().map(|range| range.id).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{KeyspaceDescriptor, KeyspaceId, RangeDescriptor, RangeEpoch, Span};
+
+    use super::*;
+
+    #[test]
+    fn only_a_prefix_with_a_whole_tag_lies_in_one_range() {
+        assert_eq!(position_of_prefix(b"{user1}."), Some(position(b"user1")));
+        assert_eq!(position_of_prefix(b"a{user1}"), Some(position(b"user1")));
+        for open in [&b""[..], b"plain", b"{user1", b"a{}", b"}{"] {
+            assert_eq!(position_of_prefix(open), None, "{open:?}");
+        }
+    }
+
+    #[test]
+    fn a_map_with_a_hole_in_the_ring_is_not_scanned() {
+        let mut map = ClusterMap::new(holdfast_model::ClusterId(1), Default::default());
+        let space = KeyspaceDescriptor {
+            id: KeyspaceId(1),
+            name: "default".into(),
+            ranges: 4,
+            replication_factor: 1,
+            history: Default::default(),
+            compaction: Default::default(),
+            kind: Default::default(),
+            quota_bytes: 0,
+            limits: Default::default(),
+        };
+        map.keyspaces.insert("default".into(), space);
+        for (i, span) in Span::split_ring(4).into_iter().enumerate() {
+            assert!(all_ranges(&map, "").is_err(), "{i} ranges");
+            map.put_range(RangeDescriptor {
+                id: RangeId(i as u64 + 1),
+                keyspace: KeyspaceId(1),
+                span,
+                epoch: RangeEpoch(1),
+                membership_log: (1, 1),
+                replicas: Vec::new(),
+                leader: None,
+            });
+        }
+        assert_eq!(all_ranges(&map, "").unwrap().len(), 4);
+        map.remove_range(RangeId(2));
+        assert!(all_ranges(&map, "").is_err());
+    }
+}

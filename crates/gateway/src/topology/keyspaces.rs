@@ -1,0 +1,122 @@
+//! Keyspaces in the map: their kinds, and the operations that those of etcd's kind refuse.
+
+use holdfast_kv as kv;
+use holdfast_kv::command::{Txn, TxnOperation};
+use holdfast_model::{KeyspaceKind, RangeId};
+
+use super::{Locator, Topology, keyspace_of, no_range};
+use crate::api::ApiError;
+
+impl Topology {
+    /// The name of the keyspace that a range belongs to; `None` if this node does not know it.
+    pub(crate) fn keyspace_of_range(&self, range: RangeId) -> Option<String> {
+        let map = self.map.peek();
+        map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone())
+    }
+
+    /// Refuses a keyspace that does not exist before a request is split by range.
+    pub(crate) fn known_keyspace(&self, keyspace: &str) -> Result<(), ApiError> {
+        keyspace_of(&self.map.peek(), keyspace).map(|_| ())
+    }
+
+    /// Returns the range of a keyspace of one range, whose revisions order everything in it.
+    pub(crate) fn only_range<'a>(&self, keyspace: &'a str) -> Result<Locator<'a>, ApiError> {
+        let map = self.map.peek();
+        let ranges = map.ranges_of(keyspace).map_err(|error| no_range(&map, error))?;
+        match ranges.as_slice() {
+            [range] => Ok(Locator::Range { keyspace, range: range.id }),
+            several => {
+                let has = several.len();
+                let text = format!("keyspace: one range is needed, {keyspace:?} has {has}");
+                Err(ApiError::Invalid(text))
+            }
+        }
+    }
+
+    /// Returns the range of a keyspace of etcd's kind.
+    pub(crate) fn etcd_range<'a>(&self, keyspace: &'a str) -> Result<Locator<'a>, ApiError> {
+        match self.kind_of(keyspace)? {
+            KeyspaceKind::Etcd => self.only_range(keyspace),
+            KeyspaceKind::Native => {
+                let text = format!("keyspace {keyspace:?} is not one of etcd's kind");
+                Err(ApiError::FailedPrecondition(text))
+            }
+        }
+    }
+
+    /// Whether a keyspace is known to be of etcd's kind.
+    pub(crate) fn is_etcd(&self, keyspace: &str) -> bool {
+        matches!(self.kind_of(keyspace), Ok(KeyspaceKind::Etcd))
+    }
+
+    pub(crate) fn kind_of(&self, keyspace: &str) -> Result<KeyspaceKind, ApiError> {
+        Ok(keyspace_of(&self.map.peek(), keyspace)?.kind)
+    }
+
+    /// Refuses operations that would leave gaps in etcd's revisions: a key that expired by its own
+    /// TTL is removed at a revision of its own when it is overwritten.
+    pub(crate) fn fits_kind(
+        &self,
+        keyspace: &str,
+        operation: &kv::Operation,
+    ) -> Result<(), ApiError> {
+        if ends_by_itself(operation) {
+            return self.refuse_in_etcd(keyspace, "a TTL; use a lease");
+        }
+        Ok(())
+    }
+
+    /// Refuses `what` in a keyspace of etcd's kind.
+    pub(crate) fn refuse_in_etcd(&self, keyspace: &str, what: &str) -> Result<(), ApiError> {
+        match self.kind_of(keyspace)? {
+            KeyspaceKind::Native => Ok(()),
+            KeyspaceKind::Etcd => {
+                let text =
+                    format!("keyspace {keyspace:?} is of etcd's kind and does not take {what}");
+                Err(ApiError::FailedPrecondition(text))
+            }
+        }
+    }
+}
+
+/// Whether an operation writes a key with a TTL.
+fn ends_by_itself(operation: &kv::Operation) -> bool {
+    match operation {
+        kv::Operation::Put(put) => put.ttl_ms != 0,
+        kv::Operation::Increment(increment) => increment.ttl_ms != 0,
+        kv::Operation::Txn(txn) => has_ttl(txn),
+        _ => false,
+    }
+}
+
+fn has_ttl(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|step| match &step.operation {
+        Some(TxnOperation::Put(put)) => put.ttl_ms != 0,
+        Some(TxnOperation::Increment(increment)) => increment.ttl_ms != 0,
+        Some(TxnOperation::Txn(nested)) => has_ttl(nested),
+        _ => false,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_kv::command::{Delete, Put, TxnStep};
+
+    use super::*;
+
+    fn txn(operation: TxnOperation) -> Txn {
+        let step = TxnStep { operation: Some(operation) };
+        Txn { failure: vec![step], ..Txn::default() }
+    }
+
+    #[test]
+    fn a_ttl_is_found_wherever_a_transaction_hides_it() {
+        let put = |ttl_ms| Put { key: "k".into(), ttl_ms, ..Put::default() };
+        for (ttl_ms, found) in [(0, false), (1_000, true)] {
+            assert_eq!(ends_by_itself(&put(ttl_ms).into()), found);
+            let nested = txn(TxnOperation::Txn(txn(TxnOperation::Put(put(ttl_ms)))));
+            assert_eq!(ends_by_itself(&nested.into()), found);
+        }
+        assert!(!ends_by_itself(&Delete { key: "k".into(), ..Delete::default() }.into()));
+    }
+}

@@ -1,0 +1,219 @@
+//! The location of ranges: lookups in the cluster map, and the replicas of this node.
+//!
+//! Everything here is answered from memory. The map only says where to ask; whether a range owns a
+//! key is checked in its own state.
+
+mod intervals;
+mod keyspaces;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_env::defect;
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, MapError, NodeId, RangeDescriptor, RangeId};
+use holdfast_replica::{Replica, ReplicationState};
+
+use crate::api::{ApiError, Header, Point, ReadLevel, ReadOptions};
+use crate::errors::LeaderHint;
+use crate::map::MapCache;
+use crate::memory::Room;
+use crate::parts::LocalNode;
+use crate::query::ReadSpec;
+
+/// This node and its view of the cluster.
+pub(crate) struct Topology {
+    pub local: Arc<dyn LocalNode>,
+    pub map: Arc<MapCache>,
+}
+
+/// The way in which a caller names the range of an operation.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Locator<'a> {
+    /// A point of the ring.
+    Position {
+        /// Keyspace; empty = `default`.
+        keyspace: &'a str,
+        /// The point.
+        position: u64,
+    },
+    /// A range.
+    Range {
+        /// Keyspace it must belong to; empty = `default`.
+        keyspace: &'a str,
+        /// The range.
+        range: RangeId,
+    },
+}
+
+/// The range of an operation and its leader, according to the map.
+#[derive(Clone, Debug)]
+pub(crate) struct Target {
+    pub range: RangeId,
+    pub leader: Option<NodeId>,
+}
+
+impl Topology {
+    /// Looks up the range of an operation in the current map.
+    pub(crate) fn resolve(&self, place: Locator<'_>) -> Result<Target, ApiError> {
+        let map = self.map.peek();
+        let range = match place {
+            Locator::Position { keyspace, position } => {
+                map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?
+            }
+            Locator::Range { keyspace, range } => range_of(&map, keyspace, range)?,
+        };
+        Ok(Target { range: range.id, leader: range.leader })
+    }
+
+    /// Groups the indexes `open` of `positions` by range. Each position without a range in this
+    /// copy of the map is a group of its own, which is looked up again until it has a range.
+    pub(crate) fn group(
+        &self,
+        keyspace: &str,
+        positions: &[u64],
+        open: &[usize],
+    ) -> BTreeMap<(RangeId, usize), Vec<usize>> {
+        let map = self.map.peek();
+        let mut groups: BTreeMap<(RangeId, usize), Vec<usize>> = BTreeMap::new();
+        for index in open {
+            let group = match map.lookup(keyspace, positions[*index]) {
+                Ok(range) => (range.id, 0),
+                Err(_) => (RangeId(u64::MAX), *index),
+            };
+            groups.entry(group).or_default().push(*index);
+        }
+        groups
+    }
+
+    /// Returns the requirements of a read at `place`.
+    pub(crate) fn spec(
+        &self,
+        place: Locator<'_>,
+        read: &ReadOptions,
+        at: Option<Point>,
+    ) -> ReadSpec {
+        let min = match read.min_points.is_empty() {
+            true => None,
+            false => self.resolve(place).ok().and_then(|target| read.min_point(target.range)),
+        };
+        let level = match read.level {
+            ReadLevel::Follower if self.may_be_of_successor(place, read) => ReadLevel::Linearizable,
+            level => level,
+        };
+        let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
+        let is_admitted = read.is_admitted;
+        ReadSpec { level, max_staleness, min, at, room: Room::default(), is_admitted }
+    }
+
+    /// Whether a read may be meant for a keyspace that has taken the name of a dropped one, whose
+    /// replicas must not answer: it has a point of a range that is newer than all in this node's
+    /// map, and none of the keyspace that has the name there.
+    fn may_be_of_successor(&self, place: Locator<'_>, read: &ReadOptions) -> bool {
+        let given = || read.min_points.iter().map(|(range, _)| *range);
+        let Some(newest) = given().max() else { return false };
+        let (Locator::Position { keyspace, .. } | Locator::Range { keyspace, .. }) = place;
+        let map = self.map.peek();
+        let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
+        let mut known = given().filter_map(|range| map.ranges.get(&range));
+        map.ranges.range(newest..).next().is_none()
+            && !known.any(|range| Some(range.keyspace) == named)
+    }
+
+    /// Returns this node's replica of `range` if it votes. Any other counts as not hosted, since it
+    /// may lack most of the data.
+    pub(crate) fn voter(&self, range: RangeId) -> Option<Replica> {
+        self.local.replica(range).filter(|replica| self.votes(range, replica))
+    }
+
+    /// Does the same, but fails if there is no such replica.
+    pub(crate) fn hosted(&self, range: RangeId) -> Result<Replica, ApiError> {
+        self.voter(range).ok_or_else(|| not_hosted(range))
+    }
+
+    /// Whether `replica`, which this node hosts, votes in `range`.
+    pub(crate) fn votes(&self, range: RangeId, replica: &Replica) -> bool {
+        match replica.replication_state() {
+            ReplicationState::Current | ReplicationState::Stalled => true,
+            ReplicationState::CutOff => !self.was_left_out(range, replica),
+            ReplicationState::Outside => defect!(REMOVED_REPLICA_READ),
+        }
+    }
+
+    /// Whether the map has newer members of the range than `replica` knows, without it. A removed
+    /// replica learns it only so: its leader stops sending once the members change.
+    fn was_left_out(&self, range: RangeId, replica: &Replica) -> bool {
+        let map = self.map.peek();
+        let Some(known) = map.ranges.get(&range) else { return false };
+        let own = replica.membership().position.map(|at| (at.term.0, at.index.0));
+        let id = replica.options().replica;
+        Some(known.membership_log) > own && known.replicas.iter().all(|other| other.id != id)
+    }
+
+    /// The header of an answer that does not come from a single range.
+    pub(crate) fn plain_header(&self) -> Header {
+        let map = self.map.peek();
+        Header { cluster: map.cluster, node: self.local.node(), ..Header::default() }
+    }
+
+    /// The header of an answer from `replica`, without its revision and clock.
+    pub(crate) fn header_of(&self, replica: &Replica) -> Header {
+        let map = self.map.peek();
+        let known = replica.leader();
+        let range = replica.options().range;
+        Header {
+            cluster: map.cluster,
+            node: self.local.node(),
+            range,
+            epoch: map.ranges.get(&range).map_or_else(Default::default, |range| range.epoch),
+            leader: known.leader.map(|(_, node)| node),
+            term: known.term,
+            ..Header::default()
+        }
+    }
+
+    /// The error of a node that does not lead the range, with the address of the leader.
+    pub(crate) fn not_leader(&self, range: RangeId, leader: Option<NodeId>) -> ApiError {
+        let map = self.map.peek();
+        let address = leader.and_then(|node| map.nodes.get(&node));
+        let address = address.map(|node| node.client_address.clone()).unwrap_or_default();
+        let leader = LeaderHint { node: leader, address };
+        ApiError::NotLeader { range: format!("range {}", range.0), leader }
+    }
+}
+
+/// A named range, if it belongs to the keyspace.
+fn range_of<'a>(
+    map: &'a ClusterMap,
+    keyspace: &str,
+    range: RangeId,
+) -> Result<&'a RangeDescriptor, ApiError> {
+    let space = keyspace_of(map, keyspace)?;
+    let found = map.ranges.get(&range).filter(|found| found.keyspace == space.id);
+    found.ok_or_else(|| {
+        let text = format!("range {} is not part of keyspace {:?}", range.0, space.name);
+        ApiError::NotHere(text)
+    })
+}
+
+pub(crate) fn keyspace_of<'a>(
+    map: &'a ClusterMap,
+    name: &str,
+) -> Result<&'a KeyspaceDescriptor, ApiError> {
+    map.keyspace(name).map_err(|error| no_range(map, error))
+}
+
+/// Converts the error of a lookup. An unknown keyspace is the caller's mistake only if this node
+/// already has a map.
+fn no_range(map: &ClusterMap, error: MapError) -> ApiError {
+    match error {
+        _ if map.cluster.0 == 0 => {
+            ApiError::NotReady("this node does not belong to a cluster yet".into())
+        }
+        MapError::UnknownKeyspace(name) => ApiError::UnknownKeyspace(name),
+        MapError::NoRange(..) => ApiError::NotHere(error.to_string()),
+    }
+}
+
+pub(crate) fn not_hosted(range: RangeId) -> ApiError {
+    ApiError::NotHere(format!("this node does not host range {}", range.0))
+}

@@ -1,0 +1,87 @@
+//! Checks of requests against the limits of this node, which need nothing but the request.
+
+use std::borrow::Cow;
+
+use holdfast_kv as kv;
+use holdfast_kv::command::{SessionTag as KvSessionTag, User};
+use holdfast_model::limits;
+
+use crate::api::{ApiError, Call, ReadOptions, SessionTag};
+use crate::auth::Identity;
+use crate::limits::{Limits, MIN_POINTS_MAX, at_most};
+
+/// The limits of requests.
+pub(crate) struct Validator {
+    pub limits: Limits,
+    /// The rules of single operations, derived from the limits once.
+    rules: kv::Limits,
+}
+
+impl Validator {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self { rules: limits.operations(), limits }
+    }
+
+    /// Builds a command and checks it against the limits.
+    pub(crate) fn command(
+        &self,
+        call: &Call,
+        session: Option<SessionTag>,
+        items: Vec<kv::Item>,
+    ) -> Result<kv::Command, ApiError> {
+        let name = call.identity.name();
+        let command = kv::Command {
+            session: session.map(|tag| KvSessionTag::new(tag.client, tag.watermark)),
+            items,
+            user: (!name.is_empty())
+                .then(|| User { name: name.to_owned().into(), auth_revision: 0 }),
+        };
+        self.validate(&call.identity, &command)?;
+        Ok(command)
+    }
+
+    /// The limits for operations of `who`. The cluster's own work is exempt from configured ones.
+    pub(crate) fn rules(&self, who: &Identity) -> Cow<'_, kv::Limits> {
+        match who.is_system() {
+            true => Cow::Owned(kv::Limits::default()),
+            false => Cow::Borrowed(&self.rules),
+        }
+    }
+
+    pub(crate) fn validate(&self, who: &Identity, command: &kv::Command) -> Result<(), ApiError> {
+        kv::validate(command, &self.rules(who)).map_err(invalid)
+    }
+}
+
+/// Converts a broken rule of an operation into an error for the caller.
+fn invalid(invalid: kv::Invalid) -> ApiError {
+    match invalid {
+        kv::Invalid::TooLarge { what, limit, given } => {
+            ApiError::TooLarge { what: what.into(), limit, given }
+        }
+        kv::Invalid::DuplicateKey => ApiError::DuplicateKey,
+        kv::Invalid::TooSmall { .. } | kv::Invalid::Rule(_) => {
+            ApiError::Invalid(invalid.to_string())
+        }
+    }
+}
+
+/// Refuses more points than a request may carry.
+pub(crate) fn check_options(read: &ReadOptions) -> Result<(), ApiError> {
+    at_most("read points", MIN_POINTS_MAX, read.min_points.len())
+}
+
+/// 1 … 255 bytes of `[a-z0-9._-]`, not starting with a dot.
+pub(crate) fn keyspace_name(name: &str) -> Result<(), ApiError> {
+    at_most("bytes of a keyspace's name", limits::NAME_BYTES_MAX, name.len())?;
+    let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
+    if name.is_empty() || name.starts_with('.') || !name.bytes().all(letter) {
+        let text = format!(
+            "name of a keyspace: 1 to {} of a-z, 0-9, '.', '_', '-', not starting with '.', \
+             given {name:?}",
+            limits::NAME_BYTES_MAX
+        );
+        return Err(ApiError::Invalid(text));
+    }
+    Ok(())
+}

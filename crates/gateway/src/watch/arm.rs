@@ -1,0 +1,694 @@
+//! One range of a watch: its source is opened, followed, and opened again when it breaks.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::pending;
+use futures_util::stream::{self, BoxStream};
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_model::{NodeId, RangeId, Revision};
+use holdfast_replica::{
+    Replica, ReplicationState, WatchError, WatchFilter, WatchItem, WatchStream,
+};
+use holdfast_runtime::{Deadline, Interval as Beat, interval};
+use tokio::sync::watch::Receiver;
+
+use super::forwarded::{self, Remote};
+use super::{WatchService, last_revision};
+use crate::api::{ApiError, Call, Header};
+use crate::auth::{Access, Identity, Keys, Verb};
+use crate::local::{Leadership, leader_lost};
+use crate::permissions::AllowedBy;
+use crate::router::Backoff;
+use crate::topology::{Locator, Target, not_hosted};
+
+/// Time limit for opening a broken source again. After that, its range counts as one without a
+/// leader, and further attempts follow.
+const REOPEN_MAX: Duration = Duration::from_secs(10);
+/// Time limit for another node to continue the watch of a range that has no leader here.
+const ELSEWHERE_MAX: Duration = Duration::from_secs(1);
+/// Time for which a watch waits for this node's replica to get on, although the others no longer
+/// have the history that it continues with.
+const HISTORY_WAIT: Duration = Duration::from_secs(5);
+/// Interval at which a watch that waits for a read checks whether the disk of this node answers.
+const DISK_LOOK: Duration = Duration::from_millis(500);
+/// Time for which a watch stays at a node whose disk does not answer, after no other node could go
+/// on with it.
+const DISK_STAY: Duration = Duration::from_secs(10);
+/// Pause before the next attempt to open a source that could not be opened for [`REOPEN_MAX`].
+const BROKEN_PAUSE: Duration = Duration::from_millis(200);
+/// Shortest pause before a source is opened again that delivered nothing since the last time.
+const FRUITLESS_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// Longest such pause. With [`REOPEN_MAX`] it stays below [`UNLED_AGAIN_MAX`].
+const FRUITLESS_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// A range without a leader reports that again within this time.
+pub(super) const UNLED_AGAIN_MAX: Duration = Duration::from_secs(15);
+/// Interval of the progress reports that keep the token of a quiet watch ahead of compaction.
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+/// Maximum number of revisions that are passed on together if they are ready at the same time.
+const REVISIONS_TOGETHER_MAX: usize = 100;
+/// Bytes of events after which no more revisions are passed on together.
+const BYTES_TOGETHER: usize = 256 * 1024;
+
+/// The changes that a watch asks for.
+#[derive(Clone, Debug)]
+pub(super) struct Filter {
+    pub interval: Interval,
+    pub previous: bool,
+    pub no_puts: bool,
+    pub no_deletes: bool,
+    /// Whether the watch ends if its replica knows no leader.
+    pub needs_leader: bool,
+}
+
+impl Filter {
+    /// Converts the filter into that of a replica.
+    pub fn of_replica(&self, from: Option<Revision>) -> WatchFilter {
+        let end = &self.interval.end;
+        WatchFilter {
+            start: Bound::Included(self.interval.start.clone()),
+            end: if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.clone()) },
+            from,
+            previous: self.previous,
+            no_puts: self.no_puts,
+            no_deletes: self.no_deletes,
+        }
+    }
+}
+
+/// An item from one range.
+pub(super) enum ArmItem {
+    /// Whole revisions, in order; the header's revision is the last one's.
+    Events { header: Header, revisions: Vec<kv::RevisionEvents> },
+    /// Everything up to the header's revision has been delivered.
+    Progress { header: Header },
+    /// The range has no known leader. Repeated until it has one; then the watch may go on.
+    Unled { range: RangeId, error: ApiError },
+    /// The range cannot be followed any further. Always the last item.
+    Failed(ApiError),
+}
+
+/// The source of a range's events.
+enum Source {
+    Local(Box<Local>),
+    Remote(Remote),
+    /// The source broke and could not be opened again yet.
+    Broken,
+}
+
+/// One range of a watch.
+pub(super) struct Arm {
+    service: Arc<WatchService>,
+    call: Call,
+    keyspace: Arc<str>,
+    range: RangeId,
+    filter: Filter,
+    /// First revision that was not delivered.
+    next: Revision,
+    source: Source,
+    /// The users under which the watch began. A source knows only those under which it was opened.
+    began_under: AllowedBy,
+    /// Whether the source is not the first one.
+    is_reopened: bool,
+    /// Whether this node knows no leader, or waits for its disk, so that another node has to be
+    /// tried.
+    is_unled: bool,
+    /// The end of the wait for this node's replica; set once another node could not continue, since
+    /// it has compacted what the watch has not seen.
+    left_behind: Option<Deadline>,
+    /// The pause before the source is opened again; none after an item. Without it, a replica that
+    /// can open a watch but not read its history would be asked without end.
+    pause: Option<Duration>,
+}
+
+impl Arm {
+    /// Opens the watch of `range`, at a replica of this node or through another node.
+    pub async fn open(
+        service: &Arc<WatchService>,
+        call: &Call,
+        keyspace: &Arc<str>,
+        range: RangeId,
+        from: Option<Revision>,
+        filter: Filter,
+    ) -> Result<(Self, Header), ApiError> {
+        let opened = open_source(service, call, keyspace, range, from, &filter).await?;
+        let (source, next, header) = opened;
+        let began_under = match &source {
+            Source::Local(local) => local.allowed_by,
+            // Other nodes do not report it. A token shows whose user the caller is.
+            _ if call.identity.token().is_none()
+                && service.authorizer.roles.are_enabled()
+                && permit(service, call, keyspace, &filter).is_ok() =>
+            {
+                AllowedBy::Cluster
+            }
+            _ => AllowedBy::Keyspace,
+        };
+        let arm = Self {
+            service: service.clone(),
+            call: call.clone(),
+            keyspace: keyspace.clone(),
+            range,
+            filter,
+            next,
+            source,
+            began_under,
+            is_reopened: false,
+            is_unled: false,
+            left_behind: None,
+            pause: None,
+        };
+        Ok((arm, header))
+    }
+
+    /// The revision up to which nothing is left to deliver.
+    pub fn delivered(&self) -> Revision {
+        Revision(self.next.0.saturating_sub(1))
+    }
+
+    /// Streams the range's items until it fails.
+    pub fn items(self, progress: Option<Receiver<u64>>) -> BoxStream<'static, ArmItem> {
+        let beat = interval(PROGRESS_EVERY);
+        // In a box, because the state is moved several times for each item.
+        let state = Some(Box::new((self, progress, beat)));
+        stream::unfold(state, |state| async move {
+            let mut state = state?;
+            let (arm, progress, beat) = &mut *state;
+            let item = arm.next(progress, beat).await;
+            let over = matches!(item, ArmItem::Failed(_));
+            Some((item, (!over).then_some(state)))
+        })
+        .boxed()
+    }
+
+    /// Returns the next item. The rare steps are in boxes, so that this future stays small.
+    async fn next(&mut self, progress: &mut Option<Receiver<u64>>, beat: &mut Beat) -> ArmItem {
+        loop {
+            self.come_home();
+            if std::mem::take(&mut self.is_unled) {
+                if let Err(error) = Box::pin(self.look_elsewhere()).await {
+                    return ArmItem::Failed(error);
+                }
+                let is_here = matches!(self.source, Source::Local(_));
+                if is_here && self.filter.needs_leader && self.is_stalled() {
+                    // This was not reported yet, since another node might have gone on.
+                    return ArmItem::Unled { range: self.range, error: leader_lost(self.range) };
+                }
+            }
+            let found = match &mut self.source {
+                Source::Local(local) => local.next(&self.service, progress, beat).await,
+                Source::Remote(remote) => remote.next().await,
+                Source::Broken => {
+                    holdfast_runtime::sleep(BROKEN_PAUSE).await;
+                    Err(not_hosted(self.range))
+                }
+            };
+            match found {
+                Ok(item) => {
+                    return self.refusal().map_or_else(|| self.passed_on(item), ArmItem::Failed);
+                }
+                // The client has to go on at a node that knows who may watch.
+                Err(error) if self.service.authorizer.known_rules(&self.call.identity).is_err() => {
+                    return ArmItem::Failed(error);
+                }
+                // It waits for the disk. If no other node can be reached, this one continues.
+                Err(ApiError::NotReady(_)) if matches!(self.source, Source::Local(_)) => {
+                    self.is_unled = true;
+                }
+                // If it were opened again, the same replica would serve it.
+                Err(error @ ApiError::NoQuorum(_)) if matches!(self.source, Source::Local(_)) => {
+                    // A watch that needs no leader stays at a voter, whatever that hears, unless
+                    // the voter does not get on by itself.
+                    let needs_leader = self.filter.needs_leader;
+                    let is_stalled = self.is_stalled();
+                    let is_voter = self.service.topology.voter(self.range).is_some();
+                    self.is_unled = needs_leader || is_stalled || !is_voter;
+                    if needs_leader && !is_stalled {
+                        return ArmItem::Unled { range: self.range, error };
+                    }
+                }
+                Err(error) if error.is_elsewhere() && !self.call.direct => {
+                    // Broken sources have their own pause.
+                    if !matches!(self.source, Source::Broken) {
+                        self.rest().await;
+                    }
+                    match Box::pin(self.reopen()).await {
+                        Ok(()) => {}
+                        // The token was valid when the watch began. A client that opens another
+                        // watch gets another one; this one would lack the events of the range.
+                        Err(error) if error.is_unauthenticated() => {
+                            let why = "the watch broke, and the token it was opened with has ended";
+                            return ArmItem::Failed(ApiError::NotHere(why.into()));
+                        }
+                        // A node that is stopping opens no source any more.
+                        Err(error) if error.is_elsewhere() && self.is_serving() => {
+                            self.source = Source::Broken;
+                            return ArmItem::Unled { range: self.range, error };
+                        }
+                        Err(error) => return ArmItem::Failed(error),
+                    }
+                }
+                Err(error) => return ArmItem::Failed(error),
+            }
+        }
+    }
+
+    /// Returns why the rules of the cluster no longer allow a watch that began under them. A later
+    /// source does not check them if the keyspace has got its own user of the same name.
+    fn refusal(&self) -> Option<ApiError> {
+        if !self.is_reopened || self.began_under == AllowedBy::Keyspace {
+            return None;
+        }
+        let permitted = permit(&self.service, &self.call, &self.keyspace, &self.filter);
+        permitted.err().filter(ApiError::is_about_caller)
+    }
+
+    fn continue_with(&mut self, source: Source) {
+        (self.source, self.is_reopened) = (source, true);
+    }
+
+    /// Whether this node's replica votes and does not get on by itself.
+    fn is_stalled(&self) -> bool {
+        self.service.topology.voter(self.range).is_some_and(|replica| is_stalled(&replica))
+    }
+
+    /// Continues at another node that hosts the range, if one can be reached. If that node knows no
+    /// leader either, its stream ends, and this node's replica serves the watch again.
+    ///
+    /// # Errors
+    /// The others have compacted what the watch has not seen, and this node's replica was removed,
+    /// or has not got on for [`HISTORY_WAIT`].
+    async fn look_elsewhere(&mut self) -> Result<(), ApiError> {
+        if self.call.direct {
+            return Ok(());
+        }
+        self.note_quiet();
+        let place = Locator::Range { keyspace: &self.keyspace, range: self.range };
+        let host = self
+            .service
+            .topology
+            .resolve(place)
+            .and_then(|target| self.service.router.any_host(&target));
+        let Ok(node) = host else { return Ok(()) };
+        let call = Call { deadline: Deadline::after(ELSEWHERE_MAX), ..self.call.clone() };
+        let service = &self.service;
+        let range = self.range;
+        let from = Some(self.next);
+        match forwarded::open(service, &call, node, range, from, &self.filter).await {
+            Ok((remote, _)) => self.continue_with(Source::Remote(remote)),
+            Err(error @ ApiError::Compacted { .. }) => {
+                let wait = || Deadline::after(HISTORY_WAIT);
+                let is_over = self.left_behind.get_or_insert_with(wait).has_passed();
+                if is_over || service.topology.voter(range).is_none() {
+                    return Err(error);
+                }
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Continues at this node's replica if it votes and hears its leader, and the disk answers.
+    /// Checked before each item, so a quiet watch moves only after its next progress report.
+    fn come_home(&mut self) {
+        if !matches!(self.source, Source::Remote(_)) || self.service.topology.local.is_disk_silent()
+        {
+            return;
+        }
+        let local = self.service.topology.voter(self.range);
+        let local =
+            local.filter(|replica| replica.replication_state() == ReplicationState::Current);
+        let Some(replica) = local else { return };
+        let who = &self.call.identity;
+        let from = Some(self.next);
+        // If the watch is refused here, since its token has ended for example, the other node
+        // serves it as before.
+        if let Ok(local) = Local::open(&self.service, replica, who, from, &self.filter) {
+            self.continue_with(Source::Local(Box::new(local)));
+        }
+    }
+
+    /// Waits before the source is opened again, longer each time until it delivers something.
+    async fn rest(&mut self) {
+        if let Some(pause) = self.pause {
+            holdfast_runtime::sleep(pause).await;
+        }
+        let next = self.pause.map_or(FRUITLESS_PAUSE_MIN, |pause| pause * 2);
+        self.pause = Some(next.min(FRUITLESS_PAUSE_MAX));
+    }
+
+    /// Records the revision that an item has brought the watch to. A watch can begin after the
+    /// newest revision that its source has applied, because this node has already shown its clients
+    /// a newer one. Until the source has caught up, progress is reported at the beginning of the
+    /// watch, never before it.
+    fn passed_on(&mut self, mut item: ArmItem) -> ArmItem {
+        self.pause = None;
+        if let ArmItem::Events { header, .. } | ArmItem::Progress { header } = &mut item {
+            if header.revision > self.delivered() {
+                self.left_behind = None;
+            }
+            header.revision = header.revision.max(self.delivered());
+            self.next = Revision(header.revision.0 + 1);
+        }
+        item
+    }
+
+    /// Counts as delivered what this node's replica has applied without an event for the watch.
+    /// Otherwise a quiet watch would continue with history that it does not need, and that others
+    /// may have compacted.
+    fn note_quiet(&mut self) {
+        let Source::Local(local) = &self.source else { return };
+        let next = local.resume();
+        if next > self.next && !local.is_distrusted() {
+            (self.next, self.left_behind) = (next, None);
+        }
+    }
+
+    fn is_serving(&self) -> bool {
+        self.service.topology.local.admit().is_ok()
+    }
+
+    async fn reopen(&mut self) -> Result<(), ApiError> {
+        self.note_quiet();
+        self.call.deadline = Deadline::after(REOPEN_MAX);
+        let from = Some(self.next);
+        let keyspace = &self.keyspace;
+        let range = self.range;
+        let opened =
+            open_source(&self.service, &self.call, keyspace, range, from, &self.filter).await;
+        self.continue_with(opened?.0);
+        Ok(())
+    }
+}
+
+/// Checks a watch by the rules of the cluster alone.
+fn permit(
+    service: &WatchService,
+    call: &Call,
+    keyspace: &str,
+    filter: &Filter,
+) -> Result<(), ApiError> {
+    let keys = Keys::Interval { start: &filter.interval.start, end: &filter.interval.end };
+    service.authorizer.permit(&call.identity, Access::In { keyspace, verb: Verb::Watch, keys })
+}
+
+/// Whether a replica that votes does not get on by itself.
+fn is_stalled(replica: &Replica) -> bool {
+    replica.replication_state() == ReplicationState::Stalled || replica.waits_for_disk()
+}
+
+/// Opens a source at any node that may host the range, until the call's deadline.
+async fn open_source(
+    service: &WatchService,
+    call: &Call,
+    keyspace: &str,
+    range: RangeId,
+    from: Option<Revision>,
+    filter: &Filter,
+) -> Result<(Source, Revision, Header), ApiError> {
+    let mut backoff = Backoff::new(call.deadline);
+    loop {
+        let error = match open_once(service, call, keyspace, range, from, filter).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
+        };
+        service.router.again(call, &mut backoff, error).await?;
+    }
+}
+
+async fn open_once(
+    service: &WatchService,
+    call: &Call,
+    keyspace: &str,
+    range: RangeId,
+    from: Option<Revision>,
+    filter: &Filter,
+) -> Result<(Source, Revision, Header), ApiError> {
+    let target = service.topology.resolve(Locator::Range { keyspace, range })?;
+    let host = if call.direct { None } else { service.router.any_host(&target).ok() };
+    let voter = service.topology.voter(range);
+    // The newest revision of a replica that does not get on may be long past for the others.
+    if let (None, Some(node), true) = (from, host, voter.as_ref().is_some_and(is_stalled)) {
+        let deadline = call.deadline.min(Deadline::after(ELSEWHERE_MAX));
+        let call = Call { deadline, ..call.clone() };
+        if let Ok(opened) = open_there(service, &call, node, range, from, filter).await {
+            return Ok(opened);
+        }
+    }
+    let refusal = match voter {
+        Some(replica) => match open_here(service, call, replica, from, filter) {
+            // It may not know the range's configuration yet, for example, while others do.
+            Err(error) if error.is_elsewhere() => error,
+            opened => return opened,
+        },
+        None => not_hosted(range),
+    };
+    let Some(node) = host else { return Err(refusal) };
+    open_there(service, call, node, range, from, filter).await
+}
+
+/// Opens a source at another node.
+async fn open_there(
+    service: &WatchService,
+    call: &Call,
+    node: NodeId,
+    range: RangeId,
+    from: Option<Revision>,
+    filter: &Filter,
+) -> Result<(Source, Revision, Header), ApiError> {
+    let opened = forwarded::open(service, call, node, range, from, filter).await?;
+    // "Now" is after everything that this node has shown its clients, which the other may lack.
+    // In this order: what this node's replica reaches is no longer among the revisions seen, until
+    // the replica leaves.
+    let seen = service.router.seen_revision(range);
+    let here = service.topology.voter(range).map(|replica| replica.reader().point().revision);
+    let shown = seen.max(here.unwrap_or_else(|| service.router.seen_revision(range)));
+    let (remote, header) = match from {
+        None if opened.1.revision < shown => {
+            let from = Some(Revision(shown.0 + 1));
+            forwarded::open(service, call, node, range, from, filter).await?
+        }
+        _ => opened,
+    };
+    Ok((Source::Remote(remote), Revision(header.revision.0 + 1), header))
+}
+
+/// Opens a source at a replica of this node.
+fn open_here(
+    service: &WatchService,
+    call: &Call,
+    replica: Replica,
+    from: Option<Revision>,
+    filter: &Filter,
+) -> Result<(Source, Revision, Header), ApiError> {
+    // "Now" is after everything that this node has shown its clients.
+    let seen = service.router.seen_revision(replica.options().range);
+    let is_ahead = seen > replica.reader().point().revision;
+    let from = from.or_else(|| is_ahead.then_some(Revision(seen.0 + 1)));
+    let local = Local::open(service, replica, &call.identity, from, filter)?;
+    let next = local.resume();
+    let header = local.header(service, Revision(next.0.saturating_sub(1)));
+    Ok((Source::Local(Box::new(local)), next, header))
+}
+
+/// Converts the error of a replica's watch into one for the client.
+fn watch_error(range: RangeId, error: WatchError) -> ApiError {
+    match error {
+        WatchError::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
+        WatchError::TooMany { limit } => ApiError::Overloaded {
+            what: format!("range {} has {limit} watches on this node", range.0),
+            retry_after: Duration::from_secs(1),
+        },
+        WatchError::Failed { .. } | WatchError::Stopped => {
+            ApiError::NotHere(format!("the watch of range {} broke: {error}", range.0))
+        }
+    }
+}
+
+/// A source at a replica of this node.
+pub(super) struct Local {
+    replica: Replica,
+    who: Identity,
+    interval: Interval,
+    allowed_by: AllowedBy,
+    stream: WatchStream,
+    leadership: Leadership,
+    /// Signals changes of what the users of the cluster may do.
+    roles: Receiver<u64>,
+    /// The time until which it waits for the disk of this node, even if that does not answer.
+    stays: Option<Deadline>,
+    /// Taken from the stream while looking for more events, not returned yet.
+    held: Option<WatchItem>,
+    /// Whether an item was dropped because the replica is distrusted.
+    has_dropped: bool,
+}
+
+impl Local {
+    /// Opens a watch on `replica` for `who`.
+    pub fn open(
+        service: &WatchService,
+        replica: Replica,
+        who: &Identity,
+        from: Option<Revision>,
+        filter: &Filter,
+    ) -> Result<Self, ApiError> {
+        let roles = service.authorizer.roles.changes();
+        let allowed_by = service.authorizer.allow_watch(&replica, who, &filter.interval)?;
+        let opened = replica.watch(filter.of_replica(from));
+        let stream = opened.map_err(|error| watch_error(replica.options().range, error))?;
+        let (leadership, who, interval) =
+            (Leadership::of(&replica), who.clone(), filter.interval.clone());
+        let (stays, held) = (None, None);
+        Ok(Self {
+            replica,
+            who,
+            interval,
+            allowed_by,
+            stream,
+            leadership,
+            roles,
+            stays,
+            held,
+            has_dropped: false,
+        })
+    }
+
+    /// First revision that has not been delivered.
+    pub fn resume(&self) -> Revision {
+        self.stream.resume()
+    }
+
+    /// Whether the replica's content is known to differ, so that neither its events nor its
+    /// progress count.
+    fn is_distrusted(&self) -> bool {
+        self.has_dropped || self.replica.is_distrusted()
+    }
+
+    /// Requests an item of progress, which follows all events up to now.
+    pub fn request_progress(&mut self) {
+        self.stream.request_progress();
+    }
+
+    /// The header of what has been delivered up to `revision`, with the newest applied clock.
+    pub fn header(&self, service: &WatchService, revision: Revision) -> Header {
+        let clock_ms = self.replica.reader().point().clock_ms;
+        Header { revision, clock_ms, ..service.topology.header_of(&self.replica) }
+    }
+
+    /// Returns the next item, with the events that are ready after it. Asks the replica for
+    /// progress at every beat without an item, and when the caller does. Fails once the caller may
+    /// no longer watch, or the replica is distrusted.
+    pub async fn next(
+        &mut self,
+        service: &WatchService,
+        progress: &mut Option<Receiver<u64>>,
+        beat: &mut Beat,
+    ) -> Result<ArmItem, ApiError> {
+        let found = match self.held.take() {
+            Some(found) => Ok(Some(found)),
+            None => self.wait(service, progress, beat).await,
+        };
+        if self.is_distrusted() {
+            self.has_dropped = true;
+            let range = self.replica.options().range.0;
+            let why = format!("this node's replica of range {range} differs from the others");
+            return Err(ApiError::NotHere(why));
+        }
+        let found = found?;
+        beat.reset();
+        match found {
+            Some(WatchItem::Events(events)) => {
+                let revisions = self.together(events);
+                let header = self.header(service, last_revision(&revisions));
+                Ok(ArmItem::Events { header, revisions })
+            }
+            Some(WatchItem::Progress(point)) => {
+                let header = self.header(service, point.revision);
+                Ok(ArmItem::Progress { header: Header { clock_ms: point.clock_ms, ..header } })
+            }
+            Some(WatchItem::Canceled { reason, .. }) => {
+                Err(watch_error(self.replica.options().range, reason))
+            }
+            None => Err(watch_error(self.replica.options().range, WatchError::Stopped)),
+        }
+    }
+
+    async fn wait(
+        &mut self,
+        service: &WatchService,
+        progress: &mut Option<Receiver<u64>>,
+        beat: &mut Beat,
+    ) -> Result<Option<WatchItem>, ApiError> {
+        let range = self.replica.options().range;
+        loop {
+            let silence = disk_falls_silent(service, range, self.stays);
+            tokio::select! {
+                found = self.stream.next_within(silence) => {
+                    if found.is_err() {
+                        // If no other node can go on, this one does.
+                        self.stays = Some(Deadline::after(DISK_STAY));
+                    }
+                    return found;
+                }
+                () = self.leadership.lost() => return Err(leader_lost(range)),
+                Ok(()) = self.roles.changed() => {
+                    let Self { replica, who, interval, allowed_by, .. } = &*self;
+                    service.authorizer.still_allow_watch(replica, who, interval, *allowed_by)?;
+                    continue;
+                }
+                () = asked(progress) => {}
+                () = beat.tick() => {}
+            }
+            self.stream.request_progress();
+        }
+    }
+
+    /// Returns `first` and the revisions that are ready after it, up to a bound.
+    fn together(&mut self, first: kv::RevisionEvents) -> Vec<kv::RevisionEvents> {
+        let mut bytes = first.weight();
+        let mut revisions = vec![first];
+        while revisions.len() < REVISIONS_TOGETHER_MAX && bytes < BYTES_TOGETHER {
+            match self.stream.next_ready() {
+                Some(WatchItem::Events(events)) => {
+                    bytes += events.weight();
+                    revisions.push(events);
+                }
+                other => {
+                    self.held = other;
+                    break;
+                }
+            }
+        }
+        revisions
+    }
+}
+
+/// Waits until the disk of this node does not answer although the time to stay is over, if another
+/// node hosts the range. Returns the error of a watch that needs the disk.
+async fn disk_falls_silent(
+    service: &WatchService,
+    range: RangeId,
+    stays: Option<Deadline>,
+) -> ApiError {
+    if let Some(stays) = stays {
+        stays.wait().await;
+    }
+    let anyone = Target { range, leader: None };
+    while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
+        holdfast_runtime::sleep(DISK_LOOK).await;
+    }
+    ApiError::NotReady(format!("range {}: the disk of this node does not answer", range.0))
+}
+
+/// Waits until the caller asks for progress; forever if it cannot ask any more.
+async fn asked(progress: &mut Option<Receiver<u64>>) {
+    if let Some(receiver) = progress
+        && receiver.changed().await.is_ok()
+    {
+        return;
+    }
+    pending().await
+}

@@ -1,0 +1,581 @@
+//! Watches: one source per range, merged, with a token that records what has been delivered.
+//!
+//! Every range is followed at a replica of this node, or through a node that hosts it. A source
+//! that breaks is opened again where the last one stopped, so that the caller sees neither a gap
+//! nor an event twice. The watch ends only if a gap cannot be avoided (compacted history, a range
+//! that is gone), with a token if that helps. Events are ordered only within a range.
+//!
+//! A range without a leader is silent and does not affect the others. The watch ends only if all
+//! ranges on this node are without a leader and no other node has sent anything recently: then this
+//! node itself is cut off.
+
+mod arm;
+mod forwarded;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use futures_util::stream::{self, BoxStream, SelectAll};
+use futures_util::{FutureExt, Stream, StreamExt};
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_model::{RangeId, Revision, Span};
+use holdfast_runtime::Deadline;
+
+use crate::admission::Admission;
+use crate::api::{ApiError, Call, Header, Items, Point, Watch, WatchItem};
+use crate::auth::{Keys, Verb};
+use crate::forward::ForwardSender;
+use crate::limits::Limits;
+use crate::permissions::Authorizer;
+use crate::router::Router;
+use crate::token::{Kind, SpanPosition, Token, fingerprint};
+use crate::topology::{Topology, keyspace_of};
+use crate::validation::Validator;
+use arm::{Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
+
+pub(crate) use forwarded::serve_forwarded;
+
+/// A node that has sent something within this time counts as reachable.
+const HEARD_MAX: Duration = Duration::from_secs(3);
+
+/// Serves watches, of clients and of other nodes.
+pub(crate) struct WatchService {
+    pub admission: Arc<Admission>,
+    pub router: Arc<Router>,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    pub validator: Arc<Validator>,
+    pub forward: Arc<dyn ForwardSender>,
+}
+
+impl WatchService {
+    /// Serves [`crate::api::Gateway::watch`].
+    pub(crate) fn follow(self: &Arc<Self>, call: &Call, request: Watch) -> Items<WatchItem> {
+        let service = self.clone();
+        let call = call.clone();
+        let opened = async move { open(service, call, request).await };
+        let flattened = opened.into_stream().flat_map(|opened| match opened {
+            Ok(items) => items.map(Ok).boxed(),
+            Err(error) => stream::iter([Err(error)]).boxed(),
+        });
+        flattened.boxed()
+    }
+}
+
+/// The beginning of a watch in one range.
+struct Begin {
+    range: RangeId,
+    span: Span,
+    from: Option<Revision>,
+}
+
+/// A watch request that was checked.
+struct Question {
+    filter: Filter,
+    fingerprint: u64,
+    begins: Vec<Begin>,
+}
+
+async fn open(
+    service: Arc<WatchService>,
+    call: Call,
+    request: Watch,
+) -> Result<BoxStream<'static, WatchItem>, ApiError> {
+    service.admission.enter(&call, &request.keyspace).await?;
+    let question = question(&service, &call, &request)?;
+    let keyspace: Arc<str> = request.keyspace.as_str().into();
+    let arms = question.begins.iter().map(|begin| {
+        Arm::open(&service, &call, &keyspace, begin.range, begin.from, question.filter.clone())
+    });
+    let mut sources = SelectAll::new();
+    let mut delivered = Delivered::new(question.fingerprint, !request.no_tokens);
+    let mut header = service.topology.plain_header();
+    let single = question.begins.len() == 1;
+    for (begin, opened) in question.begins.iter().zip(join_all(arms).await) {
+        let (arm, arm_header) = match opened {
+            Ok(opened) => opened,
+            // A caller without permission has no watch that could be cancelled.
+            Err(error) if error.is_about_caller() => return Err(error),
+            Err(error) => return Ok(refused(header, error, &request)),
+        };
+        delivered.begin(begin.range, begin.span, arm.delivered());
+        if single {
+            header = arm_header;
+        }
+        sources.push(arm.items(request.progress.clone()));
+    }
+    let created = WatchItem::Created { header, resume_token: delivered.token() };
+    let is_here = move |range| service.topology.voter(range).is_some();
+    Ok(stream::iter([created]).chain(merged(sources, delivered, is_here)).boxed())
+}
+
+/// The stream of a watch that cannot begin although its request is valid. It is created and then
+/// cancelled, so that the caller learns of it in the same way as if it had ended later.
+fn refused(header: Header, error: ApiError, request: &Watch) -> BoxStream<'static, WatchItem> {
+    let resume_token = request.resume_token.clone();
+    let created = WatchItem::Created { header, resume_token: resume_token.clone() };
+    stream::iter([created, WatchItem::Canceled { error, resume_token }]).boxed()
+}
+
+fn question(service: &WatchService, call: &Call, request: &Watch) -> Result<Question, ApiError> {
+    let limits = &service.validator.limits;
+    let interval = interval_of(limits, request)?;
+    let keys = Keys::Interval { start: &interval.start, end: &interval.end };
+    service.authorizer.allow(call, Verb::Watch, &request.keyspace, keys)?;
+    let keyspace = &request.keyspace;
+    let one_key = !request.prefix && request.end.is_none();
+    let prefix: &[u8] = if request.end.is_some() { &[] } else { &request.key };
+    let ranges = service.topology.ranges_of_question(keyspace, request.range, prefix, one_key)?;
+    let map = service.topology.map.peek();
+    let keyspace = keyspace_of(&map, keyspace)?.id;
+    let id = keyspace.0.to_le_bytes();
+    let range = request.range.0.to_le_bytes();
+    let prefix = [u8::from(request.prefix)];
+    let mut parts: Vec<&[u8]> = vec![b"watch", &id, &request.key, &prefix, &range];
+    parts.extend(request.end.as_deref());
+    let fingerprint = fingerprint(&parts);
+    let token = match request.resume_token.is_empty() {
+        true => None,
+        false => Some(Token::decode(&request.resume_token, Kind::Watch, fingerprint)?),
+    };
+    let found = ranges.iter().filter_map(|id| map.ranges.get(id));
+    let begins = found.map(|range| Begin {
+        range: range.id,
+        span: range.span,
+        from: first_revision(request.from, token.as_ref(), range.span),
+    });
+    let begins = begins.collect();
+    let filter = Filter {
+        interval,
+        previous: request.previous,
+        no_puts: request.no_puts,
+        no_deletes: request.no_deletes,
+        needs_leader: request.needs_leader,
+    };
+    Ok(Question { filter, fingerprint, begins })
+}
+
+/// The keys that a watch covers.
+fn interval_of(limits: &Limits, request: &Watch) -> Result<Interval, ApiError> {
+    if request.prefix {
+        limits.prefix(&request.key)?;
+        return Ok(Interval::prefix(&request.key));
+    }
+    let Some(end) = &request.end else {
+        limits.key(&request.key)?;
+        return Ok(Interval::one(&request.key));
+    };
+    limits.bound("start bytes", &request.key)?;
+    limits.bound("end bytes", end)?;
+    let interval = Interval { start: request.key.clone(), end: end.clone() };
+    match interval.is_empty() {
+        true => {
+            Err(ApiError::Invalid("interval of a watch: its end is not after its start".into()))
+        }
+        false => Ok(interval),
+    }
+}
+
+/// The first revision for the watch of a span; `None` = now.
+fn first_revision(from: Revision, token: Option<&Token>, span: Span) -> Option<Revision> {
+    match token {
+        // A span that is not in the token belongs to a range that did not exist then, so that all
+        // of its history is still to be delivered.
+        Some(token) => {
+            let seen = token.seen.iter().find(|seen| seen.span.contains(span.start));
+            Some(Revision(seen.map_or(1, |seen| seen.point.revision.0 + 1)))
+        }
+        None => (from.0 != 0).then_some(from),
+    }
+}
+
+/// The revision up to which every range has been delivered.
+struct Delivered {
+    fingerprint: u64,
+    /// Whether the watch has resume tokens.
+    has_tokens: bool,
+    ranges: BTreeMap<RangeId, SpanPosition>,
+}
+
+impl Delivered {
+    fn new(fingerprint: u64, has_tokens: bool) -> Self {
+        Self { fingerprint, has_tokens, ranges: BTreeMap::new() }
+    }
+
+    fn begin(&mut self, range: RangeId, span: Span, revision: Revision) {
+        let point = Point { revision, clock_ms: 0 };
+        self.ranges.insert(range, SpanPosition { span, point });
+    }
+
+    fn advance(&mut self, range: RangeId, revision: Revision) {
+        if let Some(seen) = self.ranges.get_mut(&range) {
+            seen.point.revision = seen.point.revision.max(revision);
+        }
+    }
+
+    /// Returns the resume token; empty if the watch has none.
+    fn token(&self) -> Bytes {
+        if !self.has_tokens {
+            return Bytes::new();
+        }
+        let seen = self.ranges.values().copied().collect();
+        let fingerprint = self.fingerprint;
+        Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode()
+    }
+}
+
+/// The ranges of a watch that have no known leader.
+#[derive(Default)]
+struct Unled {
+    /// The ranges that have reported this, with the time until which the report counts.
+    ranges: BTreeMap<RangeId, Deadline>,
+    /// The time until which the last message of another node counts.
+    heard: Option<Deadline>,
+}
+
+impl Unled {
+    /// Records that `range` has sent something.
+    fn remove(&mut self, range: RangeId, is_here: impl Fn(RangeId) -> bool) {
+        self.ranges.remove(&range);
+        if !is_here(range) {
+            self.heard = Some(Deadline::after(HEARD_MAX));
+        }
+    }
+
+    /// Records that `range` has no known leader. Returns whether this node is cut off. That is the
+    /// case if no other node was heard from recently and there is no leader for any range that is
+    /// hosted here, or for any of `ranges` if none is.
+    fn add<'a>(
+        &mut self,
+        range: RangeId,
+        ranges: impl Iterator<Item = &'a RangeId> + Clone,
+        is_here: impl Fn(RangeId) -> bool,
+    ) -> bool {
+        self.ranges.insert(range, Deadline::after(UNLED_AGAIN_MAX));
+        self.ranges.retain(|_, until| !until.has_passed());
+        if self.heard.is_some_and(|until| !until.has_passed()) {
+            return false;
+        }
+        let mut here = ranges.clone().filter(|range| is_here(**range)).peekable();
+        match here.peek() {
+            Some(_) => here.all(|range| self.ranges.contains_key(range)),
+            None => ranges.clone().all(|range| self.ranges.contains_key(range)),
+        }
+    }
+}
+
+/// Merges the items of all ranges into one stream, which ends with the first range that cannot go
+/// on. `is_here` returns whether this node hosts a range.
+fn merged(
+    sources: SelectAll<BoxStream<'static, ArmItem>>,
+    delivered: Delivered,
+    is_here: impl Fn(RangeId) -> bool + Send + Sync,
+) -> impl Stream<Item = WatchItem> + Send {
+    // In a box, because the state is moved several times for each item.
+    let state = Some(Box::new((sources, delivered, Unled::default(), is_here)));
+    stream::unfold(state, |state| async move {
+        let mut state = state?;
+        let (sources, delivered, unled, is_here) = &mut *state;
+        loop {
+            let item = match sources.next().await? {
+                ArmItem::Events { header, revisions } => {
+                    unled.remove(header.range, &*is_here);
+                    delivered.advance(header.range, header.revision);
+                    let resume_token = delivered.token();
+                    WatchItem::Events { header, revisions, resume_token }
+                }
+                ArmItem::Progress { header } => {
+                    delivered.advance(header.range, header.revision);
+                    WatchItem::Progress { header, resume_token: delivered.token() }
+                }
+                ArmItem::Unled { range, error } => {
+                    if !unled.add(range, delivered.ranges.keys(), &*is_here) {
+                        continue;
+                    }
+                    let resume_token = delivered.token();
+                    return Some((WatchItem::Canceled { error, resume_token }, None));
+                }
+                ArmItem::Failed(error) => {
+                    let resumable = !matches!(error, ApiError::Compacted { .. });
+                    let resume_token = if resumable { delivered.token() } else { Bytes::new() };
+                    return Some((WatchItem::Canceled { error, resume_token }, None));
+                }
+            };
+            return Some((item, Some(state)));
+        }
+    })
+}
+
+/// The last revision among events, which is the one that the watch has reached with them.
+fn last_revision(revisions: &[kv::RevisionEvents]) -> Revision {
+    revisions.last().map_or(Revision(0), |revision| revision.revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+    use holdfast_model::NodeId;
+    use holdfast_replica::Replica;
+    use holdfast_runtime::{sleep, timeout};
+    use holdfast_wire::peer::v1 as peer;
+
+    use super::*;
+    use crate::convert;
+    use crate::forward::ForwardError;
+    use crate::gateway::Gateway;
+    use crate::local::leader_lost;
+    use crate::parts::{GatewayParts, LocalNode};
+    use crate::testing::{Forwarded, call, gateway_beside, gateway_hiding, users};
+
+    /// Another node. Its first watch of range 1 breaks, and further ones are refused.
+    #[derive(Debug, Default)]
+    struct Forgetful(AtomicUsize);
+
+    impl ForwardSender for Forgetful {
+        fn forward(
+            &self,
+            to: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            Box::pin(async move { Err(ForwardError::NotSent(to, "not part of a test".into())) })
+        }
+
+        fn watch(
+            &self,
+            _: NodeId,
+            request: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            let breaks = request.range_id == 1;
+            let is_refused = breaks && self.0.fetch_add(1, Ordering::Relaxed) > 0;
+            let error = is_refused.then(|| ApiError::Unauthenticated("it has ended".into()).info());
+            let first = stream::iter([peer::ForwardWatchResponse { error, ..<_>::default() }]);
+            let answers =
+                if breaks { first.boxed() } else { first.chain(stream::pending()).boxed() };
+            Box::pin(async move { Ok(answers) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_ends_if_its_token_opens_one_of_its_ranges_no_more() {
+        let gateway = gateway_beside(Arc::new(Forgetful::default()), 2);
+        let mut items = gateway.watch(&call(), Watch { prefix: true, ..Watch::default() });
+        assert!(matches!(items.next().await, Some(Ok(WatchItem::Created { .. }))));
+        let end = timeout(Duration::from_secs(60), items.next()).await;
+        let end = end.expect("it does not go on without the events of the range");
+        let is_resumed = |error: &ApiError| matches!(error, ApiError::NotHere(_));
+        assert!(matches!(&end, Some(Ok(WatchItem::Canceled { error, .. })) if is_resumed(error)));
+    }
+
+    /// Another node, which allows every watch. Each of them breaks after one report of progress.
+    #[derive(Debug)]
+    struct Brittle;
+
+    impl ForwardSender for Brittle {
+        fn forward(
+            &self,
+            _: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            Box::pin(std::future::pending())
+        }
+
+        fn watch(
+            &self,
+            _: NodeId,
+            _: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            let answers = stream::repeat(peer::ForwardWatchResponse::default()).take(2);
+            Box::pin(async move { Ok(answers.boxed()) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reopened_watch_ends_with_its_user_although_its_new_source_allows_it() {
+        let gateway = gateway_hiding(Arc::new(Brittle));
+        let watch = Watch { keyspace: "hidden".into(), key: "k".into(), ..Watch::default() };
+        let mut items = gateway.watch(&call(), watch);
+        assert!(matches!(items.next().await, Some(Ok(WatchItem::Created { .. }))));
+        for _ in 0..2 {
+            assert!(matches!(items.next().await, Some(Ok(WatchItem::Progress { .. }))));
+        }
+        let mut record = users();
+        record.users.retain(|user| user.name != "anna");
+        record.revision += 1;
+        gateway.shared.parts.roles.publish(Some(&record), 2);
+        let Some(Ok(WatchItem::Canceled { error, .. })) = items.next().await else {
+            panic!("the watch continues")
+        };
+        assert!(error.is_about_caller(), "{error}");
+    }
+
+    /// Another node, which has applied no more than 10 revisions.
+    #[derive(Debug)]
+    struct Lagging;
+
+    impl ForwardSender for Lagging {
+        fn forward(
+            &self,
+            to: NodeId,
+            _: peer::ForwardRequest,
+            _: Duration,
+        ) -> Forwarded<peer::ForwardResponse> {
+            Box::pin(async move { Err(ForwardError::NotSent(to, "not part of a test".into())) })
+        }
+
+        fn watch(
+            &self,
+            _: NodeId,
+            request: peer::ForwardWatchRequest,
+        ) -> Forwarded<BoxStream<'static, peer::ForwardWatchResponse>> {
+            let revision = Revision(request.from_revision.checked_sub(1).unwrap_or(10));
+            let header = Some(convert::header(&Header { revision, ..Header::default() }));
+            let first = stream::iter([peer::ForwardWatchResponse { header, ..<_>::default() }]);
+            Box::pin(async move { Ok(first.chain(stream::pending()).boxed()) })
+        }
+    }
+
+    /// A node whose replica had applied 20 revisions when it left, and whether it has said so.
+    #[derive(Debug, Default)]
+    struct Left(AtomicBool);
+
+    impl LocalNode for Left {
+        fn node(&self) -> NodeId {
+            NodeId(1)
+        }
+
+        fn replica(&self, _: RangeId) -> Option<Replica> {
+            None
+        }
+
+        fn take_last_point(&self, _: RangeId) -> Option<Point> {
+            let is_told = self.0.swap(true, Ordering::Relaxed);
+            (!is_told).then_some(Point { revision: Revision(20), clock_ms: 0 })
+        }
+
+        fn admit(&self) -> Result<(), ApiError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_from_now_on_begins_after_what_a_replica_had_shown_that_has_left() {
+        let beside = gateway_beside(Arc::new(Lagging), 1);
+        let parts =
+            GatewayParts { local: Arc::new(Left::default()), ..beside.shared.parts.clone() };
+        let gateway = Gateway::new(parts);
+        for _ in 0..2 {
+            let watch = Watch { prefix: true, ..Watch::default() };
+            let first = gateway.watch(&call(), watch).next().await;
+            let Some(Ok(WatchItem::Created { header, .. })) = first else { panic!("it begins") };
+            assert_eq!(header.revision, Revision(20));
+        }
+    }
+
+    /// A range without a leader, which reports that every second.
+    fn unled(range: u64) -> BoxStream<'static, ArmItem> {
+        let says = move |()| async move {
+            sleep(Duration::from_secs(1)).await;
+            let range = RangeId(range);
+            Some((ArmItem::Unled { range, error: leader_lost(range) }, ()))
+        };
+        stream::unfold((), says).boxed()
+    }
+
+    /// A watch of ranges 1 and 2.
+    fn delivered() -> Delivered {
+        let mut delivered = Delivered::new(1, true);
+        for (id, span) in (1..).zip(Span::split_ring(2)) {
+            delivered.begin(RangeId(id), span, Revision(10));
+        }
+        delivered
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_without_a_leader_does_not_end_the_watch_of_others() {
+        let events = stream::once(async {
+            sleep(Duration::from_secs(30)).await;
+            let header = Header { range: RangeId(2), revision: Revision(11), ..Header::default() };
+            ArmItem::Events { header, revisions: Vec::new() }
+        });
+        let led = events.chain(stream::pending()).boxed();
+        let sources = [unled(1), led].into_iter().collect();
+        let mut items = std::pin::pin!(merged(sources, delivered(), |_| true));
+        let first = items.next().await.unwrap();
+        assert!(matches!(first, WatchItem::Events { header, .. } if header.range == RangeId(2)));
+        assert!(timeout(Duration::from_secs(30), items.next()).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_goes_on_while_another_node_tells_it_something() {
+        let told = |revision| async move {
+            sleep(Duration::from_millis(900)).await;
+            let revision = Revision(revision + 1);
+            let header = Header { range: RangeId(2), revision, ..Header::default() };
+            Some((ArmItem::Events { header, revisions: Vec::new() }, revision.0))
+        };
+        let sources = [stream::unfold(10, told).boxed(), unled(1)].into_iter().collect();
+        let hosted_here = |range| range == RangeId(1);
+        let mut items = std::pin::pin!(merged(sources, delivered(), hosted_here));
+        for _ in 0..10 {
+            assert!(matches!(items.next().await, Some(WatchItem::Events { .. })));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watch_ends_where_no_range_of_this_node_has_a_leader() {
+        let hosted: [fn(RangeId) -> bool; 3] = [|_| true, |range| range == RangeId(1), |_| false];
+        for is_here in hosted {
+            let sources = [unled(1), unled(2)].into_iter().collect();
+            let mut items = std::pin::pin!(merged(sources, delivered(), is_here));
+            let end = items.next().await.unwrap();
+            assert!(matches!(end, WatchItem::Canceled { error: ApiError::NoQuorum(_), .. }));
+            assert!(items.next().await.is_none());
+        }
+    }
+
+    fn token(revision: u64) -> Token {
+        let point = Point { revision: Revision(revision), clock_ms: 0 };
+        let seen = Span::split_ring(2).into_iter().map(|span| SpanPosition { span, point });
+        Token { kind: Kind::Watch, fingerprint: 1, last_key: None, seen: seen.collect() }
+    }
+
+    #[test]
+    fn both_halves_of_a_split_span_go_on_where_the_span_stopped() {
+        let token = token(41);
+        for span in Span::split_ring(4) {
+            let first = first_revision(Revision(7), Some(&token), span);
+            assert_eq!(first, Some(Revision(42)), "{span}");
+        }
+    }
+
+    #[test]
+    fn a_watch_without_token_begins_at_its_revision_or_now() {
+        assert_eq!(first_revision(Revision(7), None, Span::ALL), Some(Revision(7)));
+        assert_eq!(first_revision(Revision(0), None, Span::ALL), None);
+    }
+
+    #[test]
+    fn a_watch_has_tokens_unless_its_caller_wants_none() {
+        for has_tokens in [true, false] {
+            let mut delivered = Delivered::new(1, has_tokens);
+            delivered.begin(RangeId(1), Span::ALL, Revision(10));
+            assert_eq!(!delivered.token().is_empty(), has_tokens);
+        }
+    }
+
+    #[test]
+    fn a_late_progress_never_takes_a_token_back() {
+        let mut delivered = Delivered::new(1, true);
+        delivered.begin(RangeId(1), Span::ALL, Revision(10));
+        delivered.advance(RangeId(1), Revision(12));
+        delivered.advance(RangeId(1), Revision(11));
+        assert_eq!(delivered.ranges[&RangeId(1)].point.revision, Revision(12));
+    }
+}
