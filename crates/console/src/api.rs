@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use holdfast_gateway::api::{ApiError, Call, Cluster, Gateway};
+use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::{answer_by, origin};
 use holdfast_runtime::net::{Ends, Net};

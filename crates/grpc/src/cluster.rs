@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use holdfast_gateway::api::{ApiError, Call, Cluster, Gateway, Operation, Reply};
+use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, Reply};
 use holdfast_model::ClusterMap;
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
@@ -17,7 +17,7 @@ impl v1::cluster_server::Cluster for Service {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<v1::InitResponse>, Status> {
-        self.administer(request, |gateway, call, asked| Cluster::init(gateway, call, asked)).await
+        self.administer(request, Gateway::init).await
     }
 
     async fn map(
@@ -51,7 +51,7 @@ impl v1::cluster_server::Cluster for Service {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         let started = self.gateway.now();
         let call = self.call(&request, false);
-        let result = call.and_then(|call| Cluster::status(&self.gateway, &call));
+        let result = call.and_then(|call| self.gateway.status(&call));
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -59,58 +59,42 @@ impl v1::cluster_server::Cluster for Service {
         &self,
         request: Request<v1::StateHashRequest>,
     ) -> Result<Response<v1::StateHashResponse>, Status> {
-        self.administer(request, |gateway, call, asked| Cluster::state_hash(gateway, call, asked))
-            .await
+        self.administer(request, Gateway::state_hash).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::transfer_leader(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::transfer_leader).await
     }
 
     async fn create_keyspace(
         &self,
         request: Request<v1::CreateKeyspaceRequest>,
     ) -> Result<Response<v1::CreateKeyspaceResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::create_keyspace(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::create_keyspace).await
     }
 
     async fn alter_keyspace(
         &self,
         request: Request<v1::AlterKeyspaceRequest>,
     ) -> Result<Response<v1::AlterKeyspaceResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::alter_keyspace(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::alter_keyspace).await
     }
 
     async fn drop_keyspace(
         &self,
         request: Request<v1::DropKeyspaceRequest>,
     ) -> Result<Response<v1::DropKeyspaceResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::drop_keyspace(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::drop_keyspace).await
     }
 
     async fn finalize_upgrade(
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<v1::FinalizeUpgradeResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::finalize_upgrade(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::finalize_upgrade).await
     }
 
     async fn moves(
@@ -119,7 +103,7 @@ impl v1::cluster_server::Cluster for Service {
     ) -> Result<Response<v1::MovesResponse>, Status> {
         let started = self.gateway.now();
         let call = self.call(&request, false);
-        let result = call.and_then(|call| Cluster::moves(&self.gateway, &call));
+        let result = call.and_then(|call| self.gateway.moves(&call));
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -130,7 +114,7 @@ impl v1::cluster_server::Cluster for Service {
         let started = self.gateway.now();
         let call = self.call(&request, false);
         let asked = request.into_inner();
-        let result = call.and_then(|call| Cluster::hot_keys(&self.gateway, &call, asked));
+        let result = call.and_then(|call| self.gateway.hot_keys(&call, asked));
         self.done(Operation::Cluster, None, started, result)
     }
 
@@ -141,7 +125,7 @@ impl v1::cluster_server::Cluster for Service {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<Self::CheckStream>, Status> {
         let call = self.call(&request, false).map_err(|error| error.status())?;
-        let answers = Cluster::check(&self.gateway, &call, request.into_inner());
+        let answers = self.gateway.check(&call, request.into_inner());
         let answers = answers.map(|answer| answer.map_err(|error| error.status()));
         Ok(Response::new(answers.boxed()))
     }
@@ -150,34 +134,28 @@ impl v1::cluster_server::Cluster for Service {
         &self,
         request: Request<v1::MoveReplicaRequest>,
     ) -> Result<Response<v1::MoveReplicaResponse>, Status> {
-        self.administer(request, |gateway, call, asked| Cluster::move_replica(gateway, call, asked))
-            .await
+        self.administer(request, Gateway::move_replica).await
     }
 
     async fn drain_node(
         &self,
         request: Request<v1::DrainNodeRequest>,
     ) -> Result<Response<v1::DrainNodeResponse>, Status> {
-        self.administer(request, |gateway, call, asked| Cluster::drain_node(gateway, call, asked))
-            .await
+        self.administer(request, Gateway::drain_node).await
     }
 
     async fn remove_node(
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        self.administer(request, |gateway, call, asked| Cluster::remove_node(gateway, call, asked))
-            .await
+        self.administer(request, Gateway::remove_node).await
     }
 
     async fn maintain_node(
         &self,
         request: Request<v1::MaintainNodeRequest>,
     ) -> Result<Response<v1::MaintainNodeResponse>, Status> {
-        self.administer(request, |gateway, call, asked| {
-            Cluster::maintain_node(gateway, call, asked)
-        })
-        .await
+        self.administer(request, Gateway::maintain_node).await
     }
 }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use holdfast_gateway::answer_by;
-use holdfast_gateway::api::{ApiError, Call, Cluster, Gateway};
+use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::auth::Identity;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::net::Net;

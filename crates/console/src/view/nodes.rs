@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use holdfast_gateway::api::{Call, Cluster, Gateway};
+use holdfast_gateway::api::{Call, Gateway};
 use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::timeout;

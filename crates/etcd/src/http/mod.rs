@@ -21,7 +21,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
-use holdfast_gateway::api::{ApiError, Call, Cluster as _, Gateway, Get};
+use holdfast_gateway::api::{ApiError, Call, Gateway, Get};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::auth::Identity;
 use holdfast_gateway::{discard, origin};

@@ -10,9 +10,7 @@ mod snapshot;
 use std::collections::BTreeSet;
 
 use futures_util::stream::BoxStream;
-use holdfast_gateway::api::{
-    APPLIED_MEANWHILE, Answer, ApiError, Cluster as _, Operation, RequiredRole, Write,
-};
+use holdfast_gateway::api::{APPLIED_MEANWHILE, Answer, ApiError, Operation, RequiredRole, Write};
 use holdfast_kv::command::{EtcdAlarm, EtcdAlarmKind};
 use holdfast_kv::{Alarm, Outcome};
 use holdfast_model::Revision;

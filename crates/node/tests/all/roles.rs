@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, Call, Cluster as _, Get, Items, Lease as _, LeaseGrant, Lock as _, LockAcquire,
-    LockName, Password, ReadLevel, ReadOptions, Watch, WatchItem, Write,
+    ApiError, Call, Get, Items, Lease as _, LeaseGrant, Lock as _, LockAcquire, LockName, Password,
+    ReadLevel, ReadOptions, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::Operation;

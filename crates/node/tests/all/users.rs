@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, Call, Cluster as _, EtcdRead, Get, Password, RequiredRole, Watch, WatchItem, Write,
+    ApiError, Call, EtcdRead, Get, Password, RequiredRole, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::{

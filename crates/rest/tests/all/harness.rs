@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_env::Clock;
 use holdfast_env::real::{RealClock, RealDisk, RealEntropy};
-use holdfast_gateway::api::{Call, Cluster, Gateway, Kv, Write};
+use holdfast_gateway::api::{Call, Gateway, Kv, Write};
 use holdfast_gateway::auth::Identity;
 use holdfast_gateway::users::Settings;
 use holdfast_kv::command::Compact;
@@ -232,7 +232,7 @@ impl Running {
             ..Default::default()
         };
         let call = self.call();
-        Cluster::create_keyspace(self.node.gateway(), &call, request).await.unwrap();
+        self.node.gateway().create_keyspace(&call, request).await.unwrap();
     }
 
     /// Discards the history before `revision` in a keyspace of one range.

@@ -1,6 +1,5 @@
 //! The rate of a keyspace limits reads, however a request makes them.
 
-use holdfast_gateway::api::Cluster;
 use holdfast_wire::v1::{CreateKeyspaceRequest, KeyspaceLimits};
 use serde_json::{Value, json};
 
@@ -10,7 +9,7 @@ use super::harness::Running;
 /// a minute.
 async fn create(running: &Running, name: &str) {
     let request = CreateKeyspaceRequest { name: name.to_owned(), ranges: 1, ..Default::default() };
-    Cluster::create_keyspace(running.gateway(), &running.call(), request).await.unwrap();
+    running.gateway().create_keyspace(&running.call(), request).await.unwrap();
     for (key, bytes) in [("large", 100_000), ("small", 1)] {
         let put = format!("PUT /v1/keys/{key}?keyspace={name}");
         running.ask(&put, vec![b'x'; bytes]).await.expect(200);
@@ -18,7 +17,7 @@ async fn create(running: &Running, name: &str) {
     let limits = Some(KeyspaceLimits { bytes_per_second: Some(1_000), ..Default::default() });
     let name = name.to_owned();
     let request = holdfast_wire::v1::AlterKeyspaceRequest { name, limits, ..Default::default() };
-    let altered = Cluster::alter_keyspace(running.gateway(), &running.call(), request).await;
+    let altered = running.gateway().alter_keyspace(&running.call(), request).await;
     let name = altered.unwrap().keyspace.unwrap().name;
     // The limit applies once the node's map has it.
     let call = running.call();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use holdfast_env::sim::{SimClock, SimDisk, SimEntropy, SimTime};
 use holdfast_env::{Ballast, Disk};
-use holdfast_gateway::api::{Call, Cluster};
+use holdfast_gateway::api::Call;
 use holdfast_gateway::auth::Identity;
 use holdfast_node::config::{Config, Sources};
 use holdfast_node::registry::Environment;

@@ -8,9 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use holdfast_client::{History, KeyspaceOptions};
-use holdfast_gateway::api::{
-    ApiError, Call, Cluster as _, Get, Items, ReadLevel, ReadOptions, Watch, WatchItem,
-};
+use holdfast_gateway::api::{ApiError, Call, Get, Items, ReadLevel, ReadOptions, Watch, WatchItem};
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::command::APPLY_VERSION;
 use holdfast_lsm::{Batch, Family};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use holdfast_env::sim::Random;
-use holdfast_gateway::api::{Call, Cluster as _};
+use holdfast_gateway::api::Call;
 use holdfast_gateway::auth::Identity;
 use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
 use holdfast_replica::MembershipInfo;
