@@ -2,7 +2,7 @@
 //!
 //! Clients return tokens as they received them, but some tokens come from files or were edited by
 //! hand. They contain no secret, so their numbers are treated like those of a request. The layout
-//! is described in `crates/gateway/src/router/token.rs`.
+//! is described in `crates/gateway/src/token.rs`.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
