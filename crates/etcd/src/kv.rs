@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
-    Answer, AnswerHeld, ApiError, EtcdRead, Found, Get, Header, Operation, ReadOptions, Write,
+    Answer, AnswerHeld, ApiError, EtcdRead, Get, GetResult, Header, Operation, ReadOptions, Write,
 };
 use holdfast_kv::command::{Compact, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
@@ -228,7 +228,7 @@ impl Service {
     ) -> Result<(RangeResponse, Option<AnswerHeld>), Failure> {
         let revision = Revision(u64::try_from(range.revision).unwrap_or(0));
         let get = Get { keyspace: asked.keyspace.clone(), key: range.key, read, revision };
-        let Answer { header, value: Found { entry, held, .. } } =
+        let Answer { header, value: GetResult { entry, held, .. } } =
             self.gateway.get(&asked.call, get).await?;
         let count = i64::from(entry.is_some());
         let mut kvs: Vec<_> = entry.map(key_value).into_iter().collect();

@@ -3,7 +3,7 @@
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Found, Get,
+    Answer, ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Get, GetResult,
     Operation, Scan, ScanPage, SessionTag, Write,
 };
 use holdfast_gateway::convert;
@@ -277,8 +277,8 @@ impl Service {
     }
 }
 
-fn get_response(answer: Answer<Found>) -> v1::GetResponse {
-    let Found { entry, staleness, .. } = answer.value;
+fn get_response(answer: Answer<GetResult>) -> v1::GetResponse {
+    let GetResult { entry, staleness, .. } = answer.value;
     v1::GetResponse {
         header: Some(convert::header(&answer.header)),
         found: entry.is_some(),
@@ -287,10 +287,10 @@ fn get_response(answer: Answer<Found>) -> v1::GetResponse {
     }
 }
 
-fn batch_get_item(result: Result<Found, ApiError>) -> v1::BatchGetItem {
+fn batch_get_item(result: Result<GetResult, ApiError>) -> v1::BatchGetItem {
     let status = Some(convert::item_status(result.as_ref().err()));
     match result {
-        Ok(Found { entry, staleness, .. }) => v1::BatchGetItem {
+        Ok(GetResult { entry, staleness, .. }) => v1::BatchGetItem {
             status,
             found: entry.is_some(),
             entry: entry.map(convert::entry),

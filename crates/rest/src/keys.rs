@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
-use holdfast_gateway::api::{Found, Get, History, Kv, Operation, Scan, ScanPage, Staleness};
+use holdfast_gateway::api::{Get, GetResult, History, Kv, Operation, Scan, ScanPage, Staleness};
 use holdfast_kv::{Entry, EventKind, Versions};
 use holdfast_model::Revision;
 use serde::Serialize;
@@ -37,7 +37,7 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
     let get = Get { keyspace, key, read, revision };
     let answer = asked.gateway.get(&asked.call, get).await;
     let answer = asked.done(Operation::Get, level, started, answer)?;
-    let Found { entry, now_ms, staleness, held } = answer.value;
+    let GetResult { entry, now_ms, staleness, held } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };
     let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
     let as_json = is_json(&asked.headers, header::ACCEPT);

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, ready};
 use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{
-    Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Found, Get,
+    Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get, GetResult,
     Header, History, ItemFound, ItemWritten, Items, Kv, Point, Reply, Scan, ScanPage, Watch,
     WatchItem, Write,
 };
@@ -180,9 +180,9 @@ macro_rules! never_called {
 }
 
 impl Kv for RangeZero {
-    fn get<'a>(&'a self, _: &'a Call, request: Get) -> Reply<'a, Answer<Found>> {
+    fn get<'a>(&'a self, _: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
         let entry = self.entries.lock().get(&request.key).cloned().map(|one| self.counted(one));
-        let value = Found { entry, now_ms: 0, staleness: None, held: None };
+        let value = GetResult { entry, now_ms: 0, staleness: None, held: None };
         ready(Ok(Answer { header: Header::default(), value })).boxed()
     }
 

@@ -34,7 +34,7 @@ pub struct Get {
 
 /// The result of reading one key.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct GetResult {
     /// The entry; `None` if the key does not exist.
     pub entry: Option<kv::Entry>,
     /// The time that the key's range has told, for [`crate::api::Gateway::range_time_ms`].
@@ -47,7 +47,7 @@ pub struct Found {
 }
 
 /// The result for one key of a batch of reads.
-pub type ItemFound = Result<Found, ApiError>;
+pub type ItemFound = Result<GetResult, ApiError>;
 
 /// The result of one write of a batch.
 pub type ItemWritten = Result<Answer<kv::Outcome>, ApiError>;
@@ -265,7 +265,7 @@ pub enum WatchItem {
 /// Keys and values, routed to the ranges that hold them.
 pub trait Kv: Send + Sync + 'static {
     /// Reads one key.
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<Found>>;
+    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>>;
 
     /// Returns the versions of one key; the clock in the header is the present one. All nodes that
     /// may answer must offer it.

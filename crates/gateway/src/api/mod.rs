@@ -26,7 +26,7 @@ pub use coordination::{
 };
 pub use holdfast_replica::ReadLevel;
 pub use kv::{
-    BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Found, Get, History,
+    BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Get, GetResult, History,
     ItemFound, ItemWritten, Kv, Scan, ScanPage, SessionTag, Watch, WatchItem, Write,
 };
 pub use observe::{Observer, Operation, Silent, level_name};

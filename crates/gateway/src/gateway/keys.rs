@@ -8,9 +8,9 @@ use holdfast_model::{RangeId, position};
 
 use super::Gateway;
 use crate::api::{
-    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Found,
-    Get, Header, History, ItemFound, ItemWritten, Items, Reply, Scan, ScanPage, Watch, WatchItem,
-    Write,
+    self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
+    GetResult, Header, History, ItemFound, ItemWritten, Items, Reply, Scan, ScanPage, Watch,
+    WatchItem, Write,
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
@@ -18,7 +18,7 @@ use crate::topology::Locator;
 
 impl Gateway {
     /// Reads one key; see [`crate::api::Kv::get`].
-    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<Found>> {
+    pub fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
         let steps = || Steps::Keys(Class::Read, "get", vec![request.key.clone()]);
         let noted = self.shared.auditor.note(call, &request.keyspace, steps);
         self.services.kv.get(call, request).recorded(noted, done_at)
@@ -170,7 +170,7 @@ impl Gateway {
 }
 
 impl api::Kv for Gateway {
-    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<Found>> {
+    fn get<'a>(&'a self, call: &'a Call, request: Get) -> Reply<'a, Answer<GetResult>> {
         Gateway::get(self, call, request)
     }
 

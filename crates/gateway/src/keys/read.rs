@@ -7,7 +7,7 @@ use holdfast_model::{Revision, position};
 
 use super::KvService;
 use crate::api::{
-    Answer, ApiError, BatchGet, Call, Found, Get, Header, History, ItemFound, Point, ReadLevel,
+    Answer, ApiError, BatchGet, Call, Get, GetResult, Header, History, ItemFound, Point, ReadLevel,
 };
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
@@ -18,7 +18,11 @@ use crate::validation::check_options;
 
 impl KvService {
     /// Serves [`crate::api::Gateway::get`].
-    pub(crate) async fn get(&self, call: &Call, request: Get) -> Result<Answer<Found>, ApiError> {
+    pub(crate) async fn get(
+        &self,
+        call: &Call,
+        request: Get,
+    ) -> Result<Answer<GetResult>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         self.validator.limits.key(&request.key)?;
         check_options(&request.read)?;
@@ -51,7 +55,7 @@ impl KvService {
                 None => self.memory.hold_read(bytes),
             };
             if let Ok(held) = held {
-                return Ok(Answer { header, value: Found { entry, now_ms, staleness, held } });
+                return Ok(Answer { header, value: GetResult { entry, now_ms, staleness, held } });
             }
             drop(entry);
             // In a box, because this is rare.
@@ -178,7 +182,7 @@ fn found_of(result: Result<ReadAnswer, ApiError>, count: usize) -> Vec<ItemFound
     let (now_ms, staleness) = (served.now_ms, served.staleness);
     match served.reply {
         Reply::GetMany(entries) if entries.len() == count => {
-            let found = |entry| Ok(Found { entry, now_ms, staleness, held: None });
+            let found = |entry| Ok(GetResult { entry, now_ms, staleness, held: None });
             entries.into_iter().map(found).collect()
         }
         other => vec![Err(unexpected("batch", &other)); count],
