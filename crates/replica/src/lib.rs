@@ -46,9 +46,7 @@ pub use deps::{ApplyPools, Deps, FatalHook, SectorHook};
 pub use error::{Error, ProposeError, ReadError, Result};
 pub use health::Failure;
 pub use holdfast_journal::GroupId;
-pub use holdfast_watch::{
-    LockWaiter, WatchError, WatchFilter, WatchHistory, WatchItem, WatchStream,
-};
+pub use holdfast_watch::{HubItem, LockWaiter, WatchError, WatchFilter, WatchHistory, WatchStream};
 pub use hosted::{Hosted, role_name};
 pub use inbound::SnapshotReceiver;
 pub use landing::Landing;

@@ -6,7 +6,7 @@
 //! * Revisions are delivered in order, whole, and exactly once.
 //! * A full buffer ends live delivery for its watch: the events are in the engine, and the watch
 //!   reads them there at its own pace. Nothing is lost until history itself is compacted, which the
-//!   watch reports ([`WatchItem::Canceled`]).
+//!   watch reports ([`HubItem::Canceled`]).
 //! * A buffer may exceed its bound by one revision. All of them together hold a bounded number of
 //!   bytes, and one revision for each watch whose buffer is empty: watches that are read are not
 //!   held up by those that are not. Events that several watches wait for are stored once.
@@ -54,7 +54,7 @@ const GRANT_WAITERS_MAX: usize = 100_000;
 
 /// An item that a watch delivers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WatchItem {
+pub enum HubItem {
     /// The changes of one revision to the watched keys; revisions are never split.
     Events(RevisionEvents),
     /// Everything up to this point was delivered. Sent on request.
@@ -75,7 +75,7 @@ enum Waiting {
     Shared(Arc<SharedRevision>, usize),
     /// The events that the watch wants of a revision of history.
     Past(Outline),
-    Item(WatchItem),
+    Item(HubItem),
 }
 
 impl Waiting {
@@ -378,7 +378,7 @@ impl Hub {
         }
         if progress {
             // The buffer is empty, so there is room.
-            let _ = items.try_send(Waiting::Item(WatchItem::Progress(state.point)));
+            let _ = items.try_send(Waiting::Item(HubItem::Progress(state.point)));
         }
         let complete_to = Arc::new(AtomicU64::new(0));
         let feed = LiveFeed {
@@ -418,7 +418,7 @@ impl Hub {
 
     fn progress(&self, id: u64) -> bool {
         let state = self.state.lock();
-        let progress = Waiting::Item(WatchItem::Progress(state.point));
+        let progress = Waiting::Item(HubItem::Progress(state.point));
         state.live.get(&id).is_some_and(|live| live.items.try_send(progress).is_ok())
     }
 }
@@ -481,7 +481,7 @@ enum Read {
     /// The next part of history.
     Past(History),
     /// The next item; `None` if the watch wants nothing of the revision that waited.
-    Item(Option<WatchItem>),
+    Item(Option<HubItem>),
 }
 
 /// One watch. Dropping it ends it.
@@ -500,9 +500,9 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// Returns the next item; `None` after a [`WatchItem::Canceled`]. Cancel safe: the next call
+    /// Returns the next item; `None` after a [`HubItem::Canceled`]. Cancel safe: the next call
     /// goes on with what this one reads.
-    pub async fn next(&mut self) -> Option<WatchItem> {
+    pub async fn next(&mut self) -> Option<HubItem> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
@@ -514,7 +514,7 @@ impl WatchStream {
     pub async fn next_within<E>(
         &mut self,
         limit: impl Future<Output = E>,
-    ) -> Result<Option<WatchItem>, E> {
+    ) -> Result<Option<HubItem>, E> {
         let mut limit = pin!(limit);
         poll_fn(|context| match self.poll_next(context) {
             Poll::Ready(item) => Poll::Ready(Ok(item)),
@@ -526,14 +526,14 @@ impl WatchStream {
 
     /// Returns the next item if nothing has to be read for it. Begins no read either: the caller
     /// may not ask again for long, and other watches would wait for it.
-    pub fn next_ready(&mut self) -> Option<WatchItem> {
+    pub fn next_ready(&mut self) -> Option<HubItem> {
         match self.poll_in_memory(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(item) => item,
             Poll::Pending => None,
         }
     }
 
-    /// Requests a [`WatchItem::Progress`], which is delivered once all events up to now are.
+    /// Requests a [`HubItem::Progress`], which is delivered once all events up to now are.
     pub fn request_progress(&mut self) {
         match &self.mode {
             Mode::Live(feed) if self.hub.progress(feed.id) => {}
@@ -552,7 +552,7 @@ impl WatchStream {
         }
     }
 
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchItem>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<HubItem>> {
         loop {
             if let Some(reading) = &mut self.reading {
                 let read = ready!(reading.as_mut().poll(context));
@@ -573,7 +573,7 @@ impl WatchStream {
 
     /// Returns the next item; `None` if there is none any more, or if it has to be read, which is
     /// then left to `reading`.
-    fn poll_in_memory(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchItem>> {
+    fn poll_in_memory(&mut self, context: &mut Context<'_>) -> Poll<Option<HubItem>> {
         while !self.ended && self.reading.is_none() {
             let waiting = match &mut self.mode {
                 Mode::Live(feed) => match ready!(feed.items.poll_recv(context)) {
@@ -612,20 +612,20 @@ impl WatchStream {
     }
 
     /// Notes that nothing is left to deliver up to `item`, and returns it.
-    fn delivered(&mut self, item: WatchItem) -> WatchItem {
+    fn delivered(&mut self, item: HubItem) -> HubItem {
         let delivered = match &item {
-            WatchItem::Events(events) => events.revision,
-            WatchItem::Progress(point) => point.revision,
-            WatchItem::Canceled { .. } => Revision(0),
+            HubItem::Events(events) => events.revision,
+            HubItem::Progress(point) => point.revision,
+            HubItem::Canceled { .. } => Revision(0),
         };
         self.next = self.next.max(Revision(delivered.0 + 1));
         item
     }
 
     /// Ends the watch, and returns its last item.
-    fn end(&mut self, reason: WatchError) -> WatchItem {
+    fn end(&mut self, reason: WatchError) -> HubItem {
         self.ended = true;
-        WatchItem::Canceled { resume: self.next, reason }
+        HubItem::Canceled { resume: self.next, reason }
     }
 
     /// Switches to live events, or leaves the next part of history to `reading`.
@@ -647,7 +647,7 @@ impl WatchStream {
 
     /// Returns the item to deliver; `None` if the watch wants nothing of the revision that waits,
     /// or if something has to be read for it, which is then left to `reading`.
-    fn taken_from(&mut self, waiting: Waiting) -> Option<WatchItem> {
+    fn taken_from(&mut self, waiting: Waiting) -> Option<HubItem> {
         let filter = &self.source.filter;
         let wanted = match &waiting {
             Waiting::Item(item) => return Some(item.clone()),
@@ -662,7 +662,7 @@ impl WatchStream {
         };
         let events = match wanted {
             Some(wanted) if wanted.is_complete(filter) => {
-                return Some(WatchItem::Events(wanted.revision));
+                return Some(HubItem::Events(wanted.revision));
             }
             Some(wanted) if !wanted.is_bare() => Some(wanted.revision),
             _ => None,
@@ -696,7 +696,7 @@ impl Source {
         if let Some(events) = events
             && let Some(events) = self.with_few(events).await?
         {
-            return Ok(Read::Item(Some(WatchItem::Events(events))));
+            return Ok(Read::Item(Some(HubItem::Events(events))));
         }
         self.in_memory_slot(&waiting, next).await.map(Read::Item)
     }
@@ -722,7 +722,7 @@ impl Source {
         &self,
         waiting: &Waiting,
         next: Revision,
-    ) -> Result<Option<WatchItem>, WatchError> {
+    ) -> Result<Option<HubItem>, WatchError> {
         let read = || {
             let waiting = waiting.clone();
             let pool = self.pool.clone();
@@ -731,7 +731,7 @@ impl Source {
             async move { pool.answer(move |_| waiting.read(&reader, &filter)).await }
         };
         match self.history.memory_slots().run(read).await {
-            Some(Ok(Ok(events))) => Ok(events.map(WatchItem::Events)),
+            Some(Ok(Ok(events))) => Ok(events.map(HubItem::Events)),
             Some(Ok(Err(holdfast_kv::Error::Compacted { oldest }))) => {
                 Err(WatchError::Compacted { oldest })
             }

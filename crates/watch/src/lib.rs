@@ -20,5 +20,5 @@ mod shared;
 pub use error::WatchError;
 pub use filter::WatchFilter;
 pub use history::{ReplicaHistory, WatchHistory};
-pub use hub::{Hub, LockWaiter, WatchItem, WatchLimits, WatchStream};
+pub use hub::{Hub, HubItem, LockWaiter, WatchLimits, WatchStream};
 pub use outline::HELD_IN_PLACE_BYTES;

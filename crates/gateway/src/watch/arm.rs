@@ -10,9 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
 use holdfast_model::{NodeId, RangeId, Revision};
-use holdfast_replica::{
-    Replica, ReplicationState, WatchError, WatchFilter, WatchItem, WatchStream,
-};
+use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilter, WatchStream};
 use holdfast_runtime::{Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
 
@@ -521,7 +519,7 @@ pub(super) struct Local {
     /// The time until which it waits for the disk of this node, even if that does not answer.
     stays: Option<Deadline>,
     /// Taken from the stream while looking for more events, not returned yet.
-    held: Option<WatchItem>,
+    held: Option<HubItem>,
     /// Whether an item was dropped because the replica is distrusted.
     has_dropped: bool,
 }
@@ -600,16 +598,16 @@ impl Local {
         let found = found?;
         beat.reset();
         match found {
-            Some(WatchItem::Events(events)) => {
+            Some(HubItem::Events(events)) => {
                 let revisions = self.together(events);
                 let header = self.header(service, last_revision(&revisions));
                 Ok(ArmItem::Events { header, revisions })
             }
-            Some(WatchItem::Progress(point)) => {
+            Some(HubItem::Progress(point)) => {
                 let header = self.header(service, point.revision);
                 Ok(ArmItem::Progress { header: Header { clock_ms: point.clock_ms, ..header } })
             }
-            Some(WatchItem::Canceled { reason, .. }) => {
+            Some(HubItem::Canceled { reason, .. }) => {
                 Err(watch_error(self.replica.options().range, reason))
             }
             None => Err(watch_error(self.replica.options().range, WatchError::Stopped)),
@@ -621,7 +619,7 @@ impl Local {
         service: &WatchService,
         progress: &mut Option<Receiver<u64>>,
         beat: &mut Beat,
-    ) -> Result<Option<WatchItem>, ApiError> {
+    ) -> Result<Option<HubItem>, ApiError> {
         let range = self.replica.options().range;
         loop {
             let silence = disk_falls_silent(service, range, self.stays);
@@ -652,7 +650,7 @@ impl Local {
         let mut revisions = vec![first];
         while revisions.len() < REVISIONS_TOGETHER_MAX && bytes < BYTES_TOGETHER {
             match self.stream.next_ready() {
-                Some(WatchItem::Events(events)) => {
+                Some(HubItem::Events(events)) => {
                     bytes += events.weight();
                     revisions.push(events);
                 }

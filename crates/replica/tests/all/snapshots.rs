@@ -9,7 +9,7 @@ use holdfast_env::sim::{Effect, Fault, Operation, SimDisk};
 use holdfast_kv::Command;
 use holdfast_kv::command::Compact;
 use holdfast_model::{LogIndex, NodeId, ReplicaId};
-use holdfast_replica::{ReadLevel, WatchFilter, WatchItem, WatchStream};
+use holdfast_replica::{HubItem, ReadLevel, WatchFilter, WatchStream};
 use holdfast_runtime::{sleep, timeout};
 
 use crate::cluster::{Cluster, Node, read};
@@ -194,7 +194,7 @@ async fn a_watch_goes_on_without_gap_over_a_snapshot() {
     cluster.settle().await;
     let item = timeout(Duration::from_secs(5), watch.next()).await.expect("the event comes");
     match item {
-        Some(WatchItem::Events(events)) => assert_eq!(events.events[0].entry.key, "k150"),
+        Some(HubItem::Events(events)) => assert_eq!(events.events[0].entry.key, "k150"),
         other => panic!("{other:?}"),
     }
 }
@@ -270,7 +270,7 @@ async fn a_state_is_not_captured_if_a_snapshot_came_after_the_question() {
 async fn next_revision(watch: &mut WatchStream, last: u64) -> u64 {
     let item = timeout(Duration::from_secs(5), watch.next()).await.expect("events come");
     match item {
-        Some(WatchItem::Events(events)) => {
+        Some(HubItem::Events(events)) => {
             assert_eq!(events.revision.0, last + 1);
             events.revision.0
         }

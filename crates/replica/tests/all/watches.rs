@@ -16,20 +16,20 @@ use holdfast_kv::{
     RevisionEvents,
 };
 use holdfast_model::Revision;
-use holdfast_replica::{WatchError, WatchFilter, WatchHistory, WatchItem, WatchStream};
+use holdfast_replica::{HubItem, WatchError, WatchFilter, WatchHistory, WatchStream};
 use holdfast_runtime::{Pool, Workers, sleep, spawn, timeout};
 use holdfast_watch::{Hub, ReplicaHistory, WatchLimits};
 
 use crate::cluster::{Cluster, deadline, put_operation};
 
-async fn next(watch: &mut WatchStream) -> WatchItem {
+async fn next(watch: &mut WatchStream) -> HubItem {
     let item = timeout(Duration::from_secs(5), watch.next()).await;
     item.expect("an item comes").expect("the watch goes on")
 }
 
 async fn next_revision(watch: &mut WatchStream) -> (u64, Vec<(EventKind, Bytes)>) {
     match next(watch).await {
-        WatchItem::Events(events) => {
+        HubItem::Events(events) => {
             let changes = events.events.iter().map(|e| (e.kind, e.entry.key.clone())).collect();
             (events.revision.0, changes)
         }
@@ -70,7 +70,7 @@ impl Busy {
         let mut watches = [(); N].map(|()| self.watch(filter.clone()));
         for watch in &mut watches {
             watch.request_progress();
-            assert!(matches!(next(watch).await, WatchItem::Progress(_)), "it is live");
+            assert!(matches!(next(watch).await, HubItem::Progress(_)), "it is live");
         }
         watches
     }
@@ -167,7 +167,7 @@ async fn few_watches_at_a_time_read_long_values_that_were_there_before() {
     let begun = tokio::time::Instant::now();
     busy.removed(Revision(3), 1);
     for item in join_all(watches.iter_mut().map(next)).await {
-        let WatchItem::Events(events) = item else { panic!("events are due") };
+        let HubItem::Events(events) = item else { panic!("events are due") };
         let Previous::Loaded(Some(previous)) = &events.events[0].previous else {
             panic!("it was not read")
         };
@@ -182,8 +182,8 @@ async fn few_watches_at_a_time_read_long_values_that_were_there_before() {
 async fn next_in_moments(watch: &mut WatchStream) -> RevisionEvents {
     for _ in 0..100 {
         match timeout(Busy::READ / 4, watch.next()).await {
-            Ok(Some(WatchItem::Events(events))) => return events,
-            Ok(Some(WatchItem::Progress(_))) => {}
+            Ok(Some(HubItem::Events(events))) => return events,
+            Ok(Some(HubItem::Progress(_))) => {}
             Ok(other) => panic!("{other:?}"),
             Err(_) => watch.request_progress(),
         }
@@ -286,7 +286,7 @@ async fn a_slow_watcher_costs_bounded_memory_and_misses_nothing() {
     cluster.put("k0", "v").await;
     assert_eq!(next_revision(&mut watch).await.0, 2);
     watch.request_progress();
-    assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)), "it is live");
+    assert!(matches!(next(&mut watch).await, HubItem::Progress(_)), "it is live");
     let value = "x".repeat(1 << 10);
     for i in 1..100 {
         cluster.put(&format!("k{i}"), &value).await;
@@ -318,7 +318,7 @@ async fn a_thousand_watchers_that_never_read_hold_bounded_memory_while_100_mb_ar
         let mut watch = leader.replica.watch(filter).unwrap();
         // Makes the watch live: one that was never read buffers nothing.
         watch.request_progress();
-        assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)));
+        assert!(matches!(next(&mut watch).await, HubItem::Progress(_)));
         watches.push(watch);
     }
     let value = "x".repeat(VALUE);
@@ -358,7 +358,7 @@ async fn behind_long_values<const N: usize>(cluster: &Cluster) -> [WatchStream; 
     });
     for watch in &mut watches {
         watch.request_progress();
-        assert!(matches!(next(watch).await, WatchItem::Progress(_)), "it is live");
+        assert!(matches!(next(watch).await, HubItem::Progress(_)), "it is live");
     }
     for i in 0..N {
         cluster.put(&format!("k{i}"), &long_value(i)).await;
@@ -372,7 +372,7 @@ fn long_value(i: usize) -> String {
 }
 
 async fn next_event(watch: &mut WatchStream) -> Event {
-    let WatchItem::Events(mut events) = next(watch).await else { panic!("events are due") };
+    let HubItem::Events(mut events) = next(watch).await else { panic!("events are due") };
     events.events.remove(0)
 }
 
@@ -401,7 +401,7 @@ async fn a_watch_whose_long_value_is_compacted_away_ends_instead_of_telling_anot
     assert!(next_event(&mut watches[0]).await.entry.value == long_value(0), "it was in memory");
     let last = next(&mut watches[11]).await;
     let is_compacted = |reason: &WatchError| *reason == WatchError::Compacted { oldest };
-    assert!(matches!(&last, WatchItem::Canceled { reason, .. } if is_compacted(reason)));
+    assert!(matches!(&last, HubItem::Canceled { reason, .. } if is_compacted(reason)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -421,16 +421,16 @@ async fn many_watches_hold_one_copy_of_a_revision_of_many_events() {
     for filter in std::iter::repeat_n(prefix, 100).chain([single]) {
         let mut watch = leader.replica.watch(filter).unwrap();
         watch.request_progress();
-        assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)), "it is live");
+        assert!(matches!(next(&mut watch).await, HubItem::Progress(_)), "it is live");
         watches.push(watch);
     }
     cluster.propose(&Command::single(DeleteRange::default())).await;
     let held = usize::try_from(leader.replica.status().watch_buffered_bytes).unwrap();
-    let WatchItem::Events(events) = next(&mut watches[0]).await else { panic!("events are due") };
+    let HubItem::Events(events) = next(&mut watches[0]).await else { panic!("events are due") };
     assert_eq!(events.events.len(), 2_000);
     assert!(held <= TOTAL + events.weight(), "{held} bytes for {}", events.weight());
     for watch in &mut watches[1..100] {
-        assert_eq!(next(watch).await, WatchItem::Events(events.clone()));
+        assert_eq!(next(watch).await, HubItem::Events(events.clone()));
     }
     let held = leader.replica.status().watch_buffered_bytes;
     assert!((1..1_000).contains(&held), "{held} bytes are held for one event");
@@ -449,7 +449,7 @@ async fn previous_entries_of_a_revision_are_delivered_as_far_as_they_fit_into_an
     let filter = WatchFilter { previous: true, ..everything() };
     let mut watch = cluster.leader().await.replica.watch(filter).unwrap();
     cluster.propose(&Command::single(DeleteRange::default())).await;
-    let WatchItem::Events(events) = next(&mut watch).await else { panic!("events are due") };
+    let HubItem::Events(events) = next(&mut watch).await else { panic!("events are due") };
     let is_told = |event: &holdfast_kv::Event| match &event.previous {
         Previous::Loaded(entry) => entry.as_ref().is_some_and(|entry| entry.value == value),
         Previous::OnDemand => panic!("{:?} was not looked up", event.entry.key),
@@ -464,7 +464,7 @@ async fn a_watch_of_a_small_key_does_not_hold_what_was_written_beside_it() {
     let leader = cluster.leader().await;
     let mut watch = leader.replica.watch(WatchFilter::key("small".into())).unwrap();
     watch.request_progress();
-    assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)), "it is live");
+    assert!(matches!(next(&mut watch).await, HubItem::Progress(_)), "it is live");
     let put = |key: &'static str, bytes| {
         let put = Put { key: key.into(), value: vec![7; bytes].into(), ..Put::default() };
         TxnOperation::Put(put).into()
@@ -485,7 +485,7 @@ async fn a_watch_that_waits_for_something_takes_a_large_revision_as_well() {
     cluster.propose(&Command::batch(keys)).await;
     let mut watch = leader.replica.watch(everything()).unwrap();
     watch.request_progress();
-    assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)), "it is live");
+    assert!(matches!(next(&mut watch).await, HubItem::Progress(_)), "it is live");
     cluster.put("k", "v").await;
     cluster.propose(&Command::single(DeleteRange::default())).await;
     let held = leader.replica.status().watch_buffered_bytes;
@@ -524,7 +524,7 @@ async fn a_watcher_whose_history_is_compacted_while_it_sleeps_is_told_the_oldest
     let leader = cluster.leader().await;
     let mut watch = leader.replica.watch(everything()).unwrap();
     watch.request_progress();
-    assert!(matches!(next(&mut watch).await, WatchItem::Progress(_)), "it is live");
+    assert!(matches!(next(&mut watch).await, HubItem::Progress(_)), "it is live");
     for _ in 0..100 {
         cluster.put("k", &"x".repeat(1 << 10)).await;
     }
@@ -533,11 +533,11 @@ async fn a_watcher_whose_history_is_compacted_while_it_sleeps_is_told_the_oldest
     loop {
         match next(&mut watch).await {
             // Buffered events are still delivered, without a gap.
-            WatchItem::Events(events) => {
+            HubItem::Events(events) => {
                 assert_eq!(events.revision.0, due);
                 due += 1;
             }
-            WatchItem::Canceled { resume, reason } => {
+            HubItem::Canceled { resume, reason } => {
                 assert_eq!(resume, Revision(due));
                 assert_eq!(reason, WatchError::Compacted { oldest: Revision(80) });
                 break;
@@ -568,7 +568,7 @@ async fn a_filter_lets_through_only_what_it_names() {
     assert_eq!(next_revision(&mut watch).await, (3, vec![(EventKind::Put, "b".into())]));
     assert_eq!(next_revision(&mut watch).await, (4, vec![(EventKind::Put, "c".into())]));
     match next(&mut watch).await {
-        WatchItem::Events(events) => match &events.events[0].previous {
+        HubItem::Events(events) => match &events.events[0].previous {
             Previous::Loaded(Some(entry)) => assert_eq!(entry.value, "v"),
             other => panic!("{other:?}"),
         },
@@ -592,8 +592,8 @@ async fn progress_never_runs_ahead_of_delivered_events() {
     let mut last = 1;
     loop {
         match next(&mut watch).await {
-            WatchItem::Events(events) => last = events.revision.0,
-            WatchItem::Progress(point) => {
+            HubItem::Events(events) => last = events.revision.0,
+            HubItem::Progress(point) => {
                 assert_eq!((point.revision.0, last), (21, 21));
                 break;
             }
@@ -603,7 +603,7 @@ async fn progress_never_runs_ahead_of_delivered_events() {
     cluster.put("more", "v").await;
     watch.request_progress();
     assert_eq!(next_revision(&mut watch).await.0, 22);
-    assert!(matches!(next(&mut watch).await, WatchItem::Progress(p) if p.revision.0 == 22));
+    assert!(matches!(next(&mut watch).await, HubItem::Progress(p) if p.revision.0 == 22));
 }
 
 #[tokio::test(start_paused = true)]
@@ -620,7 +620,7 @@ async fn a_watch_before_the_compacted_revision_is_refused_with_the_oldest() {
     let refused = leader.replica.watch(WatchFilter { from, ..everything() }).map(drop);
     assert_eq!(refused, Err(WatchError::Compacted { oldest: Revision(15) }));
     match next(&mut begun).await {
-        WatchItem::Canceled { resume: Revision(3), reason: WatchError::Compacted { oldest } } => {
+        HubItem::Canceled { resume: Revision(3), reason: WatchError::Compacted { oldest } } => {
             assert_eq!(oldest, Revision(15));
         }
         other => panic!("{other:?}"),
@@ -639,7 +639,7 @@ async fn a_watch_that_has_ended_makes_room_for_another() {
         let refused = begin().map(drop);
         assert_eq!(refused, Err(WatchError::TooMany { limit: MOST }), "round {round}");
         watches[0].request_progress();
-        assert!(matches!(next(&mut watches[0]).await, WatchItem::Progress(_)), "it is live");
+        assert!(matches!(next(&mut watches[0]).await, HubItem::Progress(_)), "it is live");
     }
 }
 
@@ -652,7 +652,7 @@ async fn watches_end_with_their_replica_and_say_where_to_resume() {
     assert_eq!(next_revision(&mut watch).await.0, 2);
     node.replica.stop().await;
     match next(&mut watch).await {
-        WatchItem::Canceled { resume, reason: WatchError::Stopped } => {
+        HubItem::Canceled { resume, reason: WatchError::Stopped } => {
             assert_eq!(resume, Revision(3));
         }
         other => panic!("{other:?}"),
@@ -755,7 +755,7 @@ async fn many_watches_that_are_behind_read_history_together() {
     for watch in watches.iter_mut().skip(1).step_by(2) {
         watch.request_progress();
         // The first round wrote `k00000`, before the first revision that these watches want.
-        assert!(matches!(next(watch).await, WatchItem::Progress(p) if p.revision == newest));
+        assert!(matches!(next(watch).await, HubItem::Progress(p) if p.revision == newest));
     }
     let read = reads() - before;
     assert!(read <= 4 * once, "{read} reads, where one pass takes {once}");

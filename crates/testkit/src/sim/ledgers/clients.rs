@@ -20,7 +20,7 @@ use holdfast_gateway::auth::Identity;
 use holdfast_kv::{At, Envelope, EventKind, RevisionEvents};
 use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_node::Node;
-use holdfast_replica::{Hosted, ProposeError, Replica, WatchError, WatchFilter, WatchItem};
+use holdfast_replica::{Hosted, HubItem, ProposeError, Replica, WatchError, WatchFilter};
 use holdfast_runtime::{Deadline, sleep, timeout};
 use parking_lot::Mutex;
 use prost::Message;
@@ -348,7 +348,7 @@ impl Clients {
             let end = Deadline::after(Duration::from_millis(life_ms));
             while !end.has_passed() {
                 match timeout(PROGRESS_AFTER, stream.next()).await {
-                    Ok(None | Some(WatchItem::Canceled { .. })) => break,
+                    Ok(None | Some(HubItem::Canceled { .. })) => break,
                     Ok(Some(item)) => {
                         self.with(range, |r, _| note(&mut r.ledger.watches[number], item))
                     }
@@ -381,11 +381,11 @@ fn request(range: &Range, kind: mix::Read, random: &mut Random) -> Get {
     Get { keyspace: range.keyspace.clone(), key: key(random.below(range.mix.keys)), read, revision }
 }
 
-fn note(watch: &mut Watch, item: WatchItem) {
+fn note(watch: &mut Watch, item: HubItem) {
     match item {
-        WatchItem::Events(changes) => note_changes(watch, changes),
-        WatchItem::Progress(point) => watch.upto = watch.upto.max(point.revision.0),
-        WatchItem::Canceled { .. } => {}
+        HubItem::Events(changes) => note_changes(watch, changes),
+        HubItem::Progress(point) => watch.upto = watch.upto.max(point.revision.0),
+        HubItem::Canceled { .. } => {}
     }
 }
 
