@@ -19,22 +19,23 @@ mod observe;
 pub use call::{
     Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };
-pub use cluster::{APPLIED_MEANWHILE, Cluster, ClusterAdmin};
+pub use cluster::{APPLIED_MEANWHILE, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionOf,
 };
 pub use holdfast_replica::ReadLevel;
 pub use kv::{
-    BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Found, Get, History,
+    BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Deleted, EtcdRead, Get, GetResult, History,
     ItemFound, ItemWritten, Kv, Scan, ScanPage, SessionTag, Watch, WatchItem, Write,
 };
 pub use observe::{Observer, Operation, Silent, level_name};
 
 pub use crate::errors::{ApiError, LeaderHint};
-pub use crate::router::{
-    AnswerHeld, AnswerRoom, Gateway, GatewayParts, LocalNode, NoRoom, WatchPosition,
-};
+pub use crate::gateway::Gateway;
+pub use crate::memory::{AnswerHeld, AnswerRoom, NoRoom};
+pub use crate::parts::{GatewayParts, LocalNode};
+pub use crate::token::WatchPosition;
 pub use crate::users::{Password, note_open_password};
 
 /// A boxed future of an API call.
