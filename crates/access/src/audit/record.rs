@@ -10,6 +10,7 @@ use holdfast_model::NodeId;
 use holdfast_model::limits::{BATCH_OPERATIONS_MAX, KEY_BYTES_MAX};
 use holdfast_runtime::request::RequestId;
 use sha2::{Digest, Sha256};
+use time::UtcDateTime;
 
 use super::ShownKeys;
 use super::steps::{Ended, Step, Steps, Verdict};
@@ -22,7 +23,6 @@ const RECORDS_MAX: u64 = BATCH_OPERATIONS_MAX as u64;
 const NAME_CHARS_MAX: usize = 512;
 /// Bytes that a record takes besides its keys.
 const RECORD_BYTES: usize = 1_024;
-const SECONDS_OF_DAY: u64 = 24 * 3_600;
 
 /// A caller's name and the proof of it. Both are empty if it has none.
 #[derive(Default)]
@@ -185,33 +185,12 @@ fn add_quoted(text: &mut String, name: &str, value: &str) {
     text.push('"');
 }
 
-/// Formats a time since 1970 by RFC 3339, in UTC.
+/// Formats a time since 1970 by RFC 3339, in UTC. That format has no year after 9999.
 fn time(wall: Duration) -> String {
-    let days = wall.as_secs() / SECONDS_OF_DAY;
-    let second = wall.as_secs() % SECONDS_OF_DAY;
-    let (year, month, day) = date(days);
-    let hour = second / 3_600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    let milli = wall.subsec_millis();
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
-}
-
-/// Returns year, month and day of the date `days` after 1 January 1970.
-fn date(days: u64) -> (u64, u64, u64) {
-    // Counted from 1 March of the year 0, so that a leap day is the last day of its year. Every 400
-    // years have the same number of days.
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let day = days % 146_097;
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    // From March on, five months have 153 days.
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let is_next_year = month >= 10;
-    let month = if is_next_year { month - 9 } else { month + 3 };
-    (400 * era + year + u64::from(is_next_year), month, day)
+    let seconds = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
+    let at = UtcDateTime::from_unix_timestamp(seconds).unwrap_or(UtcDateTime::MAX);
+    let (hour, minute, second) = at.as_hms();
+    format!("{}T{hour:02}:{minute:02}:{second:02}.{:03}Z", at.date(), wall.subsec_millis())
 }
 
 #[cfg(test)]
@@ -297,5 +276,6 @@ mod tests {
         assert_eq!(day(951_868_800), "2000-03-01");
         assert_eq!(day(4_107_542_400), "2100-03-01");
         assert_eq!(day(4_107_542_399), "2100-02-28");
+        assert_eq!(time(Duration::MAX), "9999-12-31T23:59:59.999Z");
     }
 }

@@ -1,41 +1,24 @@
 //! The facts in a certificate that people and permissions need.
 //!
 //! Whether a certificate can be trusted is decided by `rustls` alone. This module reads the facts
-//! that it does not return: the user, the role and the time. The format is DER (X.690), as RFC 5280
-//! uses it:
-//!
-//! ```text
-//! certificate  { content  algorithm  signature }
-//! content      { [0] version  serial  algorithm  issuer  { not before  not after }  subject
-//!                key  [1]  [2]  [3] { { oid  critical?  { extension } } … } }
-//! ```
+//! that it does not return: the user, the role and the validity (RFC 5280).
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::NODE_URI;
-use super::der::{SEQUENCE, Value, Values};
+use time::UtcDateTime;
+use x509_parser::nom::Parser;
+use x509_parser::oid_registry::{OID_X509_COMMON_NAME, OID_X509_EXT_SUBJECT_ALT_NAME};
+use x509_parser::prelude::{ASN1Time, X509CertificateParser};
 
-const INTEGER: u8 = 0x02;
+use super::NODE_URI;
+use super::der::{self, SEQUENCE, Value, Values};
+
 const OBJECT_ID: u8 = 0x06;
-const OCTETS: u8 = 0x04;
 /// Characters in UTF-8 or a subset of it: UTF8String, PrintableString, IA5String.
 const TEXTS: [u8; 3] = [0x0c, 0x13, 0x16];
-/// A year of two digits.
-const SHORT_TIME: u8 = 0x17;
-/// A year of four digits.
-const LONG_TIME: u8 = 0x18;
-/// The version, which is missing in the first one.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
 const DNS_NAME: u8 = 0x82;
 const URI: u8 = 0x86;
 const IP_ADDRESS: u8 = 0x87;
-/// The last day that a certificate can name, 9999-12-31, in days since 1970.
-const DAYS_MAX: u64 = 2_932_896;
-/// 2.5.4.3
-const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
-/// 2.5.29.17
-const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 
 /// The content of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,29 +40,24 @@ pub struct Certificate {
 impl Certificate {
     /// Reads a certificate; `None` if it is damaged.
     pub fn read(der: &[u8]) -> Option<Self> {
-        let mut content = Values(der).within(SEQUENCE)?.within(SEQUENCE)?;
-        let mut first = content.next()?;
-        if first.tag == VERSION {
-            first = content.next()?;
-        }
-        let serial = match (first.tag, first.content) {
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let (_, parsed) = parser.parse(der).ok()?;
+        let serial = match parsed.raw_serial() {
             // Only the sign of a positive number.
-            (INTEGER, [0, number @ ..]) if !number.is_empty() => number,
-            (INTEGER, number) => number,
-            _ => return None,
+            [0, number @ ..] if !number.is_empty() => number,
+            number => number,
         };
-        let serial = serial.iter().map(|byte| format!("{byte:02x}")).collect();
-        let (_algorithm, _issuer) = (content.within(SEQUENCE)?, content.within(SEQUENCE)?);
-        let mut validity = content.within(SEQUENCE)?;
-        let begin = validity.next()?;
-        let end = validity.next()?;
-        let not_before_s = time(begin.tag, begin.content)?;
-        let not_after_s = time(end.tag, end.content)?;
-        let user = common_name(content.within(SEQUENCE)?).unwrap_or_default();
-        let extensions = content.find(|field| field.tag == EXTENSIONS);
-        let mut certificate = Self { user, not_before_s, not_after_s, serial, ..Self::default() };
-        if let Some(extensions) = extensions {
-            certificate.read_names(Values(extensions.content).within(SEQUENCE)?)?;
+        let mut certificate = Self {
+            user: common_name(der::subject(der)?).unwrap_or_default(),
+            not_before_s: seconds(parsed.validity.not_before),
+            not_after_s: seconds(parsed.validity.not_after),
+            serial: serial.iter().map(|byte| format!("{byte:02x}")).collect(),
+            ..Self::default()
+        };
+        for extension in parsed.extensions() {
+            if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME {
+                certificate.add_names(Values(extension.value).within(SEQUENCE)?);
+            }
         }
         Some(certificate)
     }
@@ -89,39 +67,26 @@ impl Certificate {
         self.uris.iter().any(|uri| uri == NODE_URI)
     }
 
-    fn read_names(&mut self, extensions: Values<'_>) -> Option<()> {
-        for extension in extensions {
-            let mut extension = Values(extension.content);
-            if !is_id(extension.next()?, ALTERNATIVE_NAMES) {
-                continue;
-            }
-            let names = extension.find(|part| part.tag == OCTETS)?;
-            for Value { tag, content: name, .. } in Values(names.content).within(SEQUENCE)? {
-                let text = || String::from_utf8(name.to_vec()).ok();
-                match tag {
-                    DNS_NAME => self.names.extend(text()),
-                    URI => self.uris.extend(text()),
-                    IP_ADDRESS => self.names.extend(address(name)),
-                    _ => {}
-                }
+    fn add_names(&mut self, names: Values<'_>) {
+        for Value { tag, content: name, .. } in names {
+            let text = || String::from_utf8(name.to_vec()).ok();
+            match tag {
+                DNS_NAME => self.names.extend(text()),
+                URI => self.uris.extend(text()),
+                IP_ADDRESS => self.names.extend(address(name)),
+                _ => {}
             }
         }
-        Some(())
     }
 }
 
-/// Whether `value` is this object identifier.
-fn is_id(value: Value<'_>, id: &[u8]) -> bool {
-    value.tag == OBJECT_ID && value.content == id
-}
-
 /// Returns the last common name of a subject, as programs in Go do.
-fn common_name(subject: Values<'_>) -> Option<String> {
-    let attributes = subject.flat_map(|set| Values(set.content));
+fn common_name(subject: Value<'_>) -> Option<String> {
+    let attributes = Values(subject.content).flat_map(|set| Values(set.content));
     let names = attributes.filter_map(|attribute| {
         let mut attribute = Values(attribute.content);
-        let is_name = is_id(attribute.next()?, COMMON_NAME);
-        let name = attribute.next()?;
+        let (id, name) = (attribute.next()?, attribute.next()?);
+        let is_name = id.tag == OBJECT_ID && id.content == OID_X509_COMMON_NAME.as_bytes();
         let is_text = is_name && TEXTS.contains(&name.tag);
         is_text.then(|| String::from_utf8(name.content.to_vec()).ok()).flatten()
     });
@@ -135,57 +100,23 @@ fn address(bytes: &[u8]) -> Option<String> {
     <[u8; 16]>::try_from(bytes).ok().map(|bytes| Ipv6Addr::from(bytes).to_string())
 }
 
-/// Returns the seconds since 1970 of `YYMMDDhhmmssZ`, or of the same with a year of four digits;
-/// zero for earlier times.
-pub(super) fn time(tag: u8, text: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(text).ok()?.strip_suffix('Z')?;
-    if !text.bytes().all(|digit| digit.is_ascii_digit()) {
-        return None;
-    }
-    let (year, rest) = text.split_at_checked(if tag == LONG_TIME { 4 } else { 2 })?;
-    let year: i64 = year.parse().ok()?;
-    let year = match (tag, year) {
-        (LONG_TIME, year) => year,
-        (SHORT_TIME, 50..) => 1900 + year,
-        (SHORT_TIME, _) => 2000 + year,
-        _ => return None,
-    };
-    let part = |at: usize| rest.get(at..at + 2)?.parse::<i64>().ok();
-    let month = part(0)?;
-    let day = part(2)?;
-    let seconds = (part(4)? * 60 + part(6)?) * 60 + part(8)?;
-    if rest.len() != 10 || !(1..=12).contains(&month) {
-        return None;
-    }
-    Some(u64::try_from(days(year, month, day) * 86_400 + seconds).unwrap_or(0))
+/// Returns the seconds since 1970; zero for earlier times.
+pub(super) fn seconds(time: ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or(0)
 }
 
-/// Returns the days from 1970 to a date. A year begins in March here, so that a leap day is its
-/// last one.
-fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month < 3 { year - 1 } else { year };
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    year * 365 + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + day_of_year
-        - 719_468
-}
-
-/// Returns the date of a time in seconds since 1970, like `2026-03-01 12:00 UTC`.
+/// Returns the date of a time in seconds since 1970, like `2026-03-01 12:00 UTC`; at most the last
+/// minute of the year 9999, as in a certificate.
 pub fn date(seconds: u64) -> String {
-    let total = (seconds / 86_400).min(DAYS_MAX) as i64;
-    // The estimate is never too late, and early by a few years at most.
-    let mut year = 1970 + total / 366;
-    while days(year + 1, 1, 1) <= total {
-        year += 1;
-    }
-    let month = (1..=12).rev().find(|month| days(year, *month, 1) <= total).unwrap_or(1);
-    let day = total - days(year, month, 1) + 1;
-    let minutes = seconds % 86_400 / 60;
-    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", minutes / 60, minutes % 60)
+    let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
+    let at = UtcDateTime::from_unix_timestamp(seconds).unwrap_or(UtcDateTime::MAX);
+    format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
 }
 
 #[cfg(test)]
 mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair, SanType, SerialNumber, date_time_ymd};
+    use x509_parser::asn1_rs::{Length, ToDer};
 
     use super::*;
 
@@ -229,26 +160,118 @@ mod tests {
         }
     }
 
+    fn encode(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+        let content = parts.concat();
+        [vec![tag], Length::Definite(content.len()).to_der_vec().unwrap(), content].concat()
+    }
+
+    /// The fields of a certificate that `rcgen` cannot write. It has version 1 unless it has
+    /// extensions.
+    #[derive(Default)]
+    struct Odd<'a> {
+        serial: &'a [u8],
+        time: Option<&'a str>,
+        subject: &'a [&'a [u8]],
+        extensions: Option<&'a [&'a [u8]]>,
+    }
+
+    impl Odd<'_> {
+        fn read(&self) -> Option<Certificate> {
+            let algorithm = encode(SEQUENCE, &[&encode(OBJECT_ID, &[&[0x2b, 0x65, 0x70]])]);
+            let bits = encode(0x03, &[&[0; 33]]);
+            let time = self.time.unwrap_or("260101000000Z");
+            let time = encode(if time.len() == 15 { 0x18 } else { 0x17 }, &[time.as_bytes()]);
+            let name = encode(SEQUENCE, self.subject);
+            let version = self.extensions.map(|_| encode(0xa0, &[&[0x02, 1, 2]]));
+            let extensions = self.extensions.map(|all| encode(0xa3, &[&encode(SEQUENCE, all)]));
+            let fields: [&[u8]; 8] = [
+                &version.unwrap_or_default(),
+                &encode(0x02, &[self.serial]),
+                &algorithm,
+                &name,
+                &encode(SEQUENCE, &[&time, &time]),
+                &name,
+                &encode(SEQUENCE, &[&algorithm, &bits]),
+                &extensions.unwrap_or_default(),
+            ];
+            Certificate::read(&encode(SEQUENCE, &[&encode(SEQUENCE, &fields), &algorithm, &bits]))
+        }
+    }
+
+    #[test]
+    fn long_negative_and_padded_serial_numbers_are_read() {
+        let long = "7f".repeat(40);
+        let cases: [(&[u8], &str); 4] =
+            [(&[0], "00"), (&[0xff, 0x01], "ff01"), (&[0, 0, 5], "0005"), (&[0x7f; 40], &long)];
+        for (serial, expected) in cases {
+            assert_eq!(Odd { serial, ..Odd::default() }.read().unwrap().serial, expected);
+        }
+    }
+
+    #[test]
+    fn user_is_the_last_common_name_in_utf8() {
+        let id = encode(OBJECT_ID, &[OID_X509_COMMON_NAME.as_bytes()]);
+        let name = |tag, text: &[u8]| encode(SEQUENCE, &[&id, &encode(tag, &[text])]);
+        let set = |names: &[&[u8]]| encode(0x31, names);
+        let user = |subject: &[&[u8]]| Odd { subject, ..Odd::default() }.read().unwrap().user;
+        let (anna, ben) = (name(0x0c, b"anna"), name(0x0c, b"ben"));
+        assert_eq!(user(&[]), "");
+        assert_eq!(user(&[&set(&[&anna, &ben])]), "ben");
+        assert_eq!(user(&[&set(&[&ben]), &set(&[]), &set(&[&anna])]), "anna");
+        for tag in TEXTS {
+            assert_eq!(user(&[&set(&[&name(tag, "*_ä".as_bytes())])]), "*_ä", "{tag:#x}");
+            assert_eq!(user(&[&set(&[&name(tag, b"\xff")])]), "", "{tag:#x}");
+        }
+        // NumericString, TeletexString, UniversalString, BMPString, and a tag of another class.
+        for tag in [0x12, 0x14, 0x1c, 0x1e, 0x8c] {
+            assert_eq!(user(&[&set(&[&anna]), &set(&[&name(tag, b"1234")])]), "anna", "{tag:#x}");
+        }
+    }
+
+    #[test]
+    fn unknown_extensions_and_names_are_skipped() {
+        let extension = |id: &[u8], value: &[u8]| {
+            let critical = [0x01, 1, 0xff];
+            encode(SEQUENCE, &[&encode(OBJECT_ID, &[id]), &critical, &encode(0x04, &[value])])
+        };
+        let names: [&[u8]; 5] = [
+            &encode(0x81, &[b"anna@example.org"]),
+            &encode(DNS_NAME, &[b"\xff"]),
+            &encode(IP_ADDRESS, &[&[10, 0, 0]]),
+            // A constructed value is not a URI.
+            &encode(URI | 0x20, &[NODE_URI.as_bytes()]),
+            &encode(DNS_NAME, &[b"db_1"]),
+        ];
+        let extensions: [&[u8]; 3] = [
+            &extension(&[0x2a, 0x03, 0x04], b"not DER"),
+            &extension(&[0x55, 0x1d, 0x0f], b"not a key usage"),
+            &extension(OID_X509_EXT_SUBJECT_ALT_NAME.as_bytes(), &encode(SEQUENCE, &names)),
+        ];
+        let read = Odd { extensions: Some(&extensions), ..Odd::default() }.read().unwrap();
+        assert_eq!(read.names, ["db_1"]);
+        assert!(read.uris.is_empty());
+        assert!(Odd { extensions: Some(&[]), ..Odd::default() }.read().is_some());
+    }
+
     #[test]
     fn times_and_dates_agree_with_the_calendar() {
+        let read = |time| Odd { time: Some(time), ..Odd::default() }.read();
         for (text, expected) in [
             ("700101000000Z", "1970-01-01 00:00 UTC"),
             ("000229235959Z", "2000-02-29 23:59 UTC"),
             ("491231120000Z", "2049-12-31 12:00 UTC"),
             ("500101000000Z", "1970-01-01 00:00 UTC"),
-        ] {
-            assert_eq!(date(time(SHORT_TIME, text.as_bytes()).unwrap()), expected, "{text}");
-        }
-        for (text, expected) in [
+            ("00010101000000Z", "1970-01-01 00:00 UTC"),
+            ("20260101000000Z", "2026-01-01 00:00 UTC"),
             ("21000301000000Z", "2100-03-01 00:00 UTC"),
             ("21000228000000Z", "2100-02-28 00:00 UTC"),
             ("99991231235959Z", "9999-12-31 23:59 UTC"),
         ] {
-            assert_eq!(date(time(LONG_TIME, text.as_bytes()).unwrap()), expected, "{text}");
+            assert_eq!(date(read(text).unwrap().not_after_s), expected, "{text}");
         }
-        for bad in ["", "Z", "7001010000Z", "701301000000Z", "7001010000000Z", "70010100000-Z"] {
-            assert_eq!(time(SHORT_TIME, bad.as_bytes()), None, "{bad}");
+        for bad in ["", "Z", "700230000000Z", "701301000000Z", "7001010000000Z", "70010100000-Z"] {
+            assert_eq!(read(bad), None, "{bad}");
         }
-        assert_eq!(date(u64::MAX).len(), "9999-12-31 00:00 UTC".len());
+        assert_eq!(date(u64::MAX), "9999-12-31 23:59 UTC");
     }
 }

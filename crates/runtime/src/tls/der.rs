@@ -1,10 +1,15 @@
-//! A reader of DER (X.690), in which certificates are encoded.
+//! Iteration over DER values (X.690) with their exact bytes.
 //!
-//! A value is a tag, the length of its content, and the content, which often consists of values.
-//! There is one way to write a length. Others are refused, as `rustls` does.
+//! The typed structures of `x509-parser` fall short in three ways. They ignore the class of a tag,
+//! they drop the rest of a name after an empty part, and they allocate for every entry of a
+//! revocation list. So names and revocation lists are read value by value.
+
+use x509_parser::asn1_rs::{Any, FromDer, ToDer};
 
 /// The tag of values that belong together.
 pub const SEQUENCE: u8 = 0x30;
+/// The tag of the version of a certificate, which version 1 omits.
+const VERSION: u8 = 0xa0;
 
 /// An encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,37 +37,32 @@ impl<'a> Iterator for Values<'a> {
     type Item = Value<'a>;
 
     fn next(&mut self) -> Option<Value<'a>> {
-        let (&tag, rest) = self.0.split_first()?;
-        let (&first, rest) = rest.split_first()?;
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81..=0x84 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-                let length = digits.iter().fold(0, |sum, digit| sum << 8 | usize::from(*digit));
-                if length <= 0x7f || digits.first() == Some(&0) {
-                    return None;
-                }
-                (length, rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        let (whole, rest) = self.0.split_at_checked(self.0.len() - rest.len())?;
+        let (rest, value) = Any::from_der(self.0).ok()?;
+        let whole = self.0.get(..self.0.len() - rest.len())?;
+        // DER has one way to write a length. The library accepts others, but `rustls` does not.
+        let header = value.header.to_der_vec().ok().filter(|header| whole.starts_with(header))?;
         self.0 = rest;
-        Some(Value { tag, content, whole })
+        Some(Value { tag: *header.first()?, content: value.data, whole })
     }
 }
 
-/// Returns the values in `bytes`, one after another; `None` if one is damaged.
-pub fn values(bytes: &[u8]) -> Option<Vec<Value<'_>>> {
-    let mut rest = Values(bytes);
-    let values = rest.by_ref().collect();
-    rest.0.is_empty().then_some(values)
+/// Returns the subject of a certificate; `None` if the certificate is damaged.
+pub fn subject(certificate: &[u8]) -> Option<Value<'_>> {
+    let fields = Values(certificate).within(SEQUENCE)?.within(SEQUENCE)?;
+    // Before the subject are the serial number, the algorithm, the issuer and the validity.
+    fields.skip_while(|field| field.tag == VERSION).nth(4)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the values in `bytes`; `None` if one is damaged.
+    fn values(bytes: &[u8]) -> Option<Vec<Value<'_>>> {
+        let mut rest = Values(bytes);
+        let values = rest.by_ref().collect();
+        rest.0.is_empty().then_some(values)
+    }
 
     /// Returns a value with this length, written as given, and `count` bytes of content.
     fn encoded(length: &[u8], count: usize) -> Vec<u8> {
@@ -71,13 +71,14 @@ mod tests {
 
     #[test]
     fn a_value_is_read_whole_or_not_at_all() {
-        let lengths: [(&[u8], usize); 6] = [
+        let lengths: [(&[u8], usize); 7] = [
             (&[0x01], 1),
             (&[0x7f], 127),
             (&[0x81, 0x80], 128),
             (&[0x81, 0xff], 255),
             (&[0x82, 0x01, 0x00], 256),
             (&[0x83, 0x01, 0x11, 0x70], 70_000),
+            (&[0x84, 0x01, 0x00, 0x00, 0x00], 1 << 24),
         ];
         for (length, count) in lengths {
             let whole = encoded(length, count);

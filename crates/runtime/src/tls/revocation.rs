@@ -14,8 +14,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use rustls::pki_types::{CertificateRevocationListDer, TrustAnchor};
+use x509_parser::prelude::{ASN1Time, FromDer};
 
-use super::certificate::time;
+use super::certificate::seconds;
 use super::der::{SEQUENCE, Value, Values};
 use super::keyring::provider;
 use super::pem;
@@ -117,8 +118,7 @@ impl<'a> Fields<'a> {
         content.next_if(|version| version.tag == INTEGER);
         content.next_if(|algorithm| algorithm.tag == SEQUENCE)?;
         let issuer = content.next_if(|issuer| issuer.tag == SEQUENCE)?.content;
-        let issued = content.next()?;
-        let issued_s = time(issued.tag, issued.content)?;
+        let issued_s = seconds(ASN1Time::from_der(content.next()?.whole).ok()?.1);
         let rest: Vec<Value<'a>> = content.collect();
         let field = |tag| rest.iter().find(|field| field.tag == tag).map(|field| field.content);
         let revoked = Values(field(SEQUENCE).unwrap_or_default()).count();
