@@ -7,18 +7,12 @@
 //!
 //! ```text
 //! certificate  { content  algorithm  signature }
-//! content      { [0] version  serial  algorithm  issuer  validity  subject  key  …
-//!                [3] { { { oid  critical?  { extension } } … } } }
+//! content      { [0] version  serial  algorithm  issuer  validity  subject  key  … }
 //! ```
 
-use holdfast_runtime::tls::der::{SEQUENCE, Value, values};
-
-const BITS: u8 = 0x03;
-/// The version, which is missing in the first one.
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
-/// 2.5.29.14
-const KEY_ID: &[u8] = &[0x55, 0x1d, 0x0e];
+use holdfast_runtime::tls::der::{self, SEQUENCE, Values};
+use x509_parser::asn1_rs::{BitString, Sequence, ToDer};
+use x509_parser::extensions::ParsedExtension;
 
 /// An authority as the certificates that it signs name it.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,66 +25,39 @@ pub struct Name {
 impl Name {
     /// Returns the name in the certificate of an authority; `None` if `public_key` is not its key.
     pub fn read(certificate: &[u8], public_key: &[u8]) -> Option<Self> {
-        let fields = values(within(certificate)?.first()?.content)?;
-        let mut fields = fields.into_iter().skip_while(|field| field.tag == VERSION);
-        // Before the subject are the serial number, the algorithm, the issuer and the validity.
-        let subject = fields.nth(4)?;
-        let key = fields.next()?;
-        // The number of unused bits comes first.
-        if values(key.content)?.get(1)?.content.strip_prefix(&[0])? != public_key {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+        if parsed.public_key().subject_public_key.data != public_key {
             return None;
         }
-        let extensions = fields.find(|field| field.tag == EXTENSIONS);
-        let key_id = extensions.and_then(|extensions| key_id(extensions.content));
-        Some(Self { encoded: subject.whole.to_vec(), key_id })
+        let key_id = parsed.extensions().iter().find_map(|one| match one.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
+            _ => None,
+        });
+        Some(Self { encoded: der::subject(certificate)?.whole.to_vec(), key_id })
     }
 
     /// Puts this name into a certificate in place of the one that signed it. Returns the content to
     /// sign, and the algorithm of the signature; `None` if the certificate is damaged.
     pub fn put_into(&self, certificate: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-        let parts = within(certificate)?;
-        let [content, algorithm, _signature] = parts.as_slice() else { return None };
-        let fields = values(content.content)?;
-        let mut fields: Vec<&[u8]> = fields.iter().map(|field| field.whole).collect();
+        let mut parts = Values(certificate).within(SEQUENCE)?;
+        let mut fields: Vec<&[u8]> = parts.within(SEQUENCE)?.map(|field| field.whole).collect();
         *fields.get_mut(3)? = &self.encoded;
-        Some((encoded(SEQUENCE, &fields), algorithm.whole.to_vec()))
+        Some((sequence(&fields), parts.next()?.whole.to_vec()))
     }
 }
 
 /// Returns the certificate of these parts.
 pub fn signed(content: &[u8], algorithm: &[u8], signature: &[u8]) -> Vec<u8> {
-    let signature = encoded(BITS, &[&[0], signature]);
-    encoded(SEQUENCE, &[content, algorithm, &signature])
+    sequence(&[content, algorithm, &encoded(&BitString::new(0, signature))])
 }
 
-/// Returns the identifier of the key among the extensions of a certificate.
-fn key_id(extensions: &[u8]) -> Option<Vec<u8>> {
-    let extensions = within(extensions)?;
-    let mut extensions = extensions.iter().filter_map(|extension| values(extension.content));
-    let found = extensions.find(|parts| parts.first().is_some_and(|id| id.content == KEY_ID))?;
-    Some(values(found.last()?.content)?.first()?.content.to_vec())
+/// Encodes a sequence of encoded values.
+fn sequence(parts: &[&[u8]]) -> Vec<u8> {
+    encoded(&Sequence::new(parts.concat().into()))
 }
 
-/// Returns the values in the first value in `bytes`.
-fn within(bytes: &[u8]) -> Option<Vec<Value<'_>>> {
-    values(values(bytes)?.first()?.content)
-}
-
-/// Encodes a value that consists of `parts`.
-fn encoded(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let content = parts.concat();
-    let mut value = vec![tag];
-    match u8::try_from(content.len()) {
-        Ok(length) if length < 0x80 => value.push(length),
-        _ => {
-            let digits = content.len().to_be_bytes().into_iter().skip_while(|digit| *digit == 0);
-            let digits: Vec<u8> = digits.collect();
-            value.push(0x80 + digits.len() as u8);
-            value.extend(digits);
-        }
-    }
-    value.extend(content);
-    value
+fn encoded(value: &impl ToDer) -> Vec<u8> {
+    value.to_der_vec().expect("writing to a vector cannot fail")
 }
 
 #[cfg(test)]
@@ -101,8 +68,8 @@ mod tests {
     fn what_is_encoded_is_read_whatever_its_length() {
         for length in [0, 1, 127, 128, 255, 256, 70_000] {
             let content = vec![7; length];
-            let value = encoded(SEQUENCE, &[&content]);
-            let read = values(&value).unwrap();
+            let value = sequence(&[&content]);
+            let read: Vec<_> = Values(&value).collect();
             assert_eq!(read.len(), 1, "{length} bytes");
             assert_eq!((read[0].tag, read[0].content), (SEQUENCE, &*content), "{length} bytes");
         }
