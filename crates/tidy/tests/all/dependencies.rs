@@ -87,12 +87,10 @@ const OTHER_CRYPTOGRAPHY: [&str; 9] = [
     "wolfcrypt-rs",
 ];
 /// Libraries that are there for the encryption of connections, and bring all others for that.
-const FOR_ENCRYPTION: [&str; 4] = ["rcgen", "rustls", "rustls-pki-types", "tokio-rustls"];
+const FOR_ENCRYPTION: [&str; 5] =
+    ["rcgen", "rustls", "rustls-pki-types", "tokio-rustls", "x509-parser"];
 /// Maximum number of libraries for that.
-const FOR_ENCRYPTION_MAX: usize = 20;
-/// A library that is never compiled. `rcgen` could read certificates with it; cargo lists it
-/// because a feature of `rcgen` concerns it.
-const NOT_COMPILED: &str = "x509-parser";
+const FOR_ENCRYPTION_MAX: usize = 24;
 
 /// Returns all packages in `Cargo.lock`, for any platform, each with those that it depends on.
 fn locked() -> BTreeMap<String, BTreeSet<String>> {
@@ -139,8 +137,8 @@ fn one_library_encrypts_connections() {
 #[test]
 fn encryption_needs_few_libraries() {
     let packages = locked();
-    let compiled = left_without(&packages, &[NOT_COMPILED]);
-    let others = left_without(&packages, &[&FOR_ENCRYPTION[..], &[NOT_COMPILED]].concat());
+    let compiled = left_without(&packages, &[]);
+    let others = left_without(&packages, &FOR_ENCRYPTION);
     let brought: Vec<&str> = compiled.difference(&others).copied().collect();
     assert!(brought.contains(&"ring"), "{brought:?}");
     assert!(brought.len() <= FOR_ENCRYPTION_MAX, "{} libraries: {brought:?}", brought.len());
