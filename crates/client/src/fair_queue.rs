@@ -94,17 +94,17 @@ impl QueueKeys {
     }
 
     /// Parses a key of this queue.
-    fn parse(&self, key: &[u8]) -> Option<Part> {
+    fn parse(&self, key: &[u8]) -> Option<QueueKey> {
         let rest = std::str::from_utf8(key.strip_prefix(self.base.as_bytes())?).ok()?;
         if let Some(lease) = rest.strip_prefix("places/") {
-            return u64::from_str_radix(lease, 16).ok().map(|id| Part::Place(LeaseId(id)));
+            return u64::from_str_radix(lease, 16).ok().map(|id| QueueKey::Place(LeaseId(id)));
         }
-        rest.strip_prefix("slots/")?.parse().ok().map(Part::Slot)
+        rest.strip_prefix("slots/")?.parse().ok().map(QueueKey::Slot)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum QueueKey {
     Place(LeaseId),
     Slot(u32),
 }
@@ -133,12 +133,12 @@ enum QueuePosition {
 impl View {
     fn add(&mut self, keys: &QueueKeys, entry: Entry) {
         match keys.parse(&entry.key) {
-            Some(Part::Place(lease)) => {
+            Some(QueueKey::Place(lease)) => {
                 let text = std::str::from_utf8(&entry.value).ok();
                 let slots = text.and_then(|text| text.parse().ok()).unwrap_or_default();
                 self.places.push((entry.create_revision, lease, slots));
             }
-            Some(Part::Slot(number)) => drop(self.slots.insert(number, entry)),
+            Some(QueueKey::Slot(number)) => drop(self.slots.insert(number, entry)),
             None => {}
         }
     }
@@ -293,10 +293,10 @@ impl FairQueue {
         while !claim.alive.is_lost() {
             pauses.wait(&self.client.inner.environment).await;
             match self.step(claim).await {
-                Ok(Step::Taken(slot, token)) => return Ok(Some((slot, token))),
-                Ok(Step::Gone) => break,
-                Ok(Step::Again) => pauses = PAUSES,
-                Ok(Step::Refused(error)) => return Err(error),
+                Ok(SlotAttempt::Taken(slot, token)) => return Ok(Some((slot, token))),
+                Ok(SlotAttempt::Gone) => break,
+                Ok(SlotAttempt::Again) => pauses = PAUSES,
+                Ok(SlotAttempt::Refused(error)) => return Err(error),
                 // The watch cannot follow the queue from where it was read.
                 Err(Error::Compacted { .. } | Error::FutureRevision { .. }) => {}
                 Err(error) if error.is_retryable() => {}
@@ -306,23 +306,23 @@ impl FairQueue {
         Ok(None)
     }
 
-    async fn step(&self, claim: &Claim) -> Result<Step, Error> {
+    async fn step(&self, claim: &Claim) -> Result<SlotAttempt, Error> {
         let view = self.look().await?;
         let position = match view.position_of(claim.lease.id(), self.slots) {
             Ok(position) => position,
-            Err(error) => return Ok(Step::Refused(error)),
+            Err(error) => return Ok(SlotAttempt::Refused(error)),
         };
         match position {
-            QueuePosition::Gone => Ok(Step::Gone),
+            QueuePosition::Gone => Ok(SlotAttempt::Gone),
             QueuePosition::Behind(before) => {
                 tokio::select! {
-                    () = claim.alive.lost() => Ok(Step::Gone),
+                    () = claim.alive.lost() => Ok(SlotAttempt::Gone),
                     step = self.wait(claim, before, view.revision) => step,
                 }
             }
             QueuePosition::Turn(slot) => Ok(match self.seize(claim, slot).await? {
-                Some(token) => Step::Taken(slot, token),
-                None => Step::Again,
+                Some(token) => SlotAttempt::Taken(slot, token),
+                None => SlotAttempt::Again,
             }),
         }
     }
@@ -346,7 +346,7 @@ impl FairQueue {
         claim: &Claim,
         mut before: BTreeSet<LeaseId>,
         seen: Revision,
-    ) -> Result<Step, Error> {
+    ) -> Result<SlotAttempt, Error> {
         let watch = self.client.watch_prefix(self.keys.base.clone()).no_puts();
         let mut watch = watch.from_revision(Revision(seen.0 + 1)).start().await?;
         loop {
@@ -356,17 +356,19 @@ impl FairQueue {
             let batch = match look.limit(watch.next()).await {
                 Ok(Ok(batch)) => batch,
                 Ok(Err(error)) => return Err(error),
-                Err(Elapsed) => return Ok(Step::Again),
+                Err(Elapsed) => return Ok(SlotAttempt::Again),
             };
             for event in batch.events {
                 match self.keys.parse(&event.entry.key) {
-                    Some(Part::Place(lease)) if lease == claim.lease.id() => return Ok(Step::Gone),
-                    Some(Part::Place(lease)) => drop(before.remove(&lease)),
-                    Some(Part::Slot(_)) | None => {}
+                    Some(QueueKey::Place(lease)) if lease == claim.lease.id() => {
+                        return Ok(SlotAttempt::Gone);
+                    }
+                    Some(QueueKey::Place(lease)) => drop(before.remove(&lease)),
+                    Some(QueueKey::Slot(_)) | None => {}
                 }
             }
             if before.len() < self.slots as usize {
-                return Ok(Step::Again);
+                return Ok(SlotAttempt::Again);
             }
         }
     }
@@ -399,7 +401,7 @@ impl FairQueue {
 }
 
 /// The result of one attempt to take a slot.
-enum Step {
+enum SlotAttempt {
     Taken(u32, u64),
     /// The party's place in the queue is lost.
     Gone,
@@ -512,9 +514,9 @@ mod tests {
             for key in [keys.place(LeaseId(7)), keys.slot(3)] {
                 assert_eq!(holdfast_model::position(key.as_bytes()), at, "{name}: {key}");
             }
-            assert_eq!(keys.parse(keys.slot(3).as_bytes()), Some(Part::Slot(3)));
+            assert_eq!(keys.parse(keys.slot(3).as_bytes()), Some(QueueKey::Slot(3)));
             let key = keys.place(LeaseId(u64::MAX));
-            assert_eq!(keys.parse(key.as_bytes()), Some(Part::Place(LeaseId(u64::MAX))));
+            assert_eq!(keys.parse(key.as_bytes()), Some(QueueKey::Place(LeaseId(u64::MAX))));
             assert!(keys.parse(b"semaphore/{other}/slots/1").is_none());
         }
         let tagged = QueueKeys::new("semaphore", b"{tenant}/pool").unwrap();

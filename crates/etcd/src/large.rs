@@ -73,11 +73,11 @@ impl Service {
         asked: &KeyspaceCall,
         range: EtcdRange,
         read: &ReadOptions,
-    ) -> Result<Part, Failure> {
+    ) -> Result<RangePage, Failure> {
         let (header, mut outcome) = self.run(asked, only(range), Some(read.clone())).await?;
         match outcome.results.pop() {
             Some(EtcdResult::Range { entries, more, count, .. }) => {
-                Ok(Part { header, entries, more, count })
+                Ok(RangePage { header, entries, more, count })
             }
             other => Err(unexpected("range", &other)),
         }
@@ -85,7 +85,7 @@ impl Service {
 }
 
 /// The answer of one read.
-struct Part {
+struct RangePage {
     header: Header,
     entries: Vec<Entry>,
     more: bool,
@@ -106,8 +106,8 @@ impl Parts {
     }
 
     /// Adds a part; returns whether another one is needed.
-    fn take(&mut self, part: Part) -> Result<bool, Failure> {
-        let Part { header, entries, more, .. } = part;
+    fn take(&mut self, part: RangePage) -> Result<bool, Failure> {
+        let RangePage { header, entries, more, .. } = part;
         if self.header.is_none() {
             self.header = Some(header);
             if self.rest.revision <= 0 {
@@ -162,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    fn part(keys: std::ops::Range<u8>, more: bool) -> Part {
+    fn part(keys: std::ops::Range<u8>, more: bool) -> RangePage {
         let entry = |key: u8| Entry {
             key: vec![key].into(),
             value: vec![0; 100].into(),
@@ -170,7 +170,7 @@ mod tests {
             ..Entry::default()
         };
         let header = Header { revision: Revision(90), ..Header::default() };
-        Part { header, entries: keys.map(entry).collect(), more, count: 0 }
+        RangePage { header, entries: keys.map(entry).collect(), more, count: 0 }
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) struct Queue {
 
 /// One key of a queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     pub key: Bytes,
     /// The revision that created it.
     pub revision: Revision,
@@ -68,7 +68,7 @@ impl Queue {
     }
 
     /// Takes a place with `value`, or finds the one that the lease already has.
-    pub async fn join(&self, lease: i64, value: Bytes) -> Result<Place, Failure> {
+    pub async fn join(&self, lease: i64, value: Bytes) -> Result<QueueEntry, Failure> {
         let key = self.key_of(lease);
         let put = put(&key, value, lease);
         let found = EtcdOperation::Range(EtcdRange { key: key.clone(), ..EtcdRange::default() });
@@ -82,12 +82,12 @@ impl Queue {
         let EtcdOutcome { succeeded, revision, mut results, .. } = outcome;
         let first = entry_of(results.pop())?;
         if succeeded {
-            return Ok(Place { key, revision, value: None, header, first });
+            return Ok(QueueEntry { key, revision, value: None, header, first });
         }
         let found = entry_of(results.pop())?.ok_or_else(|| unexpected("place", &"no key"))?;
         let revision = found.create_revision;
         let value = Some(found.value);
-        Ok(Place { key, revision, value, header, first })
+        Ok(QueueEntry { key, revision, value, header, first })
     }
 
     /// Waits until all keys that were created before `revision` are gone.
@@ -147,7 +147,7 @@ impl Queue {
     }
 
     /// Returns a guard that gives `place` up when it is dropped, unless it is kept.
-    pub fn guard(&self, place: &Place) -> Guard {
+    pub fn guard(&self, place: &QueueEntry) -> Guard {
         let revision = i64::try_from(place.revision.0).unwrap_or(i64::MAX);
         Guard(Some((self.clone(), place.key.clone(), revision)))
     }

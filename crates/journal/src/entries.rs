@@ -11,13 +11,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::group::{Kept, LogPosition};
-use crate::ledger::Place;
+use crate::ledger::RecordAddress;
 
 /// One entry: 24 bytes, since there may be many millions.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     sequence: u64,
-    place: Place,
+    place: RecordAddress,
     bytes: u32,
     /// Index in `leaders` of the leader that proposed it.
     leader: u32,
@@ -147,7 +147,7 @@ mod tests {
     }
 
     fn kept(sequence: u64) -> Kept {
-        Kept { sequence, bytes: 64, place: Place { segment: 1, offset: 8192 } }
+        Kept { sequence, bytes: 64, place: RecordAddress { segment: 1, offset: 8192 } }
     }
 
     fn found(entries: Entries) -> Vec<(u64, u64)> {

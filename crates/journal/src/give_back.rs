@@ -16,7 +16,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::group::{GroupId, cache_charge};
-use crate::state::State;
+use crate::state::JournalState;
 use crate::writer::Writer;
 
 /// Time between two looks. Followers that are connected and lag by less are served from memory, as
@@ -64,7 +64,7 @@ impl Writer {
     }
 }
 
-impl State {
+impl JournalState {
     /// Implements [`Journal::uncache_below`](crate::Journal::uncache_below). Returns the payloads,
     /// which the caller must drop without the lock.
     pub(crate) fn uncache_below(&mut self, group: GroupId, index: u64) -> SmallVec<[Bytes; 2]> {

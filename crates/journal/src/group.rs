@@ -12,7 +12,7 @@ use std::fmt;
 use bytes::Bytes;
 use holdfast_model::{RangeId, ReplicaId};
 
-use crate::ledger::{Ledger, Place};
+use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, record_bytes};
 
 /// One log: a replica of a range.
@@ -64,7 +64,7 @@ pub struct LogState {
 pub(crate) struct Kept {
     pub(crate) sequence: u64,
     pub(crate) bytes: u64,
-    pub(crate) place: Place,
+    pub(crate) place: RecordAddress,
 }
 
 /// An entry's line in the index.
@@ -73,7 +73,7 @@ pub(crate) struct Slot {
     pub(crate) sequence: u64,
     /// Record bytes of this and all entries before it, since the group was opened.
     end_bytes: u64,
-    pub(crate) place: Place,
+    pub(crate) place: RecordAddress,
 }
 
 /// Consecutive entries of one leader.
@@ -212,7 +212,12 @@ impl Group {
     }
 
     /// Adds an entry that continues the log; `slot` has its sequence number and its place.
-    pub(crate) fn push(&mut self, position: LogPosition, slot_bytes: u64, slot: (u64, Place)) {
+    pub(crate) fn push(
+        &mut self,
+        position: LogPosition,
+        slot_bytes: u64,
+        slot: (u64, RecordAddress),
+    ) {
         let (sequence, place) = slot;
         assert!(
             self.next_index().is_none_or(|next| next == position.index),
@@ -385,7 +390,7 @@ impl Group {
         &mut self,
         index: u64,
         (sequence, replaced): (u64, u64),
-        place: Place,
+        place: RecordAddress,
         ledger: &mut Ledger,
     ) {
         let Some(bytes) = self.record_bytes_of(index) else { return };
@@ -405,7 +410,7 @@ impl Group {
         &mut self,
         kind: RecordKind,
         (sequence, replaced): (u64, u64),
-        place: Place,
+        place: RecordAddress,
         ledger: &mut Ledger,
     ) {
         let Some(kept) = self.kept.get_mut(&kind).filter(|kept| kept.sequence == replaced) else {
@@ -454,7 +459,7 @@ impl Group {
         entries: impl Iterator<Item = (LogPosition, Kept)>,
         ledger: &mut Ledger,
     ) {
-        let (mut place, mut bytes) = (Place::default(), 0);
+        let (mut place, mut bytes) = (RecordAddress::default(), 0);
         for (position, at) in entries {
             self.push(position, at.bytes, (at.sequence, at.place));
             if at.place.segment != place.segment && bytes > 0 {
@@ -469,12 +474,12 @@ impl Group {
         }
     }
 
-    fn settle(&mut self, place: Place, bytes: u64, ledger: &mut Ledger) {
+    fn settle(&mut self, place: RecordAddress, bytes: u64, ledger: &mut Ledger) {
         ledger.add(place, bytes);
         *self.live.entry(place.segment).or_default() += bytes;
     }
 
-    fn release(&mut self, place: Place, bytes: u64, ledger: &mut Ledger, sequence: u64) {
+    fn release(&mut self, place: RecordAddress, bytes: u64, ledger: &mut Ledger, sequence: u64) {
         if !place.is_written() {
             return;
         }
@@ -514,7 +519,7 @@ mod tests {
         let message = Bytes::from(vec![7; 1 << 20]);
         let mut group = Group::new(Bytes::new());
         for index in 1..=3 {
-            group.push(at(index), 64, (index, Place::default()));
+            group.push(at(index), 64, (index, RecordAddress::default()));
             group.cache(message.slice(..10));
         }
         group.take_unused(&mut 9, &mut Vec::new());
@@ -528,7 +533,7 @@ mod tests {
     fn long_payloads_that_stay_are_copied_in_several_steps() {
         let mut group = Group::new(Bytes::new());
         for index in 1..=4 {
-            group.push(at(index), 3_072, (index, Place::default()));
+            group.push(at(index), 3_072, (index, RecordAddress::default()));
             group.cache(vec![7; 3_000].into());
         }
         group.take_unused(&mut 9, &mut Vec::new());
@@ -546,7 +551,7 @@ mod tests {
         const COUNT: u64 = 100_000;
         let mut group = Group::new(Bytes::new());
         for index in 1..=COUNT {
-            group.push(at(index), 64, (index, Place::default()));
+            group.push(at(index), 64, (index, RecordAddress::default()));
         }
         group.take_unused(&mut 1, &mut Vec::new());
         assert!(group.slots.capacity() as u64 >= COUNT);

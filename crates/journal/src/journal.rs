@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::group::{Entry, GroupId, LogPosition, LogState};
 use crate::queue::{Done, Wake};
 use crate::read;
-use crate::state::State;
+use crate::state::JournalState;
 use crate::stats::Stats;
 
 /// Called when the writer has something to do, or has done it.
@@ -26,7 +26,7 @@ type Hook = Box<dyn Fn() + Send + Sync>;
 /// After a failed write or sync every call fails with [`Error::Poisoned`](crate::Error::Poisoned),
 /// and the process must end.
 pub struct Journal {
-    state: Mutex<State>,
+    state: Mutex<JournalState>,
     /// Never changes, so that it can be read without the lock.
     entry_bytes_max: usize,
     work: Condvar,
@@ -41,7 +41,7 @@ impl fmt::Debug for Journal {
 }
 
 impl Journal {
-    pub(crate) fn new(state: State) -> Self {
+    pub(crate) fn new(state: JournalState) -> Self {
         let (wake, synced) = (OnceLock::new(), OnceLock::new());
         let entry_bytes_max = state.options.entry_bytes_max();
         Self { state: Mutex::new(state), entry_bytes_max, work: Condvar::new(), wake, synced }
@@ -49,7 +49,7 @@ impl Journal {
 
     /// Locks the state. It needs a lock because index and queue must change together; the lock is
     /// held for nanoseconds only.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, JournalState> {
         self.state.lock()
     }
 
@@ -95,7 +95,7 @@ impl Journal {
     }
 
     /// Runs `change` under the lock, then wakes the writer if the change gave it work.
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> Result<T>) -> Result<T> {
+    fn change<T>(&self, change: impl FnOnce(&mut JournalState) -> Result<T>) -> Result<T> {
         let mut state = self.lock();
         let was_wanted = state.queue.wants_writer();
         let work = state.has_work();

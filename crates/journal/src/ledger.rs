@@ -12,12 +12,12 @@ use crate::segment::Segment;
 
 /// The place of a record. Segment 0 does not exist; it marks a record that is still queued.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct RecordAddress {
     pub(crate) segment: u32,
     pub(crate) offset: u32,
 }
 
-impl Place {
+impl RecordAddress {
     /// Whether the record was written.
     pub(crate) fn is_written(self) -> bool {
         self.segment != 0
@@ -50,7 +50,7 @@ impl Ledger {
     }
 
     /// Counts a live record of `bytes` that was written at `place`.
-    pub(crate) fn add(&mut self, place: Place, bytes: u64) {
+    pub(crate) fn add(&mut self, place: RecordAddress, bytes: u64) {
         if let Some(entry) = self.segments.get_mut(&place.segment) {
             entry.live_bytes += bytes;
             entry.total_bytes += bytes;
@@ -58,7 +58,7 @@ impl Ledger {
     }
 
     /// Counts a record of `bytes` at `place` that is never live, since only replay needs it.
-    pub(crate) fn add_dead(&mut self, place: Place, bytes: u64) {
+    pub(crate) fn add_dead(&mut self, place: RecordAddress, bytes: u64) {
         if let Some(entry) = self.segments.get_mut(&place.segment) {
             entry.total_bytes += bytes;
         }

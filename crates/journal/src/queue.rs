@@ -11,7 +11,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::group::{GroupId, LogPosition};
-use crate::ledger::Place;
+use crate::ledger::RecordAddress;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, record_bytes};
 
 /// Callback that is called once, without locks held, when the records it was queued with are
@@ -48,7 +48,7 @@ pub(crate) struct Queued {
     pub(crate) external: Option<Bytes>,
     /// Size in the segment, bytes.
     pub(crate) bytes: u64,
-    pub(crate) place: Place,
+    pub(crate) place: RecordAddress,
 }
 
 /// The room that the largest of some batches needed.
@@ -189,7 +189,7 @@ impl Queue {
             checked_bytes: RECORD_HEADER_BYTES + payload_bytes,
             external: external.then_some(draft.payload),
             bytes: bytes as u64,
-            place: Place::default(),
+            place: RecordAddress::default(),
         });
         sequence
     }

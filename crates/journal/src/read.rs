@@ -13,10 +13,10 @@ use smallvec::SmallVec;
 
 use crate::error::{At, Error, Result};
 use crate::group::{Entry, Group, GroupId, LogPosition};
-use crate::ledger::Place;
+use crate::ledger::RecordAddress;
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, parse};
 use crate::segment::Reading;
-use crate::state::State;
+use crate::state::JournalState;
 
 /// Records with at most this gap between them are read together.
 const GAP_BYTES_MAX: u64 = 16 * 1024;
@@ -28,7 +28,7 @@ const READ_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) struct Stored {
     pub(crate) kind: RecordKind,
     pub(crate) position: LogPosition,
-    pub(crate) place: Place,
+    pub(crate) place: RecordAddress,
     pub(crate) bytes: u64,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Plan {
 
 /// Plans the read of `range`. The cache holds a suffix of the log, so stored entries come first.
 pub(crate) fn plan(
-    state: &State,
+    state: &JournalState,
     group: GroupId,
     range: Range<u64>,
     bytes_max: u64,
@@ -68,7 +68,7 @@ pub(crate) fn plan(
 }
 
 impl Plan {
-    fn add(&mut self, state: &State, log: &Group, index: u64) {
+    fn add(&mut self, state: &JournalState, log: &Group, index: u64) {
         let (Some(position), Some(slot)) = (log.position(index), log.slot(index)) else { return };
         if let Some(payload) = log.cached(index) {
             self.cached.push(Entry { position, payload: payload.clone() });

@@ -27,7 +27,7 @@ use crate::queue::Work;
 use crate::replay::Replay;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
 use crate::space::{Spares, create_first};
-use crate::state::State;
+use crate::state::JournalState;
 use crate::walk::{End, OpenSegment, Scanner};
 use crate::witness::{Testimony, Witness};
 use crate::writer::Writer;
@@ -276,7 +276,7 @@ impl Writer {
         for open in used {
             ledger.open(Arc::clone(&open.segment));
         }
-        let state = State::new(options.clone(), ledger, end.sequence);
+        let state = JournalState::new(options.clone(), ledger, end.sequence);
         Self {
             journal: Arc::new(Journal::new(state)),
             disk,

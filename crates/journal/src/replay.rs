@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::batch::Tail;
 use crate::entries::Entries;
 use crate::group::{Group, GroupId, Kept, LogPosition};
-use crate::ledger::{Ledger, Place};
+use crate::ledger::{Ledger, RecordAddress};
 use crate::record::{RecordKind, RecordView};
 
 #[derive(Debug, Default)]
@@ -51,7 +51,7 @@ impl Replay {
     }
 
     /// Applies the next record.
-    pub(crate) fn apply(&mut self, sequence: u64, record: &RecordView<'_>, place: Place) {
+    pub(crate) fn apply(&mut self, sequence: u64, record: &RecordView<'_>, place: RecordAddress) {
         *self.totals.entry(place.segment).or_default() += record.bytes as u64;
         let header = &record.header;
         let before_origin = header.previous < self.origin;

@@ -24,7 +24,7 @@ use crate::queue::Draft;
 use crate::read::{Stored, read_run, run_length};
 use crate::record::RecordKind;
 use crate::segment::{FileName, Reading, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
-use crate::state::State;
+use crate::state::JournalState;
 use crate::writer::Writer;
 
 /// A prepared file.
@@ -394,7 +394,7 @@ impl Writer {
 /// * Votes and truncations must go on: once the reserve is in use, moving frees a segment at any
 ///   cost. Entries are not admitted then. The same holds on a full disk, which has no further
 ///   segment to move records into: half a segment of dead records is enough there.
-fn worth_moving(state: &State) -> Option<Reading> {
+fn worth_moving(state: &JournalState) -> Option<Reading> {
     let oldest = state.ledger.oldest()?;
     let used = state.ledger.segments.len();
     let most = state.options.segments_max();
@@ -418,7 +418,7 @@ fn worth_moving(state: &State) -> Option<Reading> {
 
 /// Queues copies of the records, other than entries, that groups keep in `segment`; their content
 /// is in memory.
-fn move_kept(state: &mut State, segment: u32) {
+fn move_kept(state: &mut JournalState, segment: u32) {
     let mut drafts = Vec::new();
     for (id, group) in state.groups.iter().filter(|(_, group)| group.live_in(segment) > 0) {
         for kind in KEPT_KINDS {
@@ -445,7 +445,7 @@ fn move_kept(state: &mut State, segment: u32) {
 }
 
 /// Returns live entries stored in `segment`, as many as one step may move.
-fn entries_in(state: &State, segment: u32) -> Vec<Moving> {
+fn entries_in(state: &JournalState, segment: u32) -> Vec<Moving> {
     let mut all = Vec::new();
     let mut bytes = 0;
     for (id, group) in state.groups.iter().filter(|(_, group)| group.live_in(segment) > 0) {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use crate::batch::BATCH_OVERHEAD_MAX;
 use crate::error::{Error, Result};
 use crate::group::{Entry, Group, GroupId, Kept, LogPosition};
-use crate::ledger::{Ledger, Place};
+use crate::ledger::{Ledger, RecordAddress};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
 use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX};
 use crate::queue::{Done, Draft, Queue, Queued, Wake};
@@ -28,7 +28,7 @@ const ALLOWANCE_RECORDS: u64 = 1024;
 const CACHE_LINES_MAX: usize = 64 * 1024;
 
 /// The state behind the lock.
-pub(crate) struct State {
+pub(crate) struct JournalState {
     pub(crate) options: JournalOptions,
     pub(crate) groups: BTreeMap<GroupId, Group>,
     pub(crate) ledger: Ledger,
@@ -66,7 +66,7 @@ pub(crate) struct State {
     allowance: (u64, u64),
 }
 
-impl State {
+impl JournalState {
     /// Creates a state without groups.
     pub(crate) fn new(options: JournalOptions, ledger: Ledger, next_sequence: u64) -> Self {
         Self {
@@ -210,7 +210,7 @@ impl State {
             };
             let sequence = self.queue.push(draft, &mut state.last_sequence);
             let bytes = record_bytes(entry.payload.len()) as u64;
-            state.push(entry.position, bytes, (sequence, Place::default()));
+            state.push(entry.position, bytes, (sequence, RecordAddress::default()));
             self.cached_bytes += state.cache(entry.payload.clone());
         }
         if let Some(last) = state.last_index() {
@@ -380,7 +380,7 @@ impl State {
         let bytes = record_bytes(payload.len()) as u64;
         let draft = Draft { kind, group, position, payload, moves: None };
         let sequence = self.queue.push(draft, &mut state.last_sequence);
-        let kept = Kept { sequence, bytes, place: Place::default() };
+        let kept = Kept { sequence, bytes, place: RecordAddress::default() };
         state.keep(kind, kept, &mut self.ledger, sequence + 1);
     }
 

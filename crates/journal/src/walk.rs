@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, parse_tails};
-use crate::ledger::Place;
+use crate::ledger::RecordAddress;
 use crate::record::{RecordView, claimed_bytes, parse, parse_checked};
 use crate::recovery::Recovery;
 use crate::replay::Replay;
@@ -263,7 +263,7 @@ impl<'a> Scanner<'a> {
         let body = self.window.bytes(segment, start, u64::from(header.body_bytes));
         let apply = |replay: &mut Replay, ordinal: u32, offset: u64, record: &RecordView<'_>| {
             let offset = u32::try_from(offset).unwrap_or(u32::MAX);
-            let place = Place { segment: segment.sequence, offset };
+            let place = RecordAddress { segment: segment.sequence, offset };
             replay.apply(header.first_sequence + u64::from(ordinal), record, place);
         };
         if !damaged && are_whole(body, segment, start, header.records) {

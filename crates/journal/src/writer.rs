@@ -26,14 +26,14 @@ use crate::error::{At, Error, Result};
 use crate::give_back::Look;
 use crate::group::GroupId;
 use crate::journal::Journal;
-use crate::ledger::Place;
+use crate::ledger::RecordAddress;
 use crate::options::{JournalOptions, TAIL_BYTES};
 use crate::pauses::Pauses;
 use crate::queue::{Queued, Work};
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, checksum, checksum_in_two};
 use crate::segment::Segment;
 use crate::space::Spares;
-use crate::state::State;
+use crate::state::JournalState;
 use crate::witness::{WITNESS_PERIOD, Witness};
 
 static PADDING: [u8; (BATCH_ALIGN + BLOCK_BYTES) as usize] =
@@ -202,7 +202,7 @@ impl Writer {
     }
 
     /// Returns the time until a mark is due, if one is needed.
-    fn mark_due(&self, state: &mut State) -> Option<Duration> {
+    fn mark_due(&self, state: &mut JournalState) -> Option<Duration> {
         let needed = self.unmarked || state.has_work();
         state.looks_soon = needed;
         let due = self.last_sync + self.pauses.mark_delay(self.options.mark_delay);
@@ -239,7 +239,7 @@ impl Writer {
     /// Whether there are retired groups that no mark lists yet, and room for a mark. Without room,
     /// the opening mark of the next segment lists them, and that segment may have to wait for the
     /// space those groups held.
-    pub(crate) fn may_tell_verdicts(&self, state: &State) -> bool {
+    pub(crate) fn may_tell_verdicts(&self, state: &JournalState) -> bool {
         !state.verdicts.is_empty() && (self.mark_fits() || self.spares.len() > 0)
     }
 
@@ -345,7 +345,7 @@ impl Writer {
         for record in records.iter_mut() {
             seal(&mut work.buffer, record, self.current.seed_at(at));
             let offset = u32::try_from(at).expect("segments are at most 1 GiB");
-            record.place = Place { segment: self.current.sequence, offset };
+            record.place = RecordAddress { segment: self.current.sequence, offset };
             at += record.bytes;
             self.note_tail(record);
         }

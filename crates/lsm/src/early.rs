@@ -19,7 +19,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::options::EngineOptions;
-use crate::tree::{State, Tree};
+use crate::tree::{Tree, TreeState};
 use crate::version::Version;
 
 /// The weight in level 0 of a table whose memtable was not cut.
@@ -48,7 +48,7 @@ impl Unread {
     }
 
     /// Starts again from zero if the active memtable or level 0 of `state` was read.
-    pub(crate) fn notice_reads(&self, state: &State) {
+    pub(crate) fn notice_reads(&self, state: &TreeState) {
         if state.active.is_read() || is_level0_read(&state.version) {
             self.0.store(0, Ordering::Relaxed);
         }
@@ -62,7 +62,7 @@ impl Unread {
 impl Tree {
     /// Seals the active memtable of `state`, which has `bytes` and is not full, if that pays after
     /// a write. The caller holds `writer`.
-    pub(crate) fn seal_early(&self, state: &State, bytes: u64) {
+    pub(crate) fn seal_early(&self, state: &TreeState, bytes: u64) {
         let version = &state.version;
         let lengths = Lengths::beside(version.bytes(), version.blobs().live_bytes(), &self.options);
         self.unread.notice_reads(state);
@@ -80,7 +80,7 @@ impl Tree {
 
     /// Seals the active memtable of `state`, which is hardly written to, if that pays. The caller
     /// holds `writer`.
-    pub(crate) fn seal_quiet(&self, state: &State) {
+    pub(crate) fn seal_quiet(&self, state: &TreeState) {
         let is_long = state.active.bytes() >= quiet_bytes(state.version.data_bytes());
         if is_long && !is_behind(state, &self.options) {
             self.rotate();
@@ -115,7 +115,7 @@ fn is_level0_read(version: &Version) -> bool {
 }
 
 /// Whether a memtable waits for its flush, or level 0 for a compaction.
-fn is_behind(state: &State, options: &EngineOptions) -> bool {
+fn is_behind(state: &TreeState, options: &EngineOptions) -> bool {
     !state.sealed.is_empty() || is_level0_due(&state.version, options)
 }
 

@@ -26,7 +26,7 @@ use crate::snapshot::Snapshot;
 use crate::span::{Owns, SpanFilter};
 use crate::stats::{Stats, overload_milli};
 use crate::table::{Fill, Lookup, SeqRange, key_hash};
-use crate::tree::{Durable, State, Tree};
+use crate::tree::{Durable, Tree, TreeState};
 use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
 
 /// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
@@ -473,7 +473,7 @@ impl Engine {
     /// Looks up the newest record of `key` that `at` covers.
     fn find(
         &self,
-        state: &State,
+        state: &TreeState,
         family: Family,
         key: &[u8],
         at: ReadPoint,
@@ -499,7 +499,7 @@ impl Engine {
 /// Searches memtables and tables for the newest record of `key` up to `seq_max`.
 #[inline]
 fn search(
-    state: &State,
+    state: &TreeState,
     family: Family,
     key: &[u8],
     hash: u64,
@@ -521,7 +521,7 @@ fn search(
 }
 
 /// Refuses reads below the floor, where versions may be gone and the result would be wrong.
-fn check_floor(state: &State, family: Family, at: ReadPoint) -> Result<()> {
+fn check_floor(state: &TreeState, family: Family, at: ReadPoint) -> Result<()> {
     let floor = state.version.floor;
     if family.keeps_versions() && floor > at.revision.0 {
         return Err(Error::Compacted { floor });

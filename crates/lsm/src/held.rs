@@ -9,7 +9,7 @@ use crate::error::Result;
 use crate::memtable::Memtable;
 use crate::read::{Direction, KeyRange, MemorySource, Scan, Source};
 use crate::table::SeqRange;
-use crate::tree::{State, Tree};
+use crate::tree::{Tree, TreeState};
 use crate::types::{Family, ReadPoint};
 use crate::version::Version;
 
@@ -36,7 +36,7 @@ impl Holds {
 
 /// The state that was the newest one when [`Engine::hold`](crate::Engine::hold) was called.
 pub struct HeldState {
-    state: Arc<State>,
+    state: Arc<TreeState>,
     point: ReadPoint,
     tables: Arc<Tables>,
 }
@@ -61,7 +61,7 @@ impl HeldState {
         let sealed = now.sealed.clone();
         let version = now.version.clone();
         let rows = tree.home.shared.rows().new_set();
-        let state = Arc::new(State { active: Arc::new(empty), sealed, version, rows });
+        let state = Arc::new(TreeState { active: Arc::new(empty), sealed, version, rows });
         Self { state, point: tree.published.load(), tables }
     }
 
@@ -74,7 +74,7 @@ impl HeldState {
             let active = self.state.active.clone();
             let version = version.clone();
             self.state =
-                Arc::new(State { active, sealed: Vec::new(), version, rows: self.state.rows });
+                Arc::new(TreeState { active, sealed: Vec::new(), version, rows: self.state.rows });
         }
         self.state.sealed.is_empty()
     }

@@ -38,7 +38,7 @@ use crate::shared::Shared;
 use crate::stats::Counters;
 use crate::swap::ArcSwap;
 use crate::table::{Home, Table, TableFile};
-use crate::tree::{Durable, State, Tree};
+use crate::tree::{Durable, Tree, TreeState};
 use crate::version::Version;
 use crate::watermark::Watermarks;
 
@@ -63,7 +63,7 @@ pub(crate) fn open_tree(
     let floor = version.floor;
     let active = Arc::new(Memtable::new(home.shared.clone(), Seal { point, gate: 0 }, None));
     let rows = home.shared.rows().new_set();
-    let state = State { active, sealed: Vec::new(), version: Arc::new(version), rows };
+    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
     let published = PublishedPoint::default();
     published.store(point);
     Ok(Tree {

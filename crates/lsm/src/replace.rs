@@ -17,7 +17,7 @@ use crate::memtable::{Memtable, Seal};
 use crate::open::{free_name, gone_path, load_version, parent_of};
 use crate::snapshot::SnapshotFile;
 use crate::table::FileDescriptor;
-use crate::tree::{State, Tree};
+use crate::tree::{Tree, TreeState};
 use crate::types::ReadPoint;
 use crate::verdict::Verdict;
 use crate::version::Version;
@@ -296,7 +296,7 @@ fn install(tree: &Tree, version: Version, gate: u64) -> ReadPoint {
     tree.span.store(None);
     let _swap = tree.swap.lock();
     let rows = tree.home.shared.rows().new_set();
-    let state = State { active, sealed: Vec::new(), version: Arc::new(version), rows };
+    let state = TreeState { active, sealed: Vec::new(), version: Arc::new(version), rows };
     tree.state.store(Arc::new(state));
     tree.published.store(point);
     point

@@ -6,7 +6,7 @@ use crate::jobs::debt_bytes;
 use crate::limits::LEVELS;
 use crate::options::EngineOptions;
 use crate::table::{FamilyProperties, Table};
-use crate::tree::{State, Tree};
+use crate::tree::{Tree, TreeState};
 
 /// Counters of one engine since it was opened.
 #[derive(Debug, Default)]
@@ -171,7 +171,7 @@ const DEBT_STOP: u64 = 4;
 /// Returns how far flushes and compactions are behind, in thousandths of the point at which writers
 /// must stop. Each measure counts as 0 until it slows writers down, then rises evenly; the worst
 /// one decides.
-pub(crate) fn overload_milli(state: &State, options: &EngineOptions) -> u32 {
+pub(crate) fn overload_milli(state: &TreeState, options: &EngineOptions) -> u32 {
     let sealed = state.sealed.len() as u64;
     let level0 = state.version.level(0).len() as u64;
     let debt = debt_bytes(&state.version, options);

@@ -37,7 +37,7 @@ pub(crate) struct Tree {
     pub(crate) options: EngineOptions,
     pub(crate) durable: Durable,
     pub(crate) published: PublishedPoint,
-    pub(crate) state: ArcSwap<State>,
+    pub(crate) state: ArcSwap<TreeState>,
     /// Serialises replacement of `state`; held for memory operations only, never across I/O.
     pub(crate) swap: Mutex<()>,
     /// Serialises writers; a second writer is a mistake of the caller, but a harmless one.
@@ -51,7 +51,7 @@ pub(crate) struct Tree {
 }
 
 /// Everything a reader needs, replaced as a whole.
-pub(crate) struct State {
+pub(crate) struct TreeState {
     pub(crate) active: Arc<Memtable>,
     /// Newest first.
     pub(crate) sealed: Vec<Arc<Memtable>>,
@@ -60,7 +60,7 @@ pub(crate) struct State {
     pub(crate) rows: RowSet,
 }
 
-impl State {
+impl TreeState {
     pub(crate) fn memtables(&self) -> impl Iterator<Item = &Arc<Memtable>> {
         std::iter::once(&self.active).chain(&self.sealed)
     }
@@ -98,7 +98,7 @@ impl State {
     }
 }
 
-impl State {
+impl TreeState {
     /// Returns the range tombstones that apply to a reader of `range` at `seq_max`.
     pub(crate) fn ranges(&self, family: Family, range: &KeyRange, seq_max: u64) -> Fragments {
         let mut found: Vec<_> =
@@ -176,10 +176,10 @@ impl Tree {
     pub(crate) fn forget_rows(&self) {
         let _swap = self.swap.lock();
         let state = self.state.load();
-        let State { active, sealed, version, .. } = &**state;
+        let TreeState { active, sealed, version, .. } = &**state;
         let (active, sealed, version) = (active.clone(), sealed.clone(), version.clone());
         let rows = self.home.shared.rows().new_set();
-        self.state.store(Arc::new(State { active, sealed, version, rows }));
+        self.state.store(Arc::new(TreeState { active, sealed, version, rows }));
     }
 
     /// Seals the active memtable and begins another. The caller holds `writer`.
@@ -198,7 +198,7 @@ impl Tree {
         let mut sealed = vec![state.active.clone()];
         sealed.extend(state.sealed.iter().cloned());
         let version = state.version.clone();
-        self.state.store(Arc::new(State { active, sealed, version, rows: state.rows }));
+        self.state.store(Arc::new(TreeState { active, sealed, version, rows: state.rows }));
     }
 
     /// Makes `proposal` durable and visible.
@@ -264,7 +264,7 @@ impl Tree {
             self.holds.flushed(flushed, &version);
         }
         let active = state.active.clone();
-        self.state.store(Arc::new(State { active, sealed, version, rows: state.rows }));
+        self.state.store(Arc::new(TreeState { active, sealed, version, rows: state.rows }));
     }
 
     /// Replaces a manifest that has grown. If there is no space, the long one stays in use.
@@ -293,7 +293,7 @@ impl Tree {
     }
 }
 
-impl State {
+impl TreeState {
     fn newest_sealed_point(&self) -> ReadPoint {
         self.sealed.first().map_or(self.version.point, |m| m.seal().point)
     }

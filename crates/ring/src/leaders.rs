@@ -50,7 +50,7 @@ struct Layout {
 
 /// A possible move of a leadership: range `range` to its candidate `candidate`.
 #[derive(Clone, Copy)]
-struct Step {
+struct Transfer {
     range: usize,
     candidate: usize,
 }
@@ -71,7 +71,7 @@ impl Layout {
         Self { nodes, leader: vec![0; ranges.len()], ranges, led }
     }
 
-    fn node_of(&self, step: Step) -> usize {
+    fn node_of(&self, step: Transfer) -> usize {
         self.ranges[step.range].candidates[step.candidate]
     }
 
@@ -79,7 +79,7 @@ impl Layout {
         self.ranges[range].candidates[self.leader[range]]
     }
 
-    fn take(&mut self, step: Step) {
+    fn take(&mut self, step: Transfer) {
         let from = self.leader_of(step.range);
         self.led[from].remove(&step.range);
         self.leader[step.range] = step.candidate;
@@ -88,11 +88,11 @@ impl Layout {
     }
 
     /// All moves of one leadership away from `node`.
-    fn steps_from(&self, node: usize) -> impl Iterator<Item = Step> {
+    fn steps_from(&self, node: usize) -> impl Iterator<Item = Transfer> {
         self.led[node].iter().flat_map(move |range| {
             let count = self.ranges[*range].candidates.len();
             let others = (0..count).filter(move |candidate| *candidate != self.leader[*range]);
-            others.map(move |candidate| Step { range: *range, candidate })
+            others.map(move |candidate| Transfer { range: *range, candidate })
         })
     }
 
@@ -109,9 +109,9 @@ impl Layout {
     }
 
     /// Returns a shortest path from `busy` to a node that leads at least two ranges less.
-    fn path_to_idler(&self, busy: usize) -> Option<Vec<Step>> {
+    fn path_to_idler(&self, busy: usize) -> Option<Vec<Transfer>> {
         let load = self.led[busy].len();
-        let mut reached: Vec<Option<Step>> = vec![None; self.nodes.len()];
+        let mut reached: Vec<Option<Transfer>> = vec![None; self.nodes.len()];
         let mut open = VecDeque::from([busy]);
         while let Some(node) = open.pop_front() {
             for step in self.steps_from(node) {
@@ -130,7 +130,7 @@ impl Layout {
     }
 
     /// The steps of the path from `start` to `end`, in reverse order.
-    fn path_back(&self, reached: &[Option<Step>], start: usize, end: usize) -> Vec<Step> {
+    fn path_back(&self, reached: &[Option<Transfer>], start: usize, end: usize) -> Vec<Transfer> {
         let mut path = Vec::new();
         let mut node = end;
         while node != start {
@@ -142,7 +142,7 @@ impl Layout {
     }
 
     /// The change in the number of ranges not led by their most preferred node: −1, 0 or 1.
-    fn cost(&self, step: Step) -> i64 {
+    fn cost(&self, step: Transfer) -> i64 {
         i64::from(step.candidate != 0) - i64::from(self.leader[step.range] != 0)
     }
 
@@ -156,7 +156,7 @@ impl Layout {
     }
 
     /// Finds a cycle of negative cost with the Bellman–Ford algorithm.
-    fn improving_cycle(&self) -> Option<Vec<Step>> {
+    fn improving_cycle(&self) -> Option<Vec<Transfer>> {
         let arcs = self.arcs();
         let points = arcs.iter().map(|arc| arc.to + 1).max().unwrap_or(0).max(self.nodes.len());
         let mut distance = vec![0i64; points];
@@ -214,7 +214,7 @@ struct Arc {
     to: usize,
     cost: i64,
     /// `None` if the arc moves nothing.
-    step: Option<Step>,
+    step: Option<Transfer>,
 }
 
 /// Returns a vertex whose chain of parents leads back to it, if there is one.
@@ -237,7 +237,7 @@ fn point_on_cycle(parent: &[Option<Arc>]) -> Option<usize> {
 }
 
 /// The steps of the cycle formed by the parents of `point`.
-fn cycle_through(parent: &[Option<Arc>], point: usize) -> Vec<Step> {
+fn cycle_through(parent: &[Option<Arc>], point: usize) -> Vec<Transfer> {
     let (mut steps, mut at) = (Vec::new(), point);
     while let Some(arc) = &parent[at] {
         steps.extend(arc.step);

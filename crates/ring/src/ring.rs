@@ -7,7 +7,7 @@ use holdfast_model::{NodeId, RangeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Placement;
-use crate::shares::{Part, REPLICA, Zone, shares, zone_shares};
+use crate::shares::{Claimant, REPLICA, Zone, shares, zone_shares};
 
 /// Tokens of a node of weight 1.0.
 pub const TOKENS_PER_WEIGHT: u64 = 256;
@@ -163,12 +163,12 @@ impl Loads {
         let wanted: Vec<u64> = ranges.values().map(|wanted| u64::from(*wanted)).collect();
         for (zone, zone_share) in zone_shares(&zones, &wanted).into_iter().enumerate() {
             let members: Vec<usize> = members_of(ring, zone).collect();
-            let part = |member: &usize| Part {
+            let part = |member: &usize| Claimant {
                 weight: ring.members[*member].weight,
                 min: 0,
                 max: ranges.len() as u64 * REPLICA,
             };
-            let parts: Vec<Part> = members.iter().map(part).collect();
+            let parts: Vec<Claimant> = members.iter().map(part).collect();
             for (member, amount) in members.into_iter().zip(shares(zone_share, &parts)) {
                 share[member] = amount;
             }

@@ -12,7 +12,7 @@ const LEVEL_BITS: u32 = 24;
 
 /// A part of the total.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Part {
+pub(crate) struct Claimant {
     /// Its weight relative to the other parts; not 0.
     pub weight: u64,
     /// Its minimum.
@@ -21,7 +21,7 @@ pub(crate) struct Part {
     pub max: u64,
 }
 
-impl Part {
+impl Claimant {
     /// The part's amount at water level `level`.
     fn at(&self, level: u128) -> u64 {
         let filled = (u128::from(self.weight) * level) >> LEVEL_BITS;
@@ -50,21 +50,21 @@ pub fn zone_shares(zones: &[Zone], wanted: &[u64]) -> Vec<u64> {
     let wanted = || wanted.iter().map(|wanted| (*wanted).min(nodes));
     let part = |zone: &Zone| {
         let most = |wanted: u64| (wanted.saturating_sub(count) + 1).min(zone.nodes).min(wanted);
-        Part {
+        Claimant {
             weight: zone.weight,
             min: wanted().filter(|wanted| *wanted >= count).count() as u64 * REPLICA,
             max: wanted().map(most).sum::<u64>() * REPLICA,
         }
     };
-    let parts: Vec<Part> = zones.iter().map(part).collect();
+    let parts: Vec<Claimant> = zones.iter().map(part).collect();
     shares(wanted().sum::<u64>() * REPLICA, &parts)
 }
 
 /// Returns the shares of `total`, or all maxima if they add up to less. Rounding may add a
 /// few thousandths.
-pub(crate) fn shares(total: u64, parts: &[Part]) -> Vec<u64> {
+pub(crate) fn shares(total: u64, parts: &[Claimant]) -> Vec<u64> {
     let sum = |level: u128| parts.iter().map(|part| u128::from(part.at(level))).sum::<u128>();
-    let full = |part: &Part| (u128::from(part.max) << LEVEL_BITS) / u128::from(part.weight) + 1;
+    let full = |part: &Claimant| (u128::from(part.max) << LEVEL_BITS) / u128::from(part.weight) + 1;
     let mut low = 0;
     let mut high = parts.iter().map(full).max().unwrap_or(0);
     while low < high {
@@ -82,8 +82,8 @@ pub(crate) fn shares(total: u64, parts: &[Part]) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    fn part(weight: u64, min: u64, max: u64) -> Part {
-        Part { weight, min, max }
+    fn part(weight: u64, min: u64, max: u64) -> Claimant {
+        Claimant { weight, min, max }
     }
 
     #[test]

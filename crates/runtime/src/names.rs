@@ -40,7 +40,7 @@ struct Name {
 }
 
 #[derive(Default)]
-struct State {
+struct Lookups {
     names: BTreeMap<String, Name>,
     queue: VecDeque<String>,
     threads: usize,
@@ -49,7 +49,7 @@ struct State {
 /// Looks names up and caches them. Clones share one cache.
 #[derive(Clone)]
 pub(crate) struct Names {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<Lookups>>,
     look_up: Arc<LookUp>,
 }
 
@@ -94,7 +94,7 @@ impl Names {
     }
 
     /// Joins the lookup of `name`, or begins it.
-    fn ask(&self, state: &mut State, name: &str) -> io::Result<oneshot::Receiver<Answer>> {
+    fn ask(&self, state: &mut Lookups, name: &str) -> io::Result<oneshot::Receiver<Answer>> {
         if state.names.len() >= NAMES_MAX && !state.names.contains_key(name) {
             state.names.retain(|_, name| name.is_asked);
             if state.names.len() >= NAMES_MAX {

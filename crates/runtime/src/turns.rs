@@ -16,14 +16,14 @@ use holdfast_env::lock::Mutex;
 /// that has given an item waits behind the others. A stream is dropped once it has ended; the
 /// set keeps room for as many streams as it has ever had at once.
 pub struct Turns<S> {
-    places: Vec<Place<S>>,
+    places: Vec<StreamSlot<S>>,
     /// Indexes of the places without a stream.
     free: Vec<usize>,
     queue: Arc<Queue>,
 }
 
 /// A place for one stream after the other. A late wake-up for an earlier one is harmless.
-struct Place<S> {
+struct StreamSlot<S> {
     stream: Option<S>,
     ticket: Arc<Ticket>,
     /// Wakes `ticket`.
@@ -53,7 +53,7 @@ impl<S: Stream + Unpin> Turns<S> {
             let index = self.places.len();
             let queue = Arc::downgrade(&self.queue);
             let ticket = Arc::new(Ticket { index, is_queued: AtomicBool::new(false), queue });
-            self.places.push(Place { stream: None, waker: ticket.clone().into(), ticket });
+            self.places.push(StreamSlot { stream: None, waker: ticket.clone().into(), ticket });
             index
         });
         let place = &mut self.places[index];

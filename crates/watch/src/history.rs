@@ -41,7 +41,7 @@ const SPARSE_SHARE: usize = 16;
 pub struct WatchHistory {
     bytes_max: usize,
     /// The most recently used one is at the back. A lock, held for lookups only.
-    parts: Mutex<VecDeque<Arc<Part>>>,
+    parts: Mutex<VecDeque<Arc<HistoryPart>>>,
     owners: AtomicU64,
     /// Shared by all watches of the node, like the rest.
     memory_slots: MemorySlots,
@@ -78,9 +78,9 @@ impl WatchHistory {
     }
 
     /// Returns the part of `owner` that covers most of the history after `since`.
-    fn find(&self, owner: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<Part>> {
+    fn find(&self, owner: u64, epoch: RangeEpoch, since: Revision) -> Option<Arc<HistoryPart>> {
         let mut parts = self.parts.lock();
-        let covers = |part: &Part| {
+        let covers = |part: &HistoryPart| {
             (part.owner, part.epoch) == (owner, epoch)
                 && (part.since <= since && since < part.complete_to)
         };
@@ -91,9 +91,9 @@ impl WatchHistory {
         Some(part)
     }
 
-    fn insert(&self, part: Arc<Part>) {
+    fn insert(&self, part: Arc<HistoryPart>) {
         let mut parts = self.parts.lock();
-        let is_within = |old: &Part| {
+        let is_within = |old: &HistoryPart| {
             old.owner == part.owner
                 && part.since <= old.since
                 && old.complete_to <= part.complete_to
@@ -112,7 +112,7 @@ impl WatchHistory {
 }
 
 /// The changes of the revisions after `since`, up to `complete_to`.
-struct Part {
+struct HistoryPart {
     owner: u64,
     /// Epoch of the range's configuration with which it was read.
     epoch: RangeEpoch,
@@ -132,7 +132,7 @@ pub(crate) struct Page {
     pub(crate) complete_to: Revision,
 }
 
-impl Part {
+impl HistoryPart {
     fn new(owner: u64, epoch: RangeEpoch, since: Revision, page: ChangesPage) -> Self {
         let ChangesPage { revisions, complete_to } = page;
         let revisions: Vec<_> = revisions.into_iter().map(Outline::bare).collect();
@@ -306,7 +306,7 @@ impl ReplicaHistory {
         reader: &Reader,
         pool: &Pool,
         since: Revision,
-    ) -> Result<Arc<Part>, WatchError> {
+    ) -> Result<Arc<HistoryPart>, WatchError> {
         let waiter = Waiter::new(&self.waiters, since);
         let _reading = self.reading.lock().await;
         if let Some(part) = self.find(reader, since)? {
@@ -327,7 +327,11 @@ impl ReplicaHistory {
         Ok(part)
     }
 
-    fn find(&self, reader: &Reader, since: Revision) -> Result<Option<Arc<Part>>, WatchError> {
+    fn find(
+        &self,
+        reader: &Reader,
+        since: Revision,
+    ) -> Result<Option<Arc<HistoryPart>>, WatchError> {
         let oldest = reader.compacted();
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });
@@ -342,7 +346,7 @@ impl ReplicaHistory {
         reader: &Reader,
         pool: &Pool,
         since: Revision,
-    ) -> Result<Arc<Part>, WatchError> {
+    ) -> Result<Arc<HistoryPart>, WatchError> {
         let range = reader.range_config().map(|config| tracing::field::display(config.range));
         let reader = reader.clone();
         let shared = self.shared.clone();
@@ -351,7 +355,7 @@ impl ReplicaHistory {
             let epoch = reader.range_config().map_or(RangeEpoch(0), |config| config.epoch);
             let upto = reader.point().revision;
             let page = reader.changes(since, upto, shared.part_bytes_max(), false)?;
-            let part = Arc::new(Part::new(owner, epoch, since, page));
+            let part = Arc::new(HistoryPart::new(owner, epoch, since, page));
             shared.insert(part.clone());
             Ok::<_, holdfast_kv::Error>(part)
         };

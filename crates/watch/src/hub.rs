@@ -107,7 +107,7 @@ impl Waiting {
 pub struct Hub {
     /// A lock, since watches begin on other threads than the one that applies; held for map
     /// operations and non-blocking sends only.
-    state: Mutex<State>,
+    state: Mutex<HubState>,
     limits: WatchLimits,
     history: Arc<ReplicaHistory>,
     /// Bytes in all buffers.
@@ -128,7 +128,7 @@ pub struct WatchLimits {
 }
 
 #[derive(Default)]
-struct State {
+struct HubState {
     live: BTreeMap<u64, Live>,
     /// Live watches on a single key, by key.
     by_key: BTreeMap<Bytes, BTreeSet<u64>>,
@@ -153,7 +153,7 @@ struct Live {
     complete_to: Arc<AtomicU64>,
 }
 
-impl State {
+impl HubState {
     /// Ends live delivery for a watch whose buffer holds all of its events up to `complete_to`.
     fn remove_live(&mut self, id: u64, complete_to: Revision) {
         let Some(live) = self.live.remove(&id) else { return };
@@ -183,7 +183,7 @@ impl State {
 impl Hub {
     /// Has no watches yet; everything up to `point` counts as published.
     pub fn new(limits: WatchLimits, history: ReplicaHistory, point: ReadPoint) -> Arc<Self> {
-        let state = Mutex::new(State { point, ..State::default() });
+        let state = Mutex::new(HubState { point, ..HubState::default() });
         let (history, buffered, wakes_many) =
             (Arc::new(history), Arc::default(), AtomicBool::default());
         Arc::new(Self { state, limits, history, buffered, wakes_many })
@@ -229,7 +229,7 @@ impl Hub {
     }
 
     /// Adds a revision to the buffers of the watches that want it; returns their number.
-    fn deliver(&self, state: &mut State, number: Revision, events: &[Event]) -> usize {
+    fn deliver(&self, state: &mut HubState, number: Revision, events: &[Event]) -> usize {
         let interested = state.interested(events);
         if interested.is_empty() {
             return 0;

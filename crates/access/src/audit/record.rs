@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use time::UtcDateTime;
 
 use super::ShownKeys;
-use super::steps::{Ended, Step, Steps, Verdict};
+use super::steps::{AuditedStep, Ended, Steps, Verdict};
 use crate::auth::Keys;
 
 /// Maximum number of records of a call. A larger one is refused, apart from some nested
@@ -77,7 +77,7 @@ impl Records {
     }
 
     /// Adds the record of one step.
-    pub fn add(&mut self, step: &Step<'_>, verdict: Verdict) {
+    pub fn add(&mut self, step: &AuditedStep<'_>, verdict: Verdict) {
         if self.made == RECORDS_MAX {
             self.lost += 1;
             return;

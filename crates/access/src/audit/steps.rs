@@ -33,7 +33,7 @@ pub enum Class {
 }
 
 /// One step of a call. Each record describes one step.
-pub struct Step<'a> {
+pub struct AuditedStep<'a> {
     /// Its kind.
     pub class: Class,
     /// Its name.
@@ -147,7 +147,7 @@ fn word(error: &ApiError) -> &'static str {
 }
 
 /// Receives each step with its end.
-type Visit<'v> = &'v mut dyn FnMut(&Step<'_>, Verdict);
+type Visit<'v> = &'v mut dyn FnMut(&AuditedStep<'_>, Verdict);
 
 impl Steps {
     /// The steps of an HTTP request to `path` that is refused before its body names them.
@@ -162,11 +162,11 @@ impl Steps {
             Self::Whole(class, method, target) => {
                 let class = *class;
                 let method = *method;
-                visit(&Step { class, method, target, keys: Keys::None }, ended.verdict());
+                visit(&AuditedStep { class, method, target, keys: Keys::None }, ended.verdict());
             }
             Self::Scoped(class, method, target, start, end) => {
                 let step = on(*class, method, interval(start, end));
-                visit(&Step { target, ..step }, ended.verdict());
+                visit(&AuditedStep { target, ..step }, ended.verdict());
             }
             Self::Keys(class, method, keys) => {
                 for (index, key) in keys.iter().enumerate() {
@@ -187,8 +187,8 @@ impl Steps {
 }
 
 /// A step that is about keys alone.
-fn on<'a>(class: Class, method: &'static str, keys: Keys<'a>) -> Step<'a> {
-    Step { class, method, target: "", keys }
+fn on<'a>(class: Class, method: &'static str, keys: Keys<'a>) -> AuditedStep<'a> {
+    AuditedStep { class, method, target: "", keys }
 }
 
 fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
@@ -229,7 +229,7 @@ fn each_of(operation: &kv::Operation, ended: &Ended<'_>, visit: Visit<'_>) {
         O::Compact(compact) => {
             let target = format!("revision {}", compact.revision);
             let step = on(Class::Admin, "compact", Keys::None);
-            return visit(&Step { target: &target, ..step }, verdict);
+            return visit(&AuditedStep { target: &target, ..step }, verdict);
         }
         // Adapters do not ask for others, and the router refuses them.
         _ => ("other", Keys::None),
@@ -385,7 +385,7 @@ fn on_users(auth: &EtcdAuth, verdict: Verdict, visit: Visit<'_>) {
         }
     };
     let keys = keys.as_ref().map_or(Keys::None, of_etcd);
-    visit(&Step { target: &target, ..on(Class::Admin, method, keys) }, verdict);
+    visit(&AuditedStep { target: &target, ..on(Class::Admin, method, keys) }, verdict);
 }
 
 #[cfg(test)]

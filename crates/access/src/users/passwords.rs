@@ -164,7 +164,7 @@ struct Queue {
 }
 
 /// A place in a queue. The queue lasts as long as its places.
-struct Place {
+struct QueueTicket {
     number: u64,
     queues: Arc<Queues>,
     group: Group,
@@ -174,7 +174,7 @@ struct Place {
 /// A caller's turn at a thread.
 struct Turn {
     _permits: [OwnedSemaphorePermit; 2],
-    _place: Place,
+    _place: QueueTicket,
 }
 
 /// The last callers that had to wait, the newest last. The lock is held briefly.
@@ -243,7 +243,7 @@ impl Lane {
     }
 
     /// Takes a place in the queue of `group`.
-    fn place(&self, group: Group) -> Result<Place, ApiError> {
+    fn place(&self, group: Group) -> Result<QueueTicket, ApiError> {
         let mut queues = self.queues.lock();
         let queue = queues
             .entry(group.clone())
@@ -253,14 +253,14 @@ impl Lane {
         }
         queue.callers += 1;
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        Ok(Place { number, queues: self.queues.clone(), group, turn: queue.turn.clone() })
+        Ok(QueueTicket { number, queues: self.queues.clone(), group, turn: queue.turn.clone() })
     }
 
     /// Waits for a thread. Returns `None` if `is_needless` says so when the queue has come to this
     /// caller, or when a thread is free.
     async fn turn(
         &self,
-        place: Place,
+        place: QueueTicket,
         is_needless: impl Fn() -> bool,
         deadline: Deadline,
     ) -> Result<Option<Turn>, ApiError> {
@@ -303,7 +303,7 @@ impl Drop for InLine<'_> {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueTicket {
     fn drop(&mut self) {
         let mut queues = self.queues.lock();
         if let Some(queue) = queues.get_mut(&self.group) {

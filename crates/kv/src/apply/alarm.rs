@@ -2,7 +2,7 @@
 
 use holdfast_lsm::Family;
 
-use super::{Applier, Step};
+use super::{Applier, OrStop};
 use crate::command::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind, Operation};
 use crate::outcome::Alarm;
 use crate::records::{ALARMS, AlarmsRecord, seal};
@@ -13,7 +13,7 @@ use crate::{Outcome, Refusal};
 pub(crate) const ALARMS_MAX: usize = 1_024;
 
 impl Applier<'_> {
-    pub(super) fn etcd_alarm(&mut self, asked: &EtcdAlarm) -> Step<Outcome> {
+    pub(super) fn etcd_alarm(&mut self, asked: &EtcdAlarm) -> OrStop<Outcome> {
         self.configured()?;
         let unknown = |_| Refusal::Malformed { what: "action or kind of an alarm" };
         let action = EtcdAlarmAction::try_from(asked.action).map_err(unknown)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use holdfast_lsm::Family;
 
-use super::{Applier, Step};
+use super::{Applier, OrStop};
 use crate::auth::{AuthAccess, AuthPart, AuthRefusal, leases_of};
 use crate::command::{EtcdAuth, EtcdKeys, Operation, User};
 use crate::records::{
@@ -19,7 +19,7 @@ use crate::records::{
 use crate::{Outcome, Refusal};
 
 impl Applier<'_> {
-    pub(super) fn etcd_auth(&mut self, asked: &EtcdAuth, user: Option<&User>) -> Step<Outcome> {
+    pub(super) fn etcd_auth(&mut self, asked: &EtcdAuth, user: Option<&User>) -> OrStop<Outcome> {
         self.configured()?;
         let unknown = Refusal::Malformed { what: "operation on users is missing" };
         let change = asked.change.as_ref().ok_or(unknown)?;
@@ -72,7 +72,7 @@ impl Applier<'_> {
 
     /// Refuses to end a lease, or to attach to it, while it has a key that the user may not write:
     /// a user that attaches a key must be able to end the lease.
-    pub(super) fn check_leases(&self, operation: &Operation, user: Option<&User>) -> Step<()> {
+    pub(super) fn check_leases(&self, operation: &Operation, user: Option<&User>) -> OrStop<()> {
         if !self.auth.is_enabled() || user.is_none() {
             return Ok(());
         }

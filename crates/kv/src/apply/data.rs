@@ -5,7 +5,7 @@ use holdfast_env::defect;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{Applier, Step};
+use super::{Applier, OrStop};
 use crate::command::{Condition, Delete, DeleteRange, Increment, Put};
 use crate::records::{Attachment, Due, Subject};
 use crate::working::{Version, Visit};
@@ -20,7 +20,7 @@ pub(super) struct Stored<'a> {
 }
 
 /// The newest version of a key, separated by whether it has expired.
-pub(super) struct Found {
+pub(super) struct NewestVersion {
     /// A version that counts as the key's entry.
     pub visible: Option<Version>,
     /// An expired version: the key counts as missing, and is removed before it is written.
@@ -31,7 +31,7 @@ pub(super) struct Found {
 /// scanned, and they would displace a longer interval.
 pub(super) const SWEPT_KEYS_MIN: usize = 1_000;
 
-impl Found {
+impl NewestVersion {
     fn lease(&self) -> LeaseId {
         lease_of(self.visible.as_ref().or(self.hidden.as_ref()))
     }
@@ -43,7 +43,7 @@ pub(super) fn lease_of(version: Option<&Version>) -> LeaseId {
 }
 
 impl Applier<'_> {
-    pub(super) fn put(&mut self, put: &Put) -> Step<Outcome> {
+    pub(super) fn put(&mut self, put: &Put) -> OrStop<Outcome> {
         self.own(&put.key)?;
         let found = self.find(&put.key)?;
         if !self.holds(put.condition.as_ref(), found.visible.as_ref())? {
@@ -59,7 +59,7 @@ impl Applier<'_> {
         Ok(Outcome::Applied(Mutation { previous, ..stored }))
     }
 
-    pub(super) fn delete(&mut self, delete: &Delete) -> Step<Outcome> {
+    pub(super) fn delete(&mut self, delete: &Delete) -> OrStop<Outcome> {
         self.own(&delete.key)?;
         let visible = self.find(&delete.key)?.visible;
         if !self.holds(delete.condition.as_ref(), visible.as_ref())? {
@@ -97,7 +97,7 @@ impl Applier<'_> {
     }
 
     /// Returns the outcome of an operation whose condition does not hold for `current`.
-    pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> Step<Outcome> {
+    pub(super) fn condition_failed(&mut self, current: Option<&Version>) -> OrStop<Outcome> {
         let returned = self.returned(current)?;
         self.is_current_left_out = returned.is_none() && current.is_some();
         Ok(Outcome::ConditionFailed { current: returned })
@@ -113,7 +113,7 @@ impl Applier<'_> {
         Ok(left.map(|_| entry))
     }
 
-    pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> Step<Outcome> {
+    pub(super) fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<Outcome> {
         self.configured()?;
         let revision = self.work.revision;
         let start = self.work.swept.skip(&delete.start);
@@ -132,7 +132,7 @@ impl Applier<'_> {
         Ok(Outcome::Applied(outcome))
     }
 
-    pub(super) fn increment(&mut self, increment: &Increment) -> Step<Outcome> {
+    pub(super) fn increment(&mut self, increment: &Increment) -> OrStop<Outcome> {
         self.own(&increment.key)?;
         let found = self.find(&increment.key)?;
         let old = found.visible.as_ref().map(|version| self.work.complete(version)).transpose()?;
@@ -145,13 +145,13 @@ impl Applier<'_> {
 
     /// Looks up a key at range time.
     #[inline]
-    pub(super) fn find(&mut self, key: &Bytes) -> Result<Found> {
+    pub(super) fn find(&mut self, key: &Bytes) -> Result<NewestVersion> {
         let clock_ms = self.work.clock_ms;
         Ok(match self.work.newest(key)? {
             Some(version) if version.entry.is_expired(clock_ms) => {
-                Found { visible: None, hidden: Some(version) }
+                NewestVersion { visible: None, hidden: Some(version) }
             }
-            visible => Found { visible, hidden: None },
+            visible => NewestVersion { visible, hidden: None },
         })
     }
 
@@ -251,7 +251,7 @@ impl Applier<'_> {
         start: &Bytes,
         end: &Bytes,
         revision: Revision,
-    ) -> Step<Vec<Entry>> {
+    ) -> OrStop<Vec<Entry>> {
         let config = self.configured()?;
         let clock_ms = self.work.clock_ms;
         let mut doomed = Vec::new();

@@ -17,7 +17,7 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::data::SWEPT_KEYS_MIN;
 use super::transaction::{Live, TxnState as _};
-use super::{Applier, Step, Stop};
+use super::{Applier, OrStop, Stop};
 use crate::command::{
     Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys, EtcdOperation, EtcdOrder,
     EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
@@ -48,27 +48,27 @@ pub(crate) trait EtcdTxnState {
         keys: &EtcdKeys,
         at: Option<Revision>,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()>;
+    ) -> OrStop<()>;
     /// Returns the number of keys of `[start, end)` that a visit would show; not available
     /// to log entries.
-    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> Step<u64>;
+    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OrStop<u64>;
     /// Returns the lease of an existing key; id 0 if it has none.
-    fn lease_of(&mut self, key: &Bytes) -> Step<Option<LeaseId>>;
+    fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>>;
     /// Refuses a lease to which no key can be attached; `held` is the key's current one.
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> Step<()>;
+    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OrStop<()>;
     /// Removes an expired version of a key before the key is stored.
-    fn clear(&mut self, key: &Bytes) -> Step<()>;
+    fn clear(&mut self, key: &Bytes) -> OrStop<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
-    fn put(&mut self, put: &Put) -> Step<Option<Entry>>;
+    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>>;
     /// Records that nothing is visible any more from `start` to `last`, inclusive, if enough keys
     /// were removed for that to save time.
     fn swept(&mut self, start: &Bytes, last: &Bytes, keys: usize);
     /// Removes a visited entry; `previous` is for its event.
-    fn delete(&mut self, entry: &Entry, previous: Previous) -> Step<()>;
+    fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()>;
 }
 
 impl Applier<'_> {
-    pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> Step<Outcome> {
+    pub(super) fn etcd(&mut self, txn: &EtcdTxn) -> OrStop<Outcome> {
         self.configured()?;
         let savepoint = self.work.savepoint();
         match self.run_etcd(txn) {
@@ -83,7 +83,7 @@ impl Applier<'_> {
         }
     }
 
-    fn run_etcd(&mut self, txn: &EtcdTxn) -> Step<Option<EtcdOutcome>> {
+    fn run_etcd(&mut self, txn: &EtcdTxn) -> OrStop<Option<EtcdOutcome>> {
         let mut live = Live { applier: self, ordinal: 0 };
         let Some((succeeded, results)) = etcd_walk(&mut live, txn)? else { return Ok(None) };
         let changed = live.ordinal > 0;
@@ -121,7 +121,7 @@ impl EtcdTxnState for Live<'_, '_> {
         keys: &EtcdKeys,
         at: Option<Revision>,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()> {
+    ) -> OrStop<()> {
         let found = match (keys, at) {
             (EtcdKeys::One(key), None) => self.get(key)?,
             (EtcdKeys::One(key), Some(revision)) => {
@@ -143,28 +143,28 @@ impl EtcdTxnState for Live<'_, '_> {
         Ok(())
     }
 
-    fn count(&mut self, _start: &Bytes, _end: &Bytes, _at: Option<Revision>) -> Step<u64> {
+    fn count(&mut self, _start: &Bytes, _end: &Bytes, _at: Option<Revision>) -> OrStop<u64> {
         Err(Refusal::Malformed { what: "an entry counts the keys it visits" }.into())
     }
 
-    fn lease_of(&mut self, key: &Bytes) -> Step<Option<LeaseId>> {
+    fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>> {
         self.applier.own(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| version.entry.lease))
     }
 
-    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> Step<()> {
+    fn check_lease(&mut self, id: LeaseId, held: LeaseId) -> OrStop<()> {
         self.applier.check_lease(id, held)
     }
 
-    fn clear(&mut self, key: &Bytes) -> Step<()> {
+    fn clear(&mut self, key: &Bytes) -> OrStop<()> {
         self.applier.own(key)?;
         let hidden = self.applier.find(key)?.hidden;
         self.applier.bury(hidden)?;
         Ok(())
     }
 
-    fn put(&mut self, put: &Put) -> Step<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
         super::transaction::TxnState::put(self, put)
     }
 
@@ -174,7 +174,7 @@ impl EtcdTxnState for Live<'_, '_> {
         }
     }
 
-    fn delete(&mut self, entry: &Entry, previous: Previous) -> Step<()> {
+    fn delete(&mut self, entry: &Entry, previous: Previous) -> OrStop<()> {
         self.write_once(&entry.key)?;
         let revision = self.revision();
         let ordinal = self.next_ordinal();
@@ -189,7 +189,7 @@ impl EtcdTxnState for Live<'_, '_> {
 pub(crate) fn etcd_walk<G: EtcdTxnState>(
     state: &mut G,
     txn: &EtcdTxn,
-) -> Step<Option<(bool, Vec<EtcdResult>)>> {
+) -> OrStop<Option<(bool, Vec<EtcdResult>)>> {
     let keys_left = state.keys_max();
     let mut walk = Walk { state, keys_left, bytes_left: REQUEST_BYTES_MAX };
     let path = walk.choose(txn, 1)?;
@@ -215,7 +215,7 @@ struct Walk<'g, G> {
 }
 
 impl<G: EtcdTxnState> Walk<'_, G> {
-    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> Step<Path<'t>> {
+    fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OrStop<Path<'t>> {
         if depth > ETCD_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deep" }.into());
         }
@@ -233,7 +233,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(Path { succeeded, steps, nested })
     }
 
-    fn compare(&mut self, compare: &EtcdCompare) -> Step<bool> {
+    fn compare(&mut self, compare: &EtcdCompare) -> OrStop<bool> {
         let malformed = Refusal::Malformed { what: "compare without target or comparison" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
@@ -252,7 +252,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
 
     /// Refuses steps that the state before the transaction does not allow, in order. Returns false
     /// if a put keeps the value or lease of a missing key.
-    fn check(&mut self, path: &Path<'_>) -> Step<bool> {
+    fn check(&mut self, path: &Path<'_>) -> OrStop<bool> {
         let mut nested = path.nested.iter();
         for step in path.steps {
             let stands = match &step.operation {
@@ -272,7 +272,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(true)
     }
 
-    fn check_revision(&self, revision: i64) -> Step<()> {
+    fn check_revision(&self, revision: i64) -> OrStop<()> {
         let newest = self.state.base();
         let oldest = self.state.compacted();
         if revision > signed(newest.0) {
@@ -286,7 +286,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(())
     }
 
-    fn check_put(&mut self, put: &EtcdPut) -> Step<bool> {
+    fn check_put(&mut self, put: &EtcdPut) -> OrStop<bool> {
         let held = self.state.lease_of(&put.key)?;
         if held.is_some() {
             self.look_at_one()?;
@@ -295,7 +295,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(held.is_some() || !put.ignore_value && !put.ignore_lease)
     }
 
-    fn clear(&mut self, path: &Path<'_>) -> Step<()> {
+    fn clear(&mut self, path: &Path<'_>) -> OrStop<()> {
         for step in path.steps {
             if let Some(EtcdOperation::Put(put)) = &step.operation {
                 self.state.clear(&put.key)?;
@@ -304,7 +304,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         path.nested.iter().try_for_each(|path| self.clear(path))
     }
 
-    fn execute(&mut self, path: &Path<'_>) -> Step<Vec<EtcdResult>> {
+    fn execute(&mut self, path: &Path<'_>) -> OrStop<Vec<EtcdResult>> {
         let mut nested = path.nested.iter();
         let mut results = Vec::with_capacity(path.steps.len());
         for step in path.steps {
@@ -323,7 +323,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(results)
     }
 
-    fn put(&mut self, put: &EtcdPut) -> Step<EtcdResult> {
+    fn put(&mut self, put: &EtcdPut) -> OrStop<EtcdResult> {
         let mut value = put.value.clone();
         let mut lease = put.lease;
         if put.ignore_value || put.ignore_lease {
@@ -344,7 +344,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Ok(EtcdResult::Put { previous, revision: self.revision() })
     }
 
-    fn delete_range(&mut self, delete: &EtcdDelete) -> Step<EtcdResult> {
+    fn delete_range(&mut self, delete: &EtcdDelete) -> OrStop<EtcdResult> {
         let mut doomed = Vec::new();
         let mut bytes = 0;
         let bytes_left = self.bytes_left;
@@ -384,7 +384,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     /// restart can meet this. Its answer reaches no client, but it must be refused again if it was
     /// refused for the size of its results. That is no longer known, and the current state is the
     /// best estimate. A replica that stopped here could never start again.
-    fn known_range(&mut self, range: &EtcdRange) -> Step<EtcdResult> {
+    fn known_range(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
         match self.range(range) {
             Err(Stop::Failed(Error::Compacted { .. })) if self.state.is_entry() => {
                 self.range(&EtcdRange { revision: 0, ..range.clone() })
@@ -393,7 +393,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         }
     }
 
-    fn range(&mut self, range: &EtcdRange) -> Step<EtcdResult> {
+    fn range(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
         let unknown = |_| Refusal::Malformed { what: "order or sort of a range" };
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
@@ -465,7 +465,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         Revision(self.state.base().0 + u64::from(self.state.has_changed()))
     }
 
-    fn entry(&mut self, key: &Bytes) -> Step<Option<Entry>> {
+    fn entry(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         let mut found = None;
         self.visit(&EtcdKeys::One(key.clone()), None, |entry| {
             found = Some(entry);
@@ -480,7 +480,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         keys: &EtcdKeys,
         at: Option<Revision>,
         mut each: impl FnMut(Entry) -> Visit,
-    ) -> Step<()> {
+    ) -> OrStop<()> {
         let mut left = Some(self.keys_left);
         self.state.visit(keys, at, &mut |entry| {
             left = left.and_then(|left| left.checked_sub(1));
@@ -492,14 +492,14 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     }
 
     /// Counts a key that was examined without a visit.
-    fn look_at_one(&mut self) -> Step<()> {
+    fn look_at_one(&mut self) -> OrStop<()> {
         let limit = self.state.keys_max() as u64;
         self.keys_left = self.keys_left.checked_sub(1).ok_or(Refusal::TooManyKeys { limit })?;
         Ok(())
     }
 
     /// Counts bytes of the results against the budget.
-    fn spend(&mut self, bytes: usize) -> Step<()> {
+    fn spend(&mut self, bytes: usize) -> OrStop<()> {
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())
     }

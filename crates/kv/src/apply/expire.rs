@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_lsm::Family;
 use holdfast_model::LeaseId;
 
-use super::{Applier, CLEAR_RECORDS_MIN, Step};
+use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
 use crate::command::Expire;
 use crate::event::{EventKind, Previous};
 use crate::records::{Class, Due, Subject};
@@ -22,7 +22,7 @@ impl Applier<'_> {
     /// revision, the keys of a lease under one. Ends when the number of removed keys and examined
     /// index entries reaches the operation's limit. Does not read the keys themselves: the index
     /// has all that is needed to remove one.
-    pub(super) fn expire(&mut self, expire: &Expire) -> Step<Outcome> {
+    pub(super) fn expire(&mut self, expire: &Expire) -> OrStop<Outcome> {
         self.configured()?;
         let bound = usize::try_from(expire.keys_max).unwrap_or(EXPIRE_KEYS_MAX);
         let bound = bound.clamp(1, EXPIRE_KEYS_MAX);

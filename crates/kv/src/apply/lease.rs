@@ -10,7 +10,7 @@ use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, RangeEpoch};
 
-use super::{Applier, CLEAR_RECORDS_MIN, Step};
+use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
 use crate::command::{LeaseGrant, LeaseRevoke, Renew};
 use crate::records::{
     Attachment, Due, LeaseRecord, Subject, attachment_from_key, attachment_key, attachments_of,
@@ -22,7 +22,7 @@ use crate::{Entry, LeaseOutcome, Outcome, Refusal, Renewal, Result};
 const FETCH_KEYS: usize = 1_000;
 
 impl Applier<'_> {
-    pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> Step<Outcome> {
+    pub(super) fn lease_grant(&mut self, grant: &LeaseGrant) -> OrStop<Outcome> {
         let id = LeaseId(grant.id);
         self.own_lease(id)?;
         if id.0 == 0 || grant.ttl_ms == 0 {
@@ -45,7 +45,7 @@ impl Applier<'_> {
         Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms, expires_at_ms, keys_removed: 0, revision }))
     }
 
-    pub(super) fn renew(&mut self, renew: &Renew) -> Step<Outcome> {
+    pub(super) fn renew(&mut self, renew: &Renew) -> OrStop<Outcome> {
         self.configured()?;
         let mut renewals = Vec::with_capacity(renew.leases.len());
         for id in renew.leases.iter().copied().map(LeaseId) {
@@ -61,7 +61,7 @@ impl Applier<'_> {
         Ok(Outcome::Renewed(renewals))
     }
 
-    pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> Step<Outcome> {
+    pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> OrStop<Outcome> {
         let id = LeaseId(revoke.id);
         self.own_lease(id)?;
         let Some(record) = self.lease(id)? else {
@@ -132,7 +132,7 @@ impl Applier<'_> {
 
     /// Refuses to attach a key to a lease that is missing, expired or full; `held` is the key's
     /// current lease.
-    pub(super) fn check_lease(&self, id: LeaseId, held: LeaseId) -> Step<()> {
+    pub(super) fn check_lease(&self, id: LeaseId, held: LeaseId) -> OrStop<()> {
         if id.0 == 0 {
             return Ok(());
         }

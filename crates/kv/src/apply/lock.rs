@@ -11,13 +11,13 @@ use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 
-use super::{Applier, Step};
+use super::{Applier, OrStop};
 use crate::command::{LOCK_WAITERS_MAX, LockAcquire, LockKeepAlive, LockRelease, lock_secret};
 use crate::records::{Attachment, Due, LockRecord, Party, Subject, seal};
 use crate::{LockGrant, LockOutcome, LockStanding, LockState, Outcome, Refusal, Result};
 
 impl Applier<'_> {
-    pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> Step<Outcome> {
+    pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OrStop<Outcome> {
         self.own(&acquire.name)?;
         if (acquire.ttl_ms == 0) == (acquire.lease == 0) {
             return Err(Refusal::Malformed { what: "a lock lives by a TTL or a lease" }.into());
@@ -47,7 +47,7 @@ impl Applier<'_> {
         self.conclude(&acquire.name, &acquire.owner, &old, lock, changed)
     }
 
-    pub(super) fn lock_keep_alive(&mut self, keep: &LockKeepAlive) -> Step<Outcome> {
+    pub(super) fn lock_keep_alive(&mut self, keep: &LockKeepAlive) -> OrStop<Outcome> {
         self.own(&keep.name)?;
         let old = self.lock(&keep.name)?;
         let mut lock = old.clone();
@@ -72,7 +72,7 @@ impl Applier<'_> {
         self.conclude(&keep.name, &keep.owner, &old, lock, true)
     }
 
-    pub(super) fn lock_release(&mut self, release: &LockRelease) -> Step<Outcome> {
+    pub(super) fn lock_release(&mut self, release: &LockRelease) -> OrStop<Outcome> {
         self.own(&release.name)?;
         let old = self.lock(&release.name)?;
         let mut lock = old.clone();
@@ -192,7 +192,7 @@ impl Applier<'_> {
         old: &LockRecord,
         lock: LockRecord,
         changed: bool,
-    ) -> Step<Outcome> {
+    ) -> OrStop<Outcome> {
         let (standing, expires_at_ms) = standing(&lock, owner).unwrap_or((LockStanding::Absent, 0));
         let state = state_of(&lock);
         self.set_lock(name, old, lock)?;
@@ -245,7 +245,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn check_party_lease(&self, id: LeaseId, lock: &LockRecord) -> Step<()> {
+    fn check_party_lease(&self, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
         if id.0 == 0 {
             return Ok(());
         }

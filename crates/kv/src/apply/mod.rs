@@ -69,7 +69,7 @@ impl From<Error> for Stop {
 }
 
 /// The result of a step of an operation.
-pub(crate) type Step<T> = std::result::Result<T, Stop>;
+pub(crate) type OrStop<T> = std::result::Result<T, Stop>;
 
 /// The state of the range while entries are applied, with their effects.
 pub(crate) struct Applier<'a> {
@@ -287,7 +287,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies an operation that is not part of a session.
-    fn outside_session(&mut self, operation: Operation, user: Option<&User>) -> Step<Outcome> {
+    fn outside_session(&mut self, operation: Operation, user: Option<&User>) -> OrStop<Outcome> {
         // Permission to change users depends on the current users, not on the command's
         // auth revision.
         if let Operation::EtcdAuth(auth) = &operation {
@@ -312,7 +312,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies an operation whose answer a session may remember.
-    fn mutation(&mut self, operation: &Operation) -> Step<Outcome> {
+    fn mutation(&mut self, operation: &Operation) -> OrStop<Outcome> {
         match operation {
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.delete(delete),
@@ -352,7 +352,7 @@ impl<'a> Applier<'a> {
 }
 
 /// Converts an early end into the outcome or the error it stands for.
-fn settle(step: Step<Outcome>) -> Result<Outcome> {
+fn settle(step: OrStop<Outcome>) -> Result<Outcome> {
     match step {
         Ok(outcome) => Ok(outcome),
         Err(Stop::Refused(refusal)) => Ok(Outcome::Refused(refusal)),

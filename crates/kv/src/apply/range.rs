@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span};
 
-use super::{Applier, Step};
+use super::{Applier, OrStop};
 use crate::command::{Compact, Configure};
 use crate::live::Tally;
 use crate::records::{COMPACTED, CompactedRecord, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal};
@@ -44,7 +44,7 @@ impl RangeConfig {
 }
 
 impl Applier<'_> {
-    pub(super) fn configure(&mut self, configure: &Configure) -> Step<Outcome> {
+    pub(super) fn configure(&mut self, configure: &Configure) -> OrStop<Outcome> {
         let current = self.config;
         let refusal = Refusal::StaleConfiguration {
             epoch: current.map_or(RangeEpoch(0), |config| config.epoch),
@@ -74,7 +74,7 @@ impl Applier<'_> {
         Ok(Outcome::Configured(config))
     }
 
-    pub(super) fn compact(&mut self, compact: &Compact) -> Step<Outcome> {
+    pub(super) fn compact(&mut self, compact: &Compact) -> OrStop<Outcome> {
         self.configured()?;
         let revision = Revision(compact.revision);
         if revision <= self.compacted {

@@ -5,7 +5,7 @@ use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Applier, Step, Stop, settle};
+use super::{Applier, OrStop, Stop, settle};
 use crate::auth::AuthRefusal;
 use crate::command::{
     Item, Operation, SessionClose, SessionKeepAlive, SessionOpen, SessionTag, User,
@@ -96,7 +96,7 @@ impl Applier<'_> {
         }
     }
 
-    fn checked_mutation(&mut self, operation: &Operation, user: Option<&User>) -> Step<Outcome> {
+    fn checked_mutation(&mut self, operation: &Operation, user: Option<&User>) -> OrStop<Outcome> {
         self.check_alarms(operation)?;
         self.check_leases(operation, user)?;
         self.mutation(operation)
@@ -114,7 +114,7 @@ impl Applier<'_> {
         &mut self,
         open: &SessionOpen,
         user: Option<&User>,
-    ) -> Step<Outcome> {
+    ) -> OrStop<Outcome> {
         self.configured()?;
         let client = client(&open.client)?;
         self.sessions.open(client, user.map(|user| &user.name), &mut self.work)?;
@@ -125,7 +125,7 @@ impl Applier<'_> {
         &mut self,
         keep: &SessionKeepAlive,
         user: Option<&User>,
-    ) -> Step<Outcome> {
+    ) -> OrStop<Outcome> {
         let client = client(&keep.client)?;
         let name = user.map(|user| &user.name);
         self.sessions.touch(client, name, keep.watermark, &mut self.work)?;
@@ -136,7 +136,7 @@ impl Applier<'_> {
         &mut self,
         close: &SessionClose,
         user: Option<&User>,
-    ) -> Step<Outcome> {
+    ) -> OrStop<Outcome> {
         let client = client(&close.client)?;
         self.sessions.close(client, user.map(|user| &user.name), &mut self.work)?;
         Ok(Outcome::Session { idle_max_ms: 0 })
@@ -194,7 +194,7 @@ impl Applier<'_> {
     }
 
     /// Rebuilds an outcome. Values are read from history, as far as it reaches.
-    fn outcome(&mut self, answer: &Answer, operation: &Operation) -> Step<Outcome> {
+    fn outcome(&mut self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
         let revision = Revision(answer.revision);
         Ok(match answer.code {
             code::APPLIED => Outcome::Applied(Mutation {
@@ -238,7 +238,7 @@ impl Applier<'_> {
     /// Rebuilds the outcome of a failed condition. If history no longer has the entry of that time,
     /// the current one is returned, provided that the condition fails for it too: a first attempt
     /// would get the same answer now.
-    fn failed_again(&mut self, answer: &Answer, operation: &Operation) -> Step<Outcome> {
+    fn failed_again(&mut self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
         let (key, condition) = match operation {
             Operation::Put(put) => (&put.key, put.condition.as_ref()),
             Operation::Delete(delete) => (&delete.key, delete.condition.as_ref()),
@@ -284,7 +284,7 @@ impl Applier<'_> {
 
     /// Rebuilds a lock outcome: the caller's relation to the lock as remembered, the lock's
     /// state as it is now.
-    fn lock_outcome(&self, answer: &Answer, operation: &Operation) -> Step<Outcome> {
+    fn lock_outcome(&self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
         let name = match operation {
             Operation::LockAcquire(acquire) => &acquire.name,
             Operation::LockKeepAlive(keep) => &keep.name,

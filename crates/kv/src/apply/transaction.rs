@@ -16,7 +16,7 @@ use holdfast_model::Revision;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
 use super::data::{lease_of, number};
-use super::{Applier, Step, Stop};
+use super::{Applier, OrStop, Stop};
 use crate::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Txn,
     TxnOperation, TxnStep,
@@ -28,26 +28,26 @@ use crate::{Entry, Error, Outcome, Refusal, TxnOutcome, TxnResult};
 /// The state a transaction runs on.
 pub(super) trait TxnState {
     /// Returns the entry of a key, after the steps so far.
-    fn get(&mut self, key: &Bytes) -> Step<Option<Entry>>;
+    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>>;
     /// Visits the keys of `[start, end)` in order, after the steps so far.
     fn visit(
         &mut self,
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()>;
+    ) -> OrStop<()>;
     /// Stores a value; returns the replaced entry if the put requests it.
-    fn put(&mut self, put: &Put) -> Step<Option<Entry>>;
+    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>>;
     /// Removes a key; returns the removed entry, possibly without its value unless `is_wanted`.
-    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> Step<Option<Entry>>;
+    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OrStop<Option<Entry>>;
     /// Adds to a number; returns the sum.
-    fn increment(&mut self, increment: &Increment) -> Step<i64>;
+    fn increment(&mut self, increment: &Increment) -> OrStop<i64>;
     /// Removes expired versions of the keys that a branch stores.
-    fn clear(&mut self, steps: &[TxnStep]) -> Step<()>;
+    fn clear(&mut self, steps: &[TxnStep]) -> OrStop<()>;
 }
 
 impl Applier<'_> {
-    pub(super) fn txn(&mut self, txn: &Txn) -> Step<Outcome> {
+    pub(super) fn txn(&mut self, txn: &Txn) -> OrStop<Outcome> {
         self.configured()?;
         let savepoint = self.work.savepoint();
         match self.run(txn) {
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
     }
 
-    fn run(&mut self, txn: &Txn) -> Step<TxnOutcome> {
+    fn run(&mut self, txn: &Txn) -> OrStop<TxnOutcome> {
         let mut live = Live { applier: self, ordinal: 0 };
         let (succeeded, results) = Walk::new(&mut live).txn(txn, 1)?;
         let changed = live.ordinal > 0;
@@ -75,7 +75,7 @@ impl Applier<'_> {
 
     /// Rebuilds the answer of a transaction that ran at the revision of `known` and range
     /// time `clock_ms`.
-    pub(super) fn rerun(&self, txn: &Txn, known: TxnOutcome, clock_ms: u64) -> Step<TxnOutcome> {
+    pub(super) fn rerun(&self, txn: &Txn, known: TxnOutcome, clock_ms: u64) -> OrStop<TxnOutcome> {
         let base = Revision(known.revision.0.saturating_sub(u64::from(known.changed)));
         if base < self.compacted {
             return Ok(TxnOutcome { results_lost: true, ..known });
@@ -103,7 +103,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
         Self { state, bytes_left: REQUEST_BYTES_MAX }
     }
 
-    fn txn(&mut self, txn: &Txn, depth: usize) -> Step<(bool, Vec<TxnResult>)> {
+    fn txn(&mut self, txn: &Txn, depth: usize) -> OrStop<(bool, Vec<TxnResult>)> {
         if depth > TXN_DEPTH_MAX {
             return Err(Refusal::Malformed { what: "transactions are nested too deep" }.into());
         }
@@ -122,7 +122,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
         Ok((succeeded, results))
     }
 
-    fn step(&mut self, step: &TxnStep, depth: usize) -> Step<TxnResult> {
+    fn step(&mut self, step: &TxnStep, depth: usize) -> OrStop<TxnResult> {
         let Some(operation) = &step.operation else {
             return Err(Refusal::Malformed { what: "operation is missing" }.into());
         };
@@ -148,7 +148,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
         })
     }
 
-    fn range(&mut self, range: &RangeRead) -> Step<TxnResult> {
+    fn range(&mut self, range: &RangeRead) -> OrStop<TxnResult> {
         let limit = match usize::try_from(range.limit) {
             Ok(limit) if (1..=SCAN_PAGE_KEYS_MAX).contains(&limit) => limit,
             _ => SCAN_PAGE_KEYS_MAX,
@@ -172,14 +172,14 @@ impl<'g, G: TxnState> Walk<'g, G> {
         Ok(TxnResult::Range { entries, more })
     }
 
-    fn delete(&mut self, delete: &Delete) -> Step<TxnResult> {
+    fn delete(&mut self, delete: &Delete) -> OrStop<TxnResult> {
         let removed = self.state.delete(&delete.key, delete.return_previous)?;
         let count = u64::from(removed.is_some());
         let previous = self.counted(removed.filter(|_| delete.return_previous))?;
         Ok(TxnResult::Delete { count, previous: previous.into_iter().collect() })
     }
 
-    fn delete_range(&mut self, delete: &DeleteRange) -> Step<TxnResult> {
+    fn delete_range(&mut self, delete: &DeleteRange) -> OrStop<TxnResult> {
         let mut doomed = Vec::new();
         self.state.visit(&delete.start, &delete.end, &mut |entry| {
             doomed.push(entry.key);
@@ -199,19 +199,19 @@ impl<'g, G: TxnState> Walk<'g, G> {
     }
 
     /// Counts an entry that becomes part of the results.
-    fn counted(&mut self, entry: Option<Entry>) -> Step<Option<Entry>> {
+    fn counted(&mut self, entry: Option<Entry>) -> OrStop<Option<Entry>> {
         self.spend(entry.as_ref().map_or(0, Entry::weight))?;
         Ok(entry)
     }
 
-    fn spend(&mut self, bytes: usize) -> Step<()> {
+    fn spend(&mut self, bytes: usize) -> OrStop<()> {
         let limit = REQUEST_BYTES_MAX as u64;
         self.bytes_left =
             self.bytes_left.checked_sub(bytes).ok_or(Refusal::ResultTooLarge { limit })?;
         Ok(())
     }
 
-    fn compare(&mut self, compare: &Compare) -> Step<bool> {
+    fn compare(&mut self, compare: &Compare) -> OrStop<bool> {
         let malformed = Refusal::Malformed { what: "compare without target or comparison" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
@@ -280,7 +280,7 @@ impl Live<'_, '_> {
 }
 
 impl TxnState for Live<'_, '_> {
-    fn get(&mut self, key: &Bytes) -> Step<Option<Entry>> {
+    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         self.applier.own(key)?;
         let visible = self.applier.find(key)?.visible;
         Ok(visible.map(|version| self.applier.work.complete(&version)).transpose()?)
@@ -291,7 +291,7 @@ impl TxnState for Live<'_, '_> {
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()> {
+    ) -> OrStop<()> {
         let config = self.applier.configured()?;
         let clock_ms = self.applier.work.clock_ms;
         let revision = self.revision();
@@ -303,7 +303,7 @@ impl TxnState for Live<'_, '_> {
         Ok(())
     }
 
-    fn put(&mut self, put: &Put) -> Step<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
         if put.condition.is_some() {
             return Err(Refusal::Malformed { what: "condition inside a transaction" }.into());
         }
@@ -320,7 +320,7 @@ impl TxnState for Live<'_, '_> {
         Ok(replaced)
     }
 
-    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> Step<Option<Entry>> {
+    fn delete(&mut self, key: &Bytes, is_wanted: bool) -> OrStop<Option<Entry>> {
         self.applier.own(key)?;
         let Some(version) = self.applier.find(key)?.visible else { return Ok(None) };
         self.write_once(key)?;
@@ -334,7 +334,7 @@ impl TxnState for Live<'_, '_> {
         Ok(Some(removed))
     }
 
-    fn increment(&mut self, increment: &Increment) -> Step<i64> {
+    fn increment(&mut self, increment: &Increment) -> OrStop<i64> {
         self.applier.own(&increment.key)?;
         self.write_once(&increment.key)?;
         let old = self.applier.find(&increment.key)?.visible;
@@ -347,7 +347,7 @@ impl TxnState for Live<'_, '_> {
     }
 
     /// Removes expired keys under revisions of their own, before the transaction's.
-    fn clear(&mut self, steps: &[TxnStep]) -> Step<()> {
+    fn clear(&mut self, steps: &[TxnStep]) -> OrStop<()> {
         for step in steps {
             let key = match &step.operation {
                 Some(TxnOperation::Put(put)) => &put.key,
@@ -381,7 +381,7 @@ struct Past<'b, 'a> {
 
 impl Past<'_, '_> {
     /// Returns the version of `key` that the transaction itself wrote.
-    fn made(&mut self, key: &Bytes) -> Step<Option<Entry>> {
+    fn made(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         let entry = self.applier.work.at(key, self.made)?;
         self.overlay.insert(key.clone(), entry.clone());
         Ok(entry)
@@ -389,7 +389,7 @@ impl Past<'_, '_> {
 }
 
 impl TxnState for Past<'_, '_> {
-    fn get(&mut self, key: &Bytes) -> Step<Option<Entry>> {
+    fn get(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         if let Some(entry) = self.overlay.get(key) {
             return Ok(entry.clone());
         }
@@ -402,7 +402,7 @@ impl TxnState for Past<'_, '_> {
         start: &Bytes,
         end: &Bytes,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()> {
+    ) -> OrStop<()> {
         let config = self.applier.configured()?;
         let inside = |key: &Bytes| key >= start && (end.is_empty() || key < end);
         let mut over = self.overlay.iter().filter(|(key, _)| inside(key)).peekable();
@@ -426,25 +426,25 @@ impl TxnState for Past<'_, '_> {
         Ok(())
     }
 
-    fn put(&mut self, put: &Put) -> Step<Option<Entry>> {
+    fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
         let old = self.get(&put.key)?;
         self.made(&put.key)?;
         Ok(old.filter(|_| put.return_previous))
     }
 
-    fn delete(&mut self, key: &Bytes, _is_wanted: bool) -> Step<Option<Entry>> {
+    fn delete(&mut self, key: &Bytes, _is_wanted: bool) -> OrStop<Option<Entry>> {
         let old = self.get(key)?;
         self.overlay.insert(key.clone(), None);
         Ok(old)
     }
 
-    fn increment(&mut self, increment: &Increment) -> Step<i64> {
+    fn increment(&mut self, increment: &Increment) -> OrStop<i64> {
         let entry = self.made(&increment.key)?;
         let value = entry.ok_or_else(|| Stop::from(Refusal::NotANumber))?.value;
         Ok(number(&value)?)
     }
 
-    fn clear(&mut self, _steps: &[TxnStep]) -> Step<()> {
+    fn clear(&mut self, _steps: &[TxnStep]) -> OrStop<()> {
         Ok(())
     }
 }

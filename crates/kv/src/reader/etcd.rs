@@ -5,7 +5,7 @@ use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{At, Reader, ScanRequest, View, shown};
-use crate::apply::{EtcdTxnState, Step, Stop, etcd_walk};
+use crate::apply::{EtcdTxnState, OrStop, Stop, etcd_walk};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
 use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
@@ -102,33 +102,33 @@ impl EtcdTxnState for Sight<'_> {
         keys: &EtcdKeys,
         at: Option<Revision>,
         each: &mut dyn FnMut(Entry) -> Visit,
-    ) -> Step<()> {
+    ) -> OrStop<()> {
         Ok(self.visit_at(&self.view_at(at), keys, each)?)
     }
 
-    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> Step<u64> {
+    fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OrStop<u64> {
         Ok(self.reader.count_keys(&self.view_at(at), start, end, usize::MAX)?.0)
     }
 
-    fn lease_of(&mut self, _key: &Bytes) -> Step<Option<LeaseId>> {
+    fn lease_of(&mut self, _key: &Bytes) -> OrStop<Option<LeaseId>> {
         Err(READ_ONLY.into())
     }
 
-    fn check_lease(&mut self, _id: LeaseId, _held: LeaseId) -> Step<()> {
+    fn check_lease(&mut self, _id: LeaseId, _held: LeaseId) -> OrStop<()> {
         Err(READ_ONLY.into())
     }
 
-    fn clear(&mut self, _key: &Bytes) -> Step<()> {
+    fn clear(&mut self, _key: &Bytes) -> OrStop<()> {
         Err(READ_ONLY.into())
     }
 
-    fn put(&mut self, _put: &Put) -> Step<Option<Entry>> {
+    fn put(&mut self, _put: &Put) -> OrStop<Option<Entry>> {
         Err(READ_ONLY.into())
     }
 
     fn swept(&mut self, _start: &Bytes, _last: &Bytes, _keys: usize) {}
 
-    fn delete(&mut self, _entry: &Entry, _previous: Previous) -> Step<()> {
+    fn delete(&mut self, _entry: &Entry, _previous: Previous) -> OrStop<()> {
         Err(READ_ONLY.into())
     }
 }

@@ -9,7 +9,7 @@ use crate::jobs::output::Output;
 use crate::jobs::pick::Plan;
 use crate::jobs::retain::Retain;
 use crate::jobs::room::Limit;
-use crate::jobs::split::{Done, Part};
+use crate::jobs::split::{Done, KeyInterval};
 use crate::jobs::{CompactWork, room};
 use crate::read::{Direction, KeyRange, Merge, Source};
 use crate::sink::Pace;
@@ -101,7 +101,7 @@ fn commit(tree: &Tree, work: &CompactWork, mut all: Vec<Done>) -> Result<()> {
 }
 
 /// Merges the plan's tables within one part and returns how many data records were left out.
-fn merge(plan: &Plan, part: &Part, output: &mut Output<'_>) -> Result<u64> {
+fn merge(plan: &Plan, part: &KeyInterval, output: &mut Output<'_>) -> Result<u64> {
     // Tables that were written with this span hold no foreign keys.
     let is_foreign = |epoch| plan.tables().any(|t| t.properties().span_epoch < epoch);
     let span = plan.span.clone().filter(|span| is_foreign(span.epoch));

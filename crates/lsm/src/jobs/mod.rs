@@ -32,7 +32,7 @@ pub(crate) use crate::jobs::room::Limit;
 pub(crate) use crate::jobs::split::Split;
 use crate::memtable::Memtable;
 use crate::stats::Counters;
-use crate::tree::{State, Tree};
+use crate::tree::{Tree, TreeState};
 
 /// Checks without a new entry after which a memtable counts as no longer written to. Several
 /// threads check a few times a second each.
@@ -140,7 +140,7 @@ fn seal_for_space(tree: &Tree) -> bool {
 /// Whether space is wanted and the memtable keeps some: it takes less as a table, and what is dead
 /// in it goes with the flush once that covers the entry that set the watermark. History may end
 /// several times a second, so such a flush has to wait, and to be worth it beside the tables.
-fn keeps_wanted_space(tree: &Tree, state: &State) -> bool {
+fn keeps_wanted_space(tree: &Tree, state: &TreeState) -> bool {
     let version = &state.version;
     let mut claims = version.generation.claims.lock();
     if !claims.wants_space || state.active.is_empty() {
@@ -160,7 +160,7 @@ fn keeps_wanted_space(tree: &Tree, state: &State) -> bool {
 /// worth that flush. If nothing is written any more that would fill the memtable, the compaction
 /// has to read more than the flush would write. If a little is still written, it has to free more
 /// than that, and to have waited for long; otherwise a busy tree would be flushed all the time.
-fn is_held_back(tree: &Tree, state: &State) -> bool {
+fn is_held_back(tree: &Tree, state: &TreeState) -> bool {
     let version = &state.version;
     let point = state.version.point;
     let newest = tree.watermarks.newest().min(point.revision.0);
@@ -192,7 +192,7 @@ fn is_held_back(tree: &Tree, state: &State) -> bool {
 }
 
 /// Claims the flush of the oldest sealed memtable, if its gate is passed.
-fn claim_flush(tree: &Tree, state: &State, claims: &mut Claims) -> Option<Work> {
+fn claim_flush(tree: &Tree, state: &TreeState, claims: &mut Claims) -> Option<Work> {
     let memtable = state.sealed.last().filter(|_| !claims.is_flushing)?;
     let may_flush =
         (tree.durable)() >= memtable.seal().gate || holdfast_env::defect!(ENGINE_AHEAD_OF_JOURNAL);
@@ -207,7 +207,7 @@ fn claim_flush(tree: &Tree, state: &State, claims: &mut Claims) -> Option<Work> 
 /// Returns the state if it still belongs to `generation`, whose claims the caller has locked. A job
 /// releases its claims after its commit, so a state loaded under the lock shows every commit whose
 /// claims are gone.
-fn current(tree: &Tree, generation: &Arc<Generation>) -> Option<Arc<State>> {
+fn current(tree: &Tree, generation: &Arc<Generation>) -> Option<Arc<TreeState>> {
     let state = tree.state.load_full();
     let is_current = !generation.is_void() && Arc::ptr_eq(generation, &state.version.generation);
     is_current.then_some(state)

@@ -28,12 +28,12 @@ const PARTS_MAX: u64 = 8;
 
 /// Keys greater than `after`, up to and including `upto`; `None` means no bound.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Part {
+pub(crate) struct KeyInterval {
     after: Option<FamilyKey>,
     upto: Option<FamilyKey>,
 }
 
-impl Part {
+impl KeyInterval {
     /// Returns its range of keys in `family`; `None` if it has none there.
     pub(crate) fn range(&self, family: Family) -> Option<KeyRange> {
         let mut range = KeyRange::default();
@@ -60,7 +60,7 @@ pub(crate) struct Done {
 /// A compaction and the progress of its parts.
 pub(crate) struct Split {
     pub(crate) plan: Plan,
-    parts: Vec<Part>,
+    parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
     _merging: Merging,
     /// The free space that it leaves on the disk, once its first part has begun.
@@ -101,7 +101,7 @@ impl Split {
         Some(part)
     }
 
-    pub(crate) fn part(&self, part: usize) -> &Part {
+    pub(crate) fn part(&self, part: usize) -> &KeyInterval {
         &self.parts[part]
     }
 
@@ -145,15 +145,15 @@ impl Split {
 }
 
 /// Returns bounds that divide what `plan` reads evenly, as far as the tables' partitions allow.
-fn parts_of(plan: &Plan, part_bytes: u64) -> Vec<Part> {
+fn parts_of(plan: &Plan, part_bytes: u64) -> Vec<KeyInterval> {
     let count = (plan.bytes() / part_bytes.max(1)).clamp(1, PARTS_MAX);
     if plan.is_move || count == 1 {
-        return vec![Part::default()];
+        return vec![KeyInterval::default()];
     }
     let mut points: Vec<_> = plan.tables().flat_map(|t| t.partition_ends()).collect();
     points.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     let share = points.iter().map(|(_, bytes)| bytes).sum::<u64>() / count;
-    let mut parts = vec![Part::default()];
+    let mut parts = vec![KeyInterval::default()];
     let mut gathered = 0;
     let last = points.last().map(|(key, _)| key.clone());
     for (key, bytes) in points {
@@ -164,7 +164,7 @@ fn parts_of(plan: &Plan, part_bytes: u64) -> Vec<Part> {
             if let Some(before) = parts.last_mut() {
                 before.upto = Some(key.clone());
             }
-            parts.push(Part { after: Some(key), upto: None });
+            parts.push(KeyInterval { after: Some(key), upto: None });
         }
     }
     parts

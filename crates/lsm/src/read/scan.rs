@@ -10,7 +10,7 @@ use crate::read::merge::Merge;
 use crate::read::source::{Direction, Source};
 use crate::table::{FamilyProperties, Stored};
 use crate::tombstone::{Fragments, successor};
-use crate::tree::State;
+use crate::tree::TreeState;
 use crate::types::Record;
 
 /// Records read between two checks whether the result is still wanted.
@@ -88,12 +88,12 @@ pub struct Scan {
     /// Range tombstones that apply to the scan; usually none.
     ranges: Fragments,
     /// Keeps tables and memtables of the version in place.
-    _state: Arc<State>,
+    _state: Arc<TreeState>,
 }
 
 impl Scan {
     pub(crate) fn new(
-        state: Arc<State>,
+        state: Arc<TreeState>,
         sources: Vec<Source>,
         ranges: Fragments,
         range: KeyRange,

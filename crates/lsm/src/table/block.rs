@@ -124,7 +124,7 @@ impl Parsed {
 }
 
 /// The result of a search in a block.
-pub(crate) enum Found {
+pub(crate) enum BlockSearch {
     /// The record wanted.
     Record(Parsed),
     /// The table does not have the record: a greater key was met.
@@ -306,7 +306,7 @@ impl Block {
     ///
     /// Keys are not rebuilt: to skip the records before the target, it is enough to know how many
     /// bytes of the target the last key matched. Returns `None` if the block is damaged.
-    pub(crate) fn find(&self, key: &[u8], seq_max: u64) -> Option<Found> {
+    pub(crate) fn find(&self, key: &[u8], seq_max: u64) -> Option<BlockSearch> {
         let rest = key.get(self.common..).unwrap_or_default();
         let mut position = self.restart(self.search_restart(rest, key, seq_max)?)?;
         let mut matched = 0;
@@ -322,19 +322,21 @@ impl Block {
                 // Differs from the target at the same byte as the record before it: still smaller.
                 Ordering::Greater => continue,
                 // Differs from the last key within the matched bytes, upwards: beyond the target.
-                Ordering::Less => return Some(Found::Absent),
+                Ordering::Less => return Some(BlockSearch::Absent),
                 Ordering::Equal => {}
             }
             let suffix = self.slice(record.key.clone());
             let wanted = key.get(matched..)?;
             match suffix.cmp(wanted) {
                 Ordering::Less => matched += shared_prefix(suffix, wanted),
-                Ordering::Greater => return Some(Found::Absent),
-                Ordering::Equal if record.seq <= seq_max => return Some(Found::Record(record)),
+                Ordering::Greater => return Some(BlockSearch::Absent),
+                Ordering::Equal if record.seq <= seq_max => {
+                    return Some(BlockSearch::Record(record));
+                }
                 Ordering::Equal => matched = key.len(),
             }
         }
-        Some(Found::End)
+        Some(BlockSearch::End)
     }
 }
 

@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
     use crate::blob::BlobRef;
-    use crate::table::block::{Block, Found};
+    use crate::table::block::{Block, BlockSearch};
     use crate::table::format::Handle;
     use crate::table::walk::BlockWalk;
 
@@ -251,12 +251,15 @@ mod tests {
             let record = walk.record().unwrap();
             assert_eq!((walk.key(), record.seq, record.ordinal), (&key[..], *seq, *ordinal));
             assert_eq!((!record.is_tombstone).then_some(record.value.len()), *length);
-            let Some(Found::Record(found)) = block.find(key, *seq) else { panic!("{key:?}") };
+            let Some(BlockSearch::Record(found)) = block.find(key, *seq) else { panic!("{key:?}") };
             assert_eq!((found.seq, found.value), (*seq, record.value.clone()));
             let mut beyond = key.clone();
             beyond.push(0);
             if !records.iter().any(|r| r.0 == beyond) {
-                assert!(!matches!(block.find(&beyond, u64::MAX), Some(Found::Record(_)) | None));
+                assert!(!matches!(
+                    block.find(&beyond, u64::MAX),
+                    Some(BlockSearch::Record(_)) | None
+                ));
             }
         }
         assert_eq!(walk.forward(), Some(false));
@@ -305,9 +308,9 @@ mod tests {
             let block = built(&records, restart_interval);
             for n in 0..49 {
                 let found = block.find(b"b", 101 + 2 * n);
-                assert!(matches!(found, Some(Found::Record(r)) if r.seq == 100 + 2 * n));
+                assert!(matches!(found, Some(BlockSearch::Record(r)) if r.seq == 100 + 2 * n));
             }
-            assert!(matches!(block.find(b"b", 99), Some(Found::Absent)));
+            assert!(matches!(block.find(b"b", 99), Some(BlockSearch::Absent)));
         }
     }
 
@@ -322,7 +325,7 @@ mod tests {
         let mut builder = BlockBuilder::new(4);
         builder.add(b"k", 1, 0, Stored::Blob(reference));
         let block = Block::new(builder.finish().into()).unwrap();
-        let Some(Found::Record(found)) = block.find(b"k", 1) else { panic!("not found") };
+        let Some(BlockSearch::Record(found)) = block.find(b"k", 1) else { panic!("not found") };
         assert!(matches!(block.stored(&found), Some(Stored::Blob(read)) if read == reference));
     }
 

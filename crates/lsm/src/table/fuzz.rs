@@ -9,7 +9,7 @@ use crate::blob::BlobRef;
 use crate::checksum;
 use crate::fuzz::put;
 use crate::manifest::Edit;
-use crate::table::block::{Block, Found, Stored};
+use crate::table::block::{Block, BlockSearch, Stored};
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::Filter;
 use crate::table::format::{FOOTER_BYTES, Footer, Handle, load_block};
@@ -29,7 +29,7 @@ const RECORDS_MAX: usize = 100_000;
 fn use_block(content: &[u8]) {
     let Ok(block) = Block::new(content.into()) else { return };
     for key in [&b""[..], b"key-07", b"zzz"] {
-        if let Some(Found::Record(record)) = block.find(key, 50) {
+        if let Some(BlockSearch::Record(record)) = block.find(key, 50) {
             let _ = block.stored(&record);
             assert!(block.clone().into_bytes().slice(record.value).len() <= content.len());
         }
@@ -164,7 +164,9 @@ fn whole_contents_are_read() {
     let tombstones = some_tombstones();
     assert_eq!(TableTombstones::decode(&tombstones.encode()), Ok(tombstones));
     let block = Block::new(a_block().into()).unwrap();
-    assert!(matches!(block.find(b"key-04", 50), Some(Found::Record(record)) if record.seq == 34));
+    assert!(
+        matches!(block.find(b"key-04", 50), Some(BlockSearch::Record(record)) if record.seq == 34)
+    );
 }
 
 proptest! {

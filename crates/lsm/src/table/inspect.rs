@@ -189,13 +189,13 @@ impl Walk<'_> {
                 }
             };
             self.section("data", handle, true);
-            let mut place = Place { partition, told, seqs, offset: handle.offset, counts };
+            let mut place = BlockContext { partition, told, seqs, offset: handle.offset, counts };
             is_whole &= self.records(block, &mut place, visit);
         }
         is_whole
     }
 
-    fn records(&mut self, block: Block, place: &mut Place<'_>, visit: Visit<'_>) -> bool {
+    fn records(&mut self, block: Block, place: &mut BlockContext<'_>, visit: Visit<'_>) -> bool {
         let mut walk = BlockWalk::new();
         let mut more = walk.enter_forward(block, None).and_then(|()| walk.forward());
         while more == Some(true) {
@@ -238,7 +238,7 @@ impl Walk<'_> {
 }
 
 /// The block of a record, and what index and properties say about its records.
-struct Place<'a> {
+struct BlockContext<'a> {
     partition: &'a Partition,
     told: &'a FamilyProperties,
     seqs: (u64, u64),
@@ -246,7 +246,7 @@ struct Place<'a> {
     counts: &'a mut Counts,
 }
 
-impl Place<'_> {
+impl BlockContext<'_> {
     /// Returns how a record contradicts its index, filter, properties or predecessor, if it does.
     fn contradiction(&self, key: &[u8], seq: u64) -> Option<&'static str> {
         let follows = self.counts.last.as_ref().is_none_or(|(last_key, last_seq)| {

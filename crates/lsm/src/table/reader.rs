@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::graveyard::Grave;
 use crate::shared::{BlockKey, Shared};
 use crate::sink::Pace;
-use crate::table::block::{Block, Found, Parsed, Stored};
+use crate::table::block::{Block, BlockSearch, Parsed, Stored};
 use crate::table::file::{Home, TableFile};
 use crate::table::filter::Filter;
 use crate::table::format::{Handle, load_block};
@@ -456,9 +456,9 @@ impl Table {
                     return decided(Lookup::NeedsIo(Some(Cold { table: self.clone(), handle })));
                 };
                 match block.find(key, seq_max).ok_or_else(|| self.damaged(handle))? {
-                    Found::Absent => return decided(Lookup::Absent),
-                    Found::End => {}
-                    Found::Record(found) => {
+                    BlockSearch::Absent => return decided(Lookup::Absent),
+                    BlockSearch::End => {}
+                    BlockSearch::Record(found) => {
                         let stored = block.stored(&found).ok_or_else(|| self.damaged(handle))?;
                         let value = match stored {
                             Stored::Tombstone => return decided(Lookup::Found(None)),

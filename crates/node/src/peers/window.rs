@@ -31,7 +31,7 @@ const FRAMES_PER_WINDOW: u64 = 4;
 pub(super) struct Window {
     clock: Arc<dyn Clock>,
     // The two halves are different tasks; held for a few additions.
-    state: Mutex<State>,
+    state: Mutex<WindowState>,
     waker: AtomicWaker,
 }
 
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Window {
 
 impl Window {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, state: Mutex::new(State::default()), waker: AtomicWaker::new() }
+        Self { clock, state: Mutex::new(WindowState::default()), waker: AtomicWaker::new() }
     }
 
     /// Records whether the peer acknowledges counts and reads pieces. Until then there is no room.
@@ -88,7 +88,7 @@ impl Window {
 }
 
 #[derive(Debug)]
-struct State {
+struct WindowState {
     /// Whether the peer acknowledges counts; `None` until it has said so.
     answers: Option<bool>,
     bytes_max: u64,
@@ -104,7 +104,7 @@ struct State {
     shrunk_at: u64,
 }
 
-impl Default for State {
+impl Default for WindowState {
     fn default() -> Self {
         Self {
             answers: None,
@@ -119,7 +119,7 @@ impl Default for State {
     }
 }
 
-impl State {
+impl WindowState {
     fn has_room(&mut self) -> bool {
         let has_room = match self.answers {
             None => false,
@@ -186,7 +186,7 @@ mod tests {
     /// second, with a round trip of `way`. Returns the longest time that a byte waited in the
     /// second half of that minute, and the bytes sent in it.
     fn minute(rate: u64, way: Duration) -> (Duration, u64) {
-        let mut state = State { answers: Some(true), ..State::default() };
+        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
         let step = Duration::from_millis(1);
         let (mut now, mut free_at) = (Duration::ZERO, Duration::ZERO);
         let mut answers = VecDeque::new();
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_quick_link_carries_large_frames_though_it_is_never_full() {
-        let mut state = State { answers: Some(true), ..State::default() };
+        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
         for i in 0..100 {
             let now = Duration::from_secs(i);
             let count = state.sent(ASK_EVERY_BYTES, now);
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn ends_that_are_busy_leave_a_quick_link_its_window() {
-        let mut state = State { answers: Some(true), ..State::default() };
+        let mut state = WindowState { answers: Some(true), ..WindowState::default() };
         let mut now = Duration::ZERO;
         for took_ms in std::iter::once(1).chain(std::iter::repeat_n(300, 200)) {
             let mut count = 0;
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_answers_nothing_has_all_the_room() {
-        let mut state = State::default();
+        let mut state = WindowState::default();
         assert!(!state.has_room(), "nothing is known of it");
         state.answers = Some(false);
         assert_eq!(state.sent(WINDOW_BYTES_MAX, Duration::ZERO), 0);

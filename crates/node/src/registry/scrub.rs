@@ -25,11 +25,11 @@ pub(super) struct Scrub {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
     // Held while a step reads: one thread scrubs, the others pass.
-    state: Mutex<State>,
+    state: Mutex<ScrubProgress>,
 }
 
 #[derive(Default)]
-struct State {
+struct ScrubProgress {
     at: Option<GroupId>,
     scrubber: Option<Scrubber>,
     /// The earliest time of the next part.
@@ -57,7 +57,7 @@ impl Scrub {
         (0..parts).find_map(|_| self.read_part(&mut state, engines))
     }
 
-    fn read_part(&self, state: &mut State, engines: &Engines) -> Option<(GroupId, Error)> {
+    fn read_part(&self, state: &mut ScrubProgress, engines: &Engines) -> Option<(GroupId, Error)> {
         if state.scrubber.is_none() {
             let (group, engine) = following(&engines.lock(), state.at)?;
             (state.at, state.scrubber) = (Some(group), Some(engine.scrubber()));
@@ -81,7 +81,7 @@ impl Scrub {
     /// Reports an error of a disk that has also failed its probe. It does not end the process,
     /// since no request depends on this read. Nor does it retire the replica: a disk that is gone
     /// for a while would lose all.
-    fn log_unreadable(&self, state: &mut State, error: &Error) {
+    fn log_unreadable(&self, state: &mut ScrubProgress, error: &Error) {
         let now = self.clock.monotonic();
         if now >= state.next_line {
             state.next_line = now + LOG_INTERVAL;

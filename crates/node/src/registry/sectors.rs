@@ -26,7 +26,7 @@ pub(super) enum Access {
 }
 
 #[derive(Default)]
-struct State {
+struct AffectedReplicas {
     /// The replicas with a bad sector, each with its first error.
     unreadable: BTreeMap<GroupId, String>,
     /// Those that have needed the sector since the last look.
@@ -37,7 +37,7 @@ struct State {
 
 /// The bad sectors that this process has met. After a restart they are found again.
 #[derive(Default)]
-pub(super) struct Sectors(Mutex<State>);
+pub(super) struct Sectors(Mutex<AffectedReplicas>);
 
 impl Sectors {
     /// Reports a bad sector in the files of `group`.

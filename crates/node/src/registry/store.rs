@@ -39,7 +39,7 @@ pub struct Environment {
 
 /// The contents of the journal at the start.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct JournalContents {
     /// Replicas to open.
     pub(super) whole: Vec<(GroupId, ReplicaDescriptor)>,
     /// Replicas that lost something durable: never opened again.
@@ -66,7 +66,7 @@ impl Store {
         options: &RegistryOptions,
         workers: &Workers,
         fatal: Fatal,
-    ) -> Result<(Self, Found), RegistryError> {
+    ) -> Result<(Self, JournalContents), RegistryError> {
         let (journal, writer, recovery) = Journal::open(
             environment.disk.clone(),
             environment.entropy.clone(),
@@ -123,7 +123,7 @@ impl Store {
             writer: Mutex::new(Some(writer)),
         };
         let journal_end = (recovery.end, !recovery.lost_end);
-        Ok((store, Found { whole, retired: recovery.retired, journal_end }))
+        Ok((store, JournalContents { whole, retired: recovery.retired, journal_end }))
     }
 
     /// Returns the directory of a replica's files.
