@@ -258,7 +258,7 @@ impl Inner {
     }
 
     /// Does the same for any messages, in a box: it is compiled once, and not again in every crate
-    /// that calls the API.
+    /// that calls the API. Leaves the response in `messages`.
     fn attempt_any<'a>(
         &'a self,
         path: &'static str,
@@ -266,66 +266,58 @@ impl Inner {
         target: Target<'a>,
         attempts: &'a mut Attempts,
     ) -> BoxFuture<'a, Result<Asked, Ended>> {
-        Box::pin(self.attempt_unboxed(path, messages, target, attempts))
-    }
-
-    /// Leaves the answer in `messages`.
-    async fn attempt_unboxed(
-        &self,
-        path: &'static str,
-        messages: &mut dyn Messages,
-        target: Target<'_>,
-        attempts: &mut Attempts,
-    ) -> Result<Asked, Ended> {
-        loop {
-            let range = self.resolve(target, attempts.limit).await;
-            let range = range.map_err(|error| attempts.end_without_range(error))?;
-            let Some(mut asked) = self.choose(range.as_deref(), attempts) else {
-                return Err(Error::Unavailable("no endpoint is configured".to_owned()).into());
-            };
-            // If any node will do, choose one that answers.
-            if matches!(target, Target::Anyone) && attempts.may_change() && !self.config.direct {
-                let is_good = |connection: &Arc<Connection>| !attempts.avoids(connection);
-                match self.cache.answering(attempts.limit.deadline, is_good).await {
-                    Ok(answering) => asked = answering,
-                    // If it were sent to a node that does not answer, its outcome would be unknown.
-                    Err(error @ Error::Unavailable(_)) => {
-                        let pause = attempts.unsent(error);
-                        if !self.rest(attempts, pause).await {
-                            return Err(attempts.end_of_time().into());
+        Box::pin(async move {
+            loop {
+                let range = self.resolve(target, attempts.limit).await;
+                let range = range.map_err(|error| attempts.end_without_range(error))?;
+                let Some(mut asked) = self.choose(range.as_deref(), attempts) else {
+                    return Err(Error::Unavailable("no endpoint is configured".to_owned()).into());
+                };
+                // If any node will do, choose one that answers.
+                if matches!(target, Target::Anyone) && attempts.may_change() && !self.config.direct
+                {
+                    let is_good = |connection: &Arc<Connection>| !attempts.avoids(connection);
+                    match self.cache.answering(attempts.limit.deadline, is_good).await {
+                        Ok(answering) => asked = answering,
+                        // If it were sent to a node that does not answer, its outcome would be unknown.
+                        Err(error @ Error::Unavailable(_)) => {
+                            let pause = attempts.unsent(error);
+                            if !self.rest(attempts, pause).await {
+                                return Err(attempts.end_of_time().into());
+                            }
+                            continue;
                         }
-                        continue;
-                    }
-                    // Send it anyway: the node's answer will give the reason.
-                    Err(_) => {}
-                }
-            }
-            let patience = attempts.patience(messages.request_bytes(), self.config.direct);
-            let answer = asked.ask(path, &|| messages.request(), patience).await;
-            let failure = match answer.and_then(|answer| messages.receive(answer)) {
-                Ok(()) => {
-                    if let (Some(range), Some(header)) = (&range, messages.header()) {
-                        range.learn(header);
-                    }
-                    match messages.refusal() {
-                        None => return Ok((asked, range)),
-                        Some(info) => Failure::Status(holdfast_wire::status_of(info.clone())),
+                        // Send it anyway: the node's answer will give the reason.
+                        Err(_) => {}
                     }
                 }
-                Err(failure) => failure,
-            };
-            if self.config.direct {
-                return Err(attempts.end_direct(&failure).into());
+                let patience = attempts.patience(messages.request_bytes(), self.config.direct);
+                let answer = asked.ask(path, &|| messages.request(), patience).await;
+                let failure = match answer.and_then(|answer| messages.receive(answer)) {
+                    Ok(()) => {
+                        if let (Some(range), Some(header)) = (&range, messages.header()) {
+                            range.learn(header);
+                        }
+                        match messages.refusal() {
+                            None => return Ok((asked, range)),
+                            Some(info) => Failure::Status(holdfast_wire::status_of(info.clone())),
+                        }
+                    }
+                    Err(failure) => failure,
+                };
+                if self.config.direct {
+                    return Err(attempts.end_direct(&failure).into());
+                }
+                tracing::debug!(path, node = asked.address(), %failure, "attempt");
+                let pause = match attempts.judge(&failure, range.as_deref(), &asked) {
+                    Next::End(ended) => return Err(ended),
+                    Next::Again(pause) => pause,
+                };
+                if !self.rest(attempts, pause).await {
+                    return Err(attempts.end_of_time().into());
+                }
             }
-            tracing::debug!(path, node = asked.address(), %failure, "attempt");
-            let pause = match attempts.judge(&failure, range.as_deref(), &asked) {
-                Next::End(ended) => return Err(ended),
-                Next::Again(pause) => pause,
-            };
-            if !self.rest(attempts, pause).await {
-                return Err(attempts.end_of_time().into());
-            }
-        }
+        })
     }
 
     /// Waits before the next attempt; returns `false` if there is no time for one.

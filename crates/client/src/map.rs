@@ -352,29 +352,27 @@ impl MapCache {
         seen: u64,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.refresh_unboxed(seen, deadline))
-    }
-
-    async fn refresh_unboxed(&self, seen: u64, deadline: Deadline) -> Result<(), Error> {
-        let _turn = self.turn(deadline).await?;
-        if self.version() > seen {
-            return Ok(());
-        }
-        let mut last = Error::Unavailable("no endpoint is configured".to_owned());
-        for connection in self.rotation() {
-            let patience = deadline.remaining().min(MAP_PATIENCE);
-            if patience.is_zero() {
-                break;
+        Box::pin(async move {
+            let _turn = self.turn(deadline).await?;
+            if self.version() > seen {
+                return Ok(());
             }
-            match self.ask(&connection, patience).await {
-                Ok(map) => {
-                    self.install(map);
-                    return Ok(());
+            let mut last = Error::Unavailable("no endpoint is configured".to_owned());
+            for connection in self.rotation() {
+                let patience = deadline.remaining().min(MAP_PATIENCE);
+                if patience.is_zero() {
+                    break;
                 }
-                Err(error) => last = error,
+                match self.ask(&connection, patience).await {
+                    Ok(map) => {
+                        self.install(map);
+                        return Ok(());
+                    }
+                    Err(error) => last = error,
+                }
             }
-        }
-        Err(last)
+            Err(last)
+        })
     }
 
     /// Returns the node that answers first, out of those that `pick` accepts.

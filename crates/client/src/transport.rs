@@ -430,34 +430,32 @@ impl Connection {
         line: &'a Line,
         verifies: bool,
     ) -> BoxFuture<'a, Result<Sender, String>> {
-        Box::pin(self.connect_unboxed(line, verifies))
-    }
-
-    async fn connect_unboxed(&self, line: &Line, verifies: bool) -> Result<Sender, String> {
-        let mut last_failure = line.connecting.lock().await;
-        let now = self.environment.clock.monotonic();
-        if let Some(sender) = line.sender(now, verifies) {
-            return Ok(sender);
-        }
-        if let Some((at, why)) = last_failure.as_ref()
-            && now < *at + CONNECT_PAUSE
-        {
-            return Err(why.clone());
-        }
-        let connected = async {
-            let open = match line.open.load_full().filter(|open| open.is_usable(now)) {
-                Some(open) => open,
-                None => self.open(line).await?,
-            };
-            if verifies {
-                self.verify(&open).await?;
+        Box::pin(async move {
+            let mut last_failure = line.connecting.lock().await;
+            let now = self.environment.clock.monotonic();
+            if let Some(sender) = line.sender(now, verifies) {
+                return Ok(sender);
             }
-            Ok(open.sender.clone())
-        };
-        let connected: Result<Sender, String> = connected.await;
-        let failure = connected.as_ref().err();
-        *last_failure = failure.map(|why| (self.environment.clock.monotonic(), why.clone()));
-        connected
+            if let Some((at, why)) = last_failure.as_ref()
+                && now < *at + CONNECT_PAUSE
+            {
+                return Err(why.clone());
+            }
+            let connected = async {
+                let open = match line.open.load_full().filter(|open| open.is_usable(now)) {
+                    Some(open) => open,
+                    None => self.open(line).await?,
+                };
+                if verifies {
+                    self.verify(&open).await?;
+                }
+                Ok(open.sender.clone())
+            };
+            let connected: Result<Sender, String> = connected.await;
+            let failure = connected.as_ref().err();
+            *last_failure = failure.map(|why| (self.environment.clock.monotonic(), why.clone()));
+            connected
+        })
     }
 
     async fn open(&self, line: &Line) -> Result<Arc<Open>, String> {

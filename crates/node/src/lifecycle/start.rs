@@ -33,15 +33,13 @@ impl Node {
         world: World,
         single: bool,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(Self::start_unboxed(config, world, single))
-    }
-
-    async fn start_unboxed(config: Config, world: World, single: bool) -> Result<Self, StartError> {
-        let prepared = prepare(config, world, single).await?;
-        let handle = prepared.reactors.handle(0).clone();
-        // Everything spawned from here on runs on the reactors, not on the caller's runtime.
-        let raised = holdfast_runtime::spawn_on(&handle, raise(prepared, single));
-        raised.await.map_err(|e| StartError::System(format!("start: {e}")))?
+        Box::pin(async move {
+            let prepared = prepare(config, world, single).await?;
+            let handle = prepared.reactors.handle(0).clone();
+            // Everything spawned from here on runs on the reactors, not on the caller's runtime.
+            let raised = holdfast_runtime::spawn_on(&handle, raise(prepared, single));
+            raised.await.map_err(|e| StartError::System(format!("start: {e}")))?
+        })
     }
 
     async fn serve(
