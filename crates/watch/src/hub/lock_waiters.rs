@@ -1,0 +1,89 @@
+//! Waiting for the grant of a lock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_kv::LockGrant;
+use tokio::sync::oneshot;
+
+use super::Hub;
+
+/// Waiters for lock grants, per range.
+const GRANT_WAITERS_MAX: usize = 100_000;
+
+impl Hub {
+    /// Waits for the grant of lock `name` to `owner`. Must be called before the lock is requested.
+    pub fn wait_for_grant(self: &Arc<Self>, name: Bytes, owner: Bytes) -> Option<LockWaiter> {
+        let mut state = self.state.lock();
+        if state.stopped || state.lock_waiters.count >= GRANT_WAITERS_MAX {
+            return None;
+        }
+        let (sender, granted) = oneshot::channel();
+        let lock = (name, owner);
+        state.lock_waiters.by_lock.entry(lock.clone()).or_default().push(sender);
+        state.lock_waiters.count += 1;
+        Some(LockWaiter { hub: self.clone(), lock, granted })
+    }
+}
+
+/// A wait for the grant of a lock. Dropping it ends the wait.
+pub struct LockWaiter {
+    hub: Arc<Hub>,
+    /// Name and owner.
+    lock: (Bytes, Bytes),
+    granted: oneshot::Receiver<LockGrant>,
+}
+
+impl LockWaiter {
+    /// Returns the grant; `None` if the caller should look at the lock itself, because the
+    /// replica's state jumped or it stops. Cancel safe.
+    pub async fn granted(&mut self) -> Option<LockGrant> {
+        (&mut self.granted).await.ok()
+    }
+}
+
+impl Drop for LockWaiter {
+    fn drop(&mut self) {
+        self.granted.close();
+        self.hub.state.lock().lock_waiters.forget(&self.lock);
+    }
+}
+
+/// All callers that wait for locks of one replica.
+#[derive(Default)]
+pub(super) struct LockWaiters {
+    /// By name and owner.
+    by_lock: BTreeMap<(Bytes, Bytes), Vec<oneshot::Sender<LockGrant>>>,
+    count: usize,
+}
+
+impl LockWaiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Sends each grant to its waiters.
+    pub(super) fn grant(&mut self, grants: Vec<LockGrant>) {
+        for grant in grants {
+            let waiters = self.by_lock.remove(&(grant.name.clone(), grant.owner.clone()));
+            let waiters = waiters.unwrap_or_default();
+            self.count -= waiters.len();
+            for waiter in waiters {
+                // A waiter that has gone finds its grant in the lock's state.
+                let _ = waiter.send(grant.clone());
+            }
+        }
+    }
+
+    /// Removes the waiters for `lock` that have gone.
+    fn forget(&mut self, lock: &(Bytes, Bytes)) {
+        let Some(waiters) = self.by_lock.get_mut(lock) else { return };
+        let before = waiters.len();
+        waiters.retain(|waiter| !waiter.is_closed());
+        self.count -= before - waiters.len();
+        if waiters.is_empty() {
+            self.by_lock.remove(lock);
+        }
+    }
+}

@@ -1,0 +1,467 @@
+//! The stream of one watch: it reads history until it has caught up, and then takes live events.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker, ready};
+
+use holdfast_env::defect;
+use holdfast_kv::{Reader, RevisionEvents};
+use holdfast_model::Revision;
+use holdfast_runtime::{BoxFuture, Pool};
+use tokio::sync::mpsc;
+
+use super::{Hub, Live, Waiting, WatchItem};
+use crate::error::WatchError;
+use crate::filter::WatchFilter;
+use crate::history::ReplicaHistory;
+use crate::outline::{Outline, fill_previous};
+
+/// Items that may wait in one watch's buffer, in addition to the bound in bytes.
+const BUFFER_ITEMS_MAX: usize = 4_096;
+/// History read at a time for one watch, bytes: its share of what all watches may hold, within
+/// these bounds.
+const HISTORY_BYTES_MIN: usize = 4 << 10;
+const HISTORY_BYTES_MAX: usize = 256 << 10;
+/// Previous versions of one revision that a watch reads without a slot, bytes.
+const PREVIOUS_FEW_BYTES_MAX: usize = HISTORY_BYTES_MAX;
+/// Events of one revision that a watch filters on the reactor; more of them take milliseconds, and
+/// the watch needs a slot.
+const CUT_HERE_EVENTS_MAX: usize = 1_000;
+
+enum Mode {
+    /// Reading past revisions.
+    History(History),
+    Live(LiveFeed),
+}
+
+/// A part of history: the revisions read and not delivered yet, and the last one it covers.
+#[derive(Default)]
+struct History {
+    revisions: VecDeque<Outline>,
+    complete_to: Revision,
+}
+
+struct LiveFeed {
+    id: u64,
+    items: mpsc::Receiver<Waiting>,
+    buffered: Arc<AtomicUsize>,
+    /// Once `items` has ended: the revision up to which they were complete.
+    complete_to: Arc<AtomicU64>,
+}
+
+/// The access of one watch to what is not in memory.
+#[derive(Clone)]
+struct Source {
+    history: Arc<ReplicaHistory>,
+    reader: Reader,
+    pool: Pool,
+    filter: Arc<WatchFilter>,
+}
+
+/// The result of a read.
+enum Read {
+    /// The next part of history.
+    Past(History),
+    /// The next item; `None` if the watch wants nothing of the revision that waited.
+    Item(Option<WatchItem>),
+}
+
+/// One watch. Dropping it ends it.
+pub struct WatchStream {
+    hub: Arc<Hub>,
+    source: Source,
+    /// First revision not delivered yet.
+    next: Revision,
+    mode: Mode,
+    /// The read for which the next item waits. It is here, and not in the future that waits for the
+    /// item, because the caller may drop that one at any time.
+    reading: Option<BoxFuture<'static, Result<Read, WatchError>>>,
+    /// Whether progress was requested while history was read.
+    progress: bool,
+    ended: bool,
+}
+
+impl Hub {
+    /// Begins a watch.
+    pub fn watch(
+        self: &Arc<Self>,
+        reader: Reader,
+        pool: Pool,
+        filter: WatchFilter,
+    ) -> Result<WatchStream, WatchError> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(WatchError::Stopped);
+        }
+        if state.watches >= self.limits.watches_max {
+            holdfast_env::sometimes!(WATCH_REFUSED);
+            return Err(WatchError::TooMany { limit: self.limits.watches_max });
+        }
+        let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
+        let oldest = reader.compacted();
+        if next.0 < oldest.0 {
+            holdfast_env::sometimes!(WATCH_COMPACTED);
+            return Err(WatchError::Compacted { oldest });
+        }
+        state.watches += 1;
+        drop(state);
+        let history = self.history.clone();
+        let filter = Arc::new(filter);
+        let source = Source { history, reader, pool, filter };
+        let hub = self.clone();
+        let mode = Mode::History(History::default());
+        let (progress, ended) = (false, false);
+        Ok(WatchStream { hub, source, next, mode, reading: None, progress, ended })
+    }
+
+    /// Registers a live watch that has seen everything before `next`; `None` if there is newer
+    /// history to read first.
+    fn go_live(
+        &self,
+        filter: &Arc<WatchFilter>,
+        next: Revision,
+        progress: bool,
+    ) -> Option<LiveFeed> {
+        let mut state = self.state.lock();
+        if state.stopped || next <= state.point.revision {
+            return None;
+        }
+        let (items, receiver) = mpsc::channel(BUFFER_ITEMS_MAX);
+        let buffered = Arc::new(AtomicUsize::new(0));
+        let id = state.next_id;
+        state.next_id += 1;
+        match filter.single_key() {
+            Some(key) => drop(state.by_key.entry(key.clone()).or_default().insert(id)),
+            None => drop(state.ranges.insert(id)),
+        }
+        if progress {
+            // The buffer is empty, so there is room.
+            let _ = items.try_send(Waiting::Item(WatchItem::Progress(state.point)));
+        }
+        let complete_to = Arc::new(AtomicU64::new(0));
+        let feed = LiveFeed {
+            id,
+            items: receiver,
+            buffered: buffered.clone(),
+            complete_to: complete_to.clone(),
+        };
+        let filter = filter.clone();
+        state.live.insert(id, Live { filter, from: next, items, buffered, complete_to });
+        if state.live.len() == state.watches {
+            self.history.forget();
+        }
+        Some(feed)
+    }
+
+    /// Returns the first revision that was not published to a live watch; 0 if something waits in
+    /// its buffer.
+    fn next_of(&self, feed: &LiveFeed) -> Revision {
+        // While it is locked, nothing is added to the buffer.
+        let state = self.state.lock();
+        if !feed.items.is_empty() {
+            return Revision(0);
+        }
+        let complete_to = match state.live.contains_key(&feed.id) {
+            true => state.point.revision.0,
+            false => feed.complete_to.load(Ordering::Acquire),
+        };
+        Revision(complete_to + 1)
+    }
+
+    /// Returns how much history one watch may hold, bytes.
+    fn history_bytes(&self) -> usize {
+        let share = self.limits.total_bytes_max / self.state.lock().watches.max(1);
+        share.clamp(HISTORY_BYTES_MIN, HISTORY_BYTES_MAX)
+    }
+
+    fn progress(&self, id: u64) -> bool {
+        let state = self.state.lock();
+        let progress = Waiting::Item(WatchItem::Progress(state.point));
+        state.live.get(&id).is_some_and(|live| live.items.try_send(progress).is_ok())
+    }
+}
+
+impl WatchStream {
+    /// Returns the next item; `None` after a [`WatchItem::Canceled`]. Cancel safe: the next call
+    /// goes on with what this one reads.
+    pub async fn next(&mut self) -> Option<WatchItem> {
+        poll_fn(|context| self.poll_next(context)).await
+    }
+
+    /// Does the same as [`WatchStream::next`], but gives up if `limit` ends while the item has to
+    /// be read. `limit` is polled only then.
+    ///
+    /// # Errors
+    /// The result of `limit`. The next call goes on with the read.
+    pub async fn next_within<E>(
+        &mut self,
+        limit: impl Future<Output = E>,
+    ) -> Result<Option<WatchItem>, E> {
+        let mut limit = pin!(limit);
+        poll_fn(|context| match self.poll_next(context) {
+            Poll::Ready(item) => Poll::Ready(Ok(item)),
+            Poll::Pending if self.reading.is_some() => limit.as_mut().poll(context).map(Err),
+            Poll::Pending => Poll::Pending,
+        })
+        .await
+    }
+
+    /// Returns the next item if nothing has to be read for it. Begins no read either: the caller
+    /// may not ask again for long, and other watches would wait for it.
+    pub fn next_ready(&mut self) -> Option<WatchItem> {
+        match self.poll_in_memory(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(item) => item,
+            Poll::Pending => None,
+        }
+    }
+
+    /// Requests a [`WatchItem::Progress`], which is delivered once all events up to now are.
+    pub fn request_progress(&mut self) {
+        match &self.mode {
+            Mode::Live(feed) if self.hub.progress(feed.id) => {}
+            _ => self.progress = true,
+        }
+    }
+
+    /// Returns the first revision that was not delivered yet, at which another watch would go on.
+    /// Revisions of which the watch wants nothing count as delivered.
+    pub fn resume(&self) -> Revision {
+        match &self.mode {
+            Mode::Live(feed) if self.reading.is_none() && !self.ended => {
+                self.next.max(self.hub.next_of(feed))
+            }
+            _ => self.next,
+        }
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchItem>> {
+        loop {
+            if let Some(reading) = &mut self.reading {
+                let read = ready!(reading.as_mut().poll(context));
+                self.reading = None;
+                match read {
+                    Ok(Read::Past(history)) => self.mode = Mode::History(history),
+                    Ok(Read::Item(None)) => {}
+                    Ok(Read::Item(Some(item))) => return Poll::Ready(Some(self.delivered(item))),
+                    Err(reason) => return Poll::Ready(Some(self.end(reason))),
+                }
+            }
+            let item = ready!(self.poll_in_memory(context));
+            if item.is_some() || self.reading.is_none() {
+                return Poll::Ready(item);
+            }
+        }
+    }
+
+    /// Returns the next item; `None` if there is none any more, or if it has to be read, which is
+    /// then left to `reading`.
+    fn poll_in_memory(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchItem>> {
+        while !self.ended && self.reading.is_none() {
+            let waiting = match &mut self.mode {
+                Mode::Live(feed) => match ready!(feed.items.poll_recv(context)) {
+                    Some(waiting) => {
+                        if let Waiting::Shared(_, bytes) = &waiting {
+                            feed.buffered.fetch_sub(*bytes, Ordering::AcqRel);
+                        }
+                        waiting
+                    }
+                    None => {
+                        let complete_to = feed.complete_to.load(Ordering::Acquire);
+                        self.next = self.next.max(Revision(complete_to + 1));
+                        if defect!(WATCH_REPLAYS_AFTER_SNAPSHOT) {
+                            self.next = self.source.filter.from.unwrap_or(Revision(1));
+                        }
+                        self.mode = Mode::History(History::default());
+                        continue;
+                    }
+                },
+                Mode::History(history) => match history.revisions.pop_front() {
+                    Some(outline) => Waiting::Past(outline),
+                    None => {
+                        self.next = self.next.max(Revision(history.complete_to.0 + 1));
+                        match self.advance() {
+                            Ok(()) => continue,
+                            Err(reason) => return Poll::Ready(Some(self.end(reason))),
+                        }
+                    }
+                },
+            };
+            if let Some(item) = self.taken_from(waiting) {
+                return Poll::Ready(Some(self.delivered(item)));
+            }
+        }
+        Poll::Ready(None)
+    }
+
+    /// Notes that nothing is left to deliver up to `item`, and returns it.
+    fn delivered(&mut self, item: WatchItem) -> WatchItem {
+        let delivered = match &item {
+            WatchItem::Events(events) => events.revision,
+            WatchItem::Progress(point) => point.revision,
+            WatchItem::Canceled { .. } => Revision(0),
+        };
+        self.next = self.next.max(Revision(delivered.0 + 1));
+        item
+    }
+
+    /// Ends the watch, and returns its last item.
+    fn end(&mut self, reason: WatchError) -> WatchItem {
+        self.ended = true;
+        WatchItem::Canceled { resume: self.next, reason }
+    }
+
+    /// Switches to live events, or leaves the next part of history to `reading`.
+    fn advance(&mut self) -> Result<(), WatchError> {
+        if let Some(feed) = self.hub.go_live(&self.source.filter, self.next, self.progress) {
+            self.progress = false;
+            self.mode = Mode::Live(feed);
+            return Ok(());
+        }
+        if self.hub.state.lock().stopped {
+            return Err(WatchError::Stopped);
+        }
+        holdfast_env::sometimes!(WATCH_READ_HISTORY);
+        let since = Revision(self.next.0.saturating_sub(1));
+        let reading = self.source.clone().history_after(since, self.hub.history_bytes());
+        self.reading = Some(Box::pin(reading));
+        Ok(())
+    }
+
+    /// Returns the item to deliver; `None` if the watch wants nothing of the revision that waits,
+    /// or if something has to be read for it, which is then left to `reading`.
+    fn taken_from(&mut self, waiting: Waiting) -> Option<WatchItem> {
+        let filter = &self.source.filter;
+        let wanted = match &waiting {
+            Waiting::Item(item) => return Some(item.clone()),
+            Waiting::Past(outline) => Some(outline.clone()),
+            Waiting::Shared(revision, _) => {
+                let outline = revision.outline();
+                match outline.revision.events.len() > CUT_HERE_EVENTS_MAX {
+                    true => None,
+                    false => Some(outline.cut(filter)?),
+                }
+            }
+        };
+        let events = match wanted {
+            Some(wanted) if wanted.is_complete(filter) => {
+                return Some(WatchItem::Events(wanted.revision));
+            }
+            Some(wanted) if !wanted.is_bare() => Some(wanted.revision),
+            _ => None,
+        };
+        // Nothing before it is left to deliver. If the read takes long, another watch goes on here.
+        self.next = self.next.max(waiting.revision());
+        let reading = self.source.clone().item(waiting, events, self.next);
+        self.reading = Some(Box::pin(reading));
+        None
+    }
+}
+
+impl Waiting {
+    /// Returns the revision whose events wait; 0 for other items.
+    fn revision(&self) -> Revision {
+        match self {
+            Self::Shared(revision, _) => revision.outline().revision.revision,
+            Self::Past(outline) => outline.revision.revision,
+            Self::Item(_) => Revision(0),
+        }
+    }
+
+    /// Returns the events that the watch wants, with everything that has to be read for them.
+    fn read(
+        &self,
+        reader: &Reader,
+        filter: &WatchFilter,
+    ) -> holdfast_kv::Result<Option<RevisionEvents>> {
+        let wanted = match self {
+            Self::Shared(revision, _) => revision.outline().cut(filter),
+            Self::Past(outline) => Some(outline.clone()),
+            Self::Item(_) => None,
+        };
+        wanted.map(|outline| outline.read(reader, filter)).transpose()
+    }
+}
+
+impl Source {
+    /// Reads the next part of history, about `bytes_max` bytes after `since`.
+    async fn history_after(self, since: Revision, bytes_max: usize) -> Result<Read, WatchError> {
+        let source = (&self.reader, &self.pool);
+        let page = self.history.page(source, &self.filter, since, bytes_max).await?;
+        let revisions = page.revisions.into();
+        let complete_to = page.complete_to;
+        Ok(Read::Past(History { revisions, complete_to }))
+    }
+
+    /// Reads what is missing of the revision that waits. `events` are those that the watch wants,
+    /// if all they may lack is previous versions.
+    async fn item(
+        self,
+        waiting: Waiting,
+        events: Option<RevisionEvents>,
+        next: Revision,
+    ) -> Result<Read, WatchError> {
+        if let Some(events) = events
+            && let Some(events) = self.with_few(events).await?
+        {
+            return Ok(Read::Item(Some(WatchItem::Events(events))));
+        }
+        self.in_memory_slot(&waiting, next).await.map(Read::Item)
+    }
+
+    /// Adds the previous versions; returns `None` if they have many bytes, which are not kept in
+    /// memory while the watch waits for a slot.
+    async fn with_few(&self, events: RevisionEvents) -> Result<Option<RevisionEvents>, WatchError> {
+        let reader = self.reader.clone();
+        let resume = events.revision;
+        let read = move || {
+            let (events, is_whole) = fill_previous(&reader, events, PREVIOUS_FEW_BYTES_MAX)?;
+            Ok::<_, holdfast_kv::Error>(is_whole.then_some(events))
+        };
+        match self.pool.answer(move |_| read()).await {
+            Ok(Ok(events)) => Ok(events),
+            Ok(Err(_)) | Err(_) => Err(WatchError::Failed { resume }),
+        }
+    }
+
+    /// Returns the item to deliver, for revisions that take much memory. Without slots, copies of
+    /// them would be made for all watches long before they can be sent.
+    async fn in_memory_slot(
+        &self,
+        waiting: &Waiting,
+        next: Revision,
+    ) -> Result<Option<WatchItem>, WatchError> {
+        let read = || {
+            let waiting = waiting.clone();
+            let pool = self.pool.clone();
+            let reader = self.reader.clone();
+            let filter = self.filter.clone();
+            async move { pool.answer(move |_| waiting.read(&reader, &filter)).await }
+        };
+        match self.history.memory_slots().run(read).await {
+            Some(Ok(Ok(events))) => Ok(events.map(WatchItem::Events)),
+            Some(Ok(Err(holdfast_kv::Error::Compacted { oldest }))) => {
+                Err(WatchError::Compacted { oldest })
+            }
+            // Damage is reported to the replica's alarm, and the watch can go on at this revision.
+            Some(Ok(Err(_)) | Err(_)) | None => Err(WatchError::Failed { resume: next }),
+        }
+    }
+}
+
+impl Drop for WatchStream {
+    fn drop(&mut self) {
+        let mut state = self.hub.state.lock();
+        if !defect!(WATCH_KEEPS_ITS_PLACE) {
+            state.watches -= 1;
+        }
+        if let Mode::Live(feed) = &self.mode {
+            state.remove_live(feed.id, Revision(0));
+        }
+        if state.live.len() == state.watches {
+            self.hub.history.forget();
+        }
+    }
+}
