@@ -1,4 +1,9 @@
-//! Everything this node sends to other nodes: streams by node, forwarding, snapshots.
+//! The connections to other nodes, whether each node is reachable, and what it last reported.
+//!
+//! [`raft`] sends the messages of replicas over them, and [`forward`] the requests of clients.
+
+mod forward;
+mod raft;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
@@ -6,24 +11,18 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
 use holdfast_cluster::versions::{AnnouncedVersions, Versions};
 use holdfast_cluster::{Reach, Slots};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Entropy};
-use holdfast_gateway::{ForwardError, ForwardSender};
 use holdfast_kv::LiveData;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
-use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId};
-use holdfast_replica::{PeerAddress, PeerError, Peers, Session, SnapshotSource, SnapshotTurn};
+use holdfast_model::{ClusterId, NodeId, RangeId};
+use holdfast_replica::PeerError;
 use holdfast_runtime::net::{self, Net};
 use holdfast_runtime::{Pool, Reactors, Tasks};
 use holdfast_wire::peer::v1 as wire;
-use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::hello::Class;
-use holdfast_wire::peer::v1::message::Body;
 use holdfast_wire::peer::v1::peer_client::PeerClient;
 use holdfast_wire::v1::Node;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -31,12 +30,11 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::addresses::Addresses;
 use super::agreement::ClusterClock;
-use super::conn::{Conn, Urgency};
 use super::inbound::InboundHandler;
 use super::introduce::{self, PeerVerdict};
 use super::link::{self, PeerNode};
 use super::outbox::OutboxOptions;
-use super::snapshot::{self, Sending};
+use super::snapshot::Sending;
 use super::walls::PeerWall;
 use crate::identity::Identity;
 
@@ -46,21 +44,12 @@ pub(super) const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub(super) const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
 /// Windows of a stream and a connection.
 const WINDOWS: [u32; 2] = [STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES];
-/// The same for forwarded watches. A client may stop reading a watch, so the connection has room
-/// for all of its streams: one that is not read must not delay the others.
-const WATCH_WINDOWS: [u32; 2] = [256 * 1024, STREAMS_MAX * 256 * 1024];
 /// Maximum number of streams of one connection between nodes; nearly all are forwarded watches.
 pub(super) const STREAMS_MAX: u32 = 4_096;
 /// Idle time after which a ping checks whether a connection is alive.
 pub(super) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time to answer the ping before the connection is given up.
 pub(super) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest command sent on the stream for short operations. A larger one has a call of its own, so
-/// that nothing waits behind it.
-const SHORT_BYTES_MAX: usize = 256 * 1024;
-/// Limit of a heartbeat or read-index request; a later answer is useless.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A node that has not answered for this long counts as away, not as slow for a moment.
 const AWAY_AFTER: Duration = Duration::from_secs(3);
 
@@ -247,30 +236,6 @@ impl Inner {
     /// Returns the reactor that a range's replica is pinned to; every node uses the same rule.
     fn reactor_of(&self, range: RangeId) -> usize {
         reactor_of(range, self.reactors.len())
-    }
-
-    fn conn(&self, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
-        self.node(to.node)?.conn(self.reactor_of(to.range), class)
-    }
-
-    fn call<T: 'static>(
-        &self,
-        to: &PeerAddress,
-        body: Body,
-        urgency: Urgency,
-        limit: Duration,
-        pick: fn(Body) -> Option<T>,
-    ) -> BoxFuture<'static, Result<T, PeerError>> {
-        match self.conn(to, Class::Control) {
-            Err(error) => Box::pin(async { Err(error) }),
-            Ok(conn) => {
-                let answer = conn.call(to, body, urgency, limit);
-                Box::pin(async move {
-                    pick(answer.await?)
-                        .ok_or_else(|| PeerError::Broken("the answer is of another kind".into()))
-                })
-            }
-        }
     }
 }
 
@@ -616,281 +581,8 @@ impl Transport {
         }
     }
 
-    /// Returns a node that answers, and the current count of its silences.
-    fn present(&self, to: NodeId) -> Result<(Arc<PeerNode>, watch::Receiver<u64>), ForwardError> {
-        let not_sent = |e: String| ForwardError::NotSent(to, e);
-        let node = self.inner.node(to).map_err(|e| not_sent(e.to_string()))?;
-        // Subscribed before the check, so that a silence that begins after the check is counted.
-        let silences = node.silences.subscribe();
-        if !node.is_present.load(Ordering::Acquire) {
-            return Err(not_sent("it is not connected".into()));
-        }
-        Ok((node, silences))
-    }
-
-    /// Returns a client for calls outside the streams; each size of windows has its own connection.
-    fn forward_client(
-        &self,
-        node: &PeerNode,
-        range: RangeId,
-        windows: [u32; 2],
-    ) -> Result<PeerClient<Channel>, ForwardError> {
-        let (to, not_sent) = (node.id, |e: String| ForwardError::NotSent(node.id, e));
-        let reactor = self.inner.reactor_of(range);
-        let mut clients = self.inner.forwards.lock();
-        let address = node.address();
-        let known = clients.get(&(to, reactor, windows)).filter(|(known, _)| *known == address);
-        if let Some((_, client)) = known {
-            return Ok(client.clone());
-        }
-        // The channel is driven by the reactor on which it is made.
-        let _entered = self.inner.reactors.handle(reactor).enter();
-        let client = self.inner.dial_with(&address, windows).map_err(not_sent)?;
-        clients.insert((to, reactor, windows), (address, client.clone()));
-        Ok(client)
-    }
-
-    /// Returns the node's stream for short operations, if it is open and `request` is one.
-    fn stream(&self, node: &PeerNode, request: &wire::ForwardRequest) -> Option<Arc<Conn>> {
-        let reactor = self.inner.reactor_of(RangeId(request.range_id));
-        is_short(request).then(|| node.conn(reactor, Class::Forward).ok()).flatten()
-    }
-
     fn signature(&self) -> (bytes::Bytes, u64) {
         let (cluster, node) = self.inner.identity.membership().unwrap_or_default();
         (cluster.to_bytes().to_vec().into(), node.0)
-    }
-}
-
-/// Returns when the node falls silent.
-async fn silence(mut count: watch::Receiver<u64>) {
-    if count.changed().await.is_err() {
-        // The node is no longer part of the cluster, but its last answers may still arrive.
-        std::future::pending().await
-    }
-}
-
-/// Classifies the error of a failed call by whether the call left this node.
-fn forward_error(to: NodeId, status: &tonic::Status) -> ForwardError {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return ForwardError::NotSent(to, status.message().to_owned());
-        }
-        cause = error.source();
-    }
-    ForwardError::Unknown(to, status.message().to_owned())
-}
-
-/// Whether an operation may share a stream with others because it is done soon: a command that is
-/// not large and waits for no other.
-fn is_short(request: &wire::ForwardRequest) -> bool {
-    matches!(&request.work, Some(Work::Command(command)) if command.len() <= SHORT_BYTES_MAX)
-}
-
-/// Converts the answer on a stream, or the lack of one.
-fn forwarded(
-    to: NodeId,
-    answer: Result<Body, PeerError>,
-) -> Result<wire::ForwardResponse, ForwardError> {
-    match answer {
-        Ok(Body::ForwardResponse(response)) => Ok(*response),
-        Ok(_) => Err(ForwardError::Unknown(to, "the answer is of another kind".into())),
-        // The operation was not begun.
-        Err(PeerError::Refused(reason)) => Err(ForwardError::NotSent(to, reason)),
-        Err(PeerError::Timeout) => Err(ForwardError::Unknown(to, "no answer in time".into())),
-        Err(error) => Err(ForwardError::Unknown(to, error.to_string())),
-    }
-}
-
-impl ForwardSender for Transport {
-    fn forward(
-        &self,
-        to: NodeId,
-        mut request: wire::ForwardRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<wire::ForwardResponse, ForwardError>> {
-        let (node, silences) = match self.present(to) {
-            Ok(present) => present,
-            Err(error) => return Box::pin(async { Err(error) }),
-        };
-        if let Some(inbound) = self.inner.inbound.get() {
-            inbound.forwarding(RangeId(request.range_id));
-        }
-        // The range soon has another leader, where the caller can repeat the operation.
-        let silent = move || Err(ForwardError::Unknown(to, "it stopped answering".into()));
-        if let Some(conn) = self.stream(&node, &request) {
-            let asked = conn.forward(request, timeout);
-            return Box::pin(async move {
-                let asked = asked.map_err(|e| ForwardError::NotSent(to, e.to_string()))?;
-                tokio::select! {
-                    biased;
-                    answer = asked.answer(timeout) => forwarded(to, answer),
-                    () = silence(silences) => silent(),
-                }
-            });
-        }
-        let client = self.forward_client(&node, RangeId(request.range_id), WINDOWS);
-        (request.cluster_id, request.from_node) = self.signature();
-        Box::pin(async move {
-            let mut client = client?;
-            let answer = tokio::select! {
-                biased;
-                answer = holdfast_runtime::timeout(timeout, client.forward(request)) => answer,
-                () = silence(silences) => return silent(),
-            };
-            match answer {
-                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
-                Ok(Err(status)) => Err(forward_error(to, &status)),
-                Ok(Ok(response)) => Ok(response.into_inner()),
-            }
-        })
-    }
-
-    fn watch(
-        &self,
-        to: NodeId,
-        mut request: wire::ForwardWatchRequest,
-    ) -> BoxFuture<'static, Result<BoxStream<'static, wire::ForwardWatchResponse>, ForwardError>>
-    {
-        let range = RangeId(request.range_id);
-        let client = self.present(to).and_then(|(node, silences)| {
-            Ok((self.forward_client(&node, range, WATCH_WINDOWS)?, silences))
-        });
-        (request.cluster_id, request.from_node) = self.signature();
-        let limit = self.inner.options.connect_timeout;
-        Box::pin(async move {
-            let (mut client, silences) = client?;
-            let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
-            match opened {
-                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
-                Ok(Err(status)) => Err(forward_error(to, &status)),
-                Ok(Ok(response)) => {
-                    // The watch can continue elsewhere long before this connection times out.
-                    let items = response.into_inner().take_until(silence(silences));
-                    // An error ends the stream, as the contract of `watch` requires.
-                    let items = items.take_while(|item| std::future::ready(item.is_ok()));
-                    Ok(items.filter_map(|item| std::future::ready(item.ok())).boxed())
-                }
-            }
-        })
-    }
-
-    fn is_connected(&self, to: NodeId) -> bool {
-        Self::is_connected(self, to)
-    }
-
-    fn reaches(&self, to: NodeId) -> bool {
-        !self.is_away(to)
-    }
-}
-
-impl Peers for Transport {
-    fn open_session(&self, to: &PeerAddress) -> Result<Session, PeerError> {
-        self.inner.conn(to, Class::Replication)?.open_session(to)
-    }
-
-    fn heartbeat(
-        &self,
-        to: &PeerAddress,
-        request: wire::AppendRequest,
-        urgent: bool,
-    ) -> BoxFuture<'static, Result<wire::AppendResponse, PeerError>> {
-        let urgency = if urgent { Urgency::Now } else { Urgency::Batched };
-        self.inner.call(
-            to,
-            Body::Heartbeat(request.into()),
-            urgency,
-            HEARTBEAT_TIMEOUT,
-            |b| match b {
-                Body::HeartbeatResponse(response) => Some(response),
-                _ => None,
-            },
-        )
-    }
-
-    fn shared_heartbeat(
-        &self,
-        node: NodeId,
-        request: wire::SharedHeartbeat,
-    ) -> BoxFuture<'static, Result<wire::SharedHeartbeatResponse, PeerError>> {
-        // It is for the node, not for a replica, but takes the stream of the replicas it is about.
-        let range = RangeId(request.ranges.first().map_or(0, |range| range.range_id));
-        let from = ReplicaId(0);
-        let to = ReplicaId(0);
-        let to = PeerAddress { cluster: self.cluster(), range, from, to, node };
-        let body = Body::SharedHeartbeat(request);
-        let limit = self.inner.options.silent_after;
-        self.inner.call(&to, body, Urgency::Now, limit, |b| match b {
-            Body::SharedHeartbeatResponse(response) => Some(response),
-            _ => None,
-        })
-    }
-
-    fn vote(
-        &self,
-        to: &PeerAddress,
-        request: wire::VoteRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<wire::VoteResponse, PeerError>> {
-        self.inner.call(to, Body::Vote(request), Urgency::Now, timeout, |b| match b {
-            Body::VoteResponse(response) => Some(response),
-            _ => None,
-        })
-    }
-
-    fn transfer(
-        &self,
-        to: &PeerAddress,
-        request: wire::TransferLeader,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<wire::TransferResponse, PeerError>> {
-        self.inner.call(to, Body::Transfer(request), Urgency::Now, timeout, |b| match b {
-            Body::TransferResponse(response) => Some(response),
-            _ => None,
-        })
-    }
-
-    fn read_index(
-        &self,
-        to: &PeerAddress,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<wire::ReadIndexResponse, PeerError>> {
-        let body = Body::ReadIndex(wire::ReadIndexRequest {});
-        self.inner.call(to, body, Urgency::Now, timeout, |b| match b {
-            Body::ReadIndexResponse(response) => Some(*response),
-            _ => None,
-        })
-    }
-
-    fn is_connected(&self, node: NodeId) -> bool {
-        Self::is_connected(self, node)
-    }
-
-    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
-        let slots = self.inner.sending.slots.clone();
-        Box::pin(async move {
-            if slots.available_permits() == 0 {
-                holdfast_env::sometimes!(SNAPSHOT_WAITED);
-            }
-            SnapshotTurn::new(slots.acquire_owned().await)
-        })
-    }
-
-    fn send_snapshot(
-        &self,
-        to: &PeerAddress,
-        header: wire::SnapshotHeader,
-        source: Box<dyn SnapshotSource>,
-    ) -> BoxFuture<'static, Result<wire::SnapshotResult, PeerError>> {
-        let node = self.inner.node(to.node);
-        let inner = self.inner.clone();
-        let (cluster_id, from_node) = self.signature();
-        let header = wire::SnapshotHeader { cluster_id, from_node, to_node: to.node.0, ..header };
-        Box::pin(async move { snapshot::send(&inner, &*node?, header, source).await })
-    }
-
-    fn agreed_wall(&self) -> Option<Duration> {
-        self.clock().agreed()
     }
 }

@@ -1,0 +1,195 @@
+//! Forwarding requests and watches of clients to the node that can serve them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use holdfast_gateway::{ForwardError, ForwardSender};
+use holdfast_model::{NodeId, RangeId};
+use holdfast_replica::PeerError;
+use holdfast_wire::peer::v1 as wire;
+use holdfast_wire::peer::v1::forward_request::Work;
+use holdfast_wire::peer::v1::hello::Class;
+use holdfast_wire::peer::v1::message::Body;
+use holdfast_wire::peer::v1::peer_client::PeerClient;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+use super::{STREAMS_MAX, Transport, WINDOWS};
+use crate::peers::conn::Conn;
+use crate::peers::link::PeerNode;
+
+/// Windows of a stream and a connection for forwarded watches. A client may stop reading a watch,
+/// so the connection has room for all of its streams: an unread one must not delay the others.
+const WATCH_WINDOWS: [u32; 2] = [256 * 1024, STREAMS_MAX * 256 * 1024];
+/// Longest command sent on the stream for short operations. A larger one has a call of its own, so
+/// that nothing waits behind it.
+const SHORT_BYTES_MAX: usize = 256 * 1024;
+
+impl ForwardSender for Transport {
+    fn forward(
+        &self,
+        to: NodeId,
+        mut request: wire::ForwardRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<wire::ForwardResponse, ForwardError>> {
+        let (node, silences) = match self.present(to) {
+            Ok(present) => present,
+            Err(error) => return Box::pin(async { Err(error) }),
+        };
+        if let Some(inbound) = self.inner.inbound.get() {
+            inbound.forwarding(RangeId(request.range_id));
+        }
+        // The range soon has another leader, where the caller can repeat the operation.
+        let silent = move || Err(ForwardError::Unknown(to, "it stopped answering".into()));
+        if let Some(conn) = self.stream(&node, &request) {
+            let asked = conn.forward(request, timeout);
+            return Box::pin(async move {
+                let asked = asked.map_err(|e| ForwardError::NotSent(to, e.to_string()))?;
+                tokio::select! {
+                    biased;
+                    answer = asked.answer(timeout) => forwarded(to, answer),
+                    () = silence(silences) => silent(),
+                }
+            });
+        }
+        let client = self.forward_client(&node, RangeId(request.range_id), WINDOWS);
+        (request.cluster_id, request.from_node) = self.signature();
+        Box::pin(async move {
+            let mut client = client?;
+            let answer = tokio::select! {
+                biased;
+                answer = holdfast_runtime::timeout(timeout, client.forward(request)) => answer,
+                () = silence(silences) => return silent(),
+            };
+            match answer {
+                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+                Ok(Err(status)) => Err(forward_error(to, &status)),
+                Ok(Ok(response)) => Ok(response.into_inner()),
+            }
+        })
+    }
+
+    fn watch(
+        &self,
+        to: NodeId,
+        mut request: wire::ForwardWatchRequest,
+    ) -> BoxFuture<'static, Result<BoxStream<'static, wire::ForwardWatchResponse>, ForwardError>>
+    {
+        let range = RangeId(request.range_id);
+        let client = self.present(to).and_then(|(node, silences)| {
+            Ok((self.forward_client(&node, range, WATCH_WINDOWS)?, silences))
+        });
+        (request.cluster_id, request.from_node) = self.signature();
+        let limit = self.inner.options.connect_timeout;
+        Box::pin(async move {
+            let (mut client, silences) = client?;
+            let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
+            match opened {
+                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+                Ok(Err(status)) => Err(forward_error(to, &status)),
+                Ok(Ok(response)) => {
+                    // The watch can continue elsewhere long before this connection times out.
+                    let items = response.into_inner().take_until(silence(silences));
+                    // An error ends the stream, as the contract of `watch` requires.
+                    let items = items.take_while(|item| std::future::ready(item.is_ok()));
+                    Ok(items.filter_map(|item| std::future::ready(item.ok())).boxed())
+                }
+            }
+        })
+    }
+
+    fn is_connected(&self, to: NodeId) -> bool {
+        Self::is_connected(self, to)
+    }
+
+    fn reaches(&self, to: NodeId) -> bool {
+        !self.is_away(to)
+    }
+}
+
+impl Transport {
+    /// Returns a node that answers, and the current count of its silences.
+    fn present(&self, to: NodeId) -> Result<(Arc<PeerNode>, watch::Receiver<u64>), ForwardError> {
+        let not_sent = |e: String| ForwardError::NotSent(to, e);
+        let node = self.inner.node(to).map_err(|e| not_sent(e.to_string()))?;
+        // Subscribed before the check, so that a silence that begins after the check is counted.
+        let silences = node.silences.subscribe();
+        if !node.is_present.load(Ordering::Acquire) {
+            return Err(not_sent("it is not connected".into()));
+        }
+        Ok((node, silences))
+    }
+
+    /// Returns a client for calls outside the streams; each size of windows has its own connection.
+    fn forward_client(
+        &self,
+        node: &PeerNode,
+        range: RangeId,
+        windows: [u32; 2],
+    ) -> Result<PeerClient<Channel>, ForwardError> {
+        let (to, not_sent) = (node.id, |e: String| ForwardError::NotSent(node.id, e));
+        let reactor = self.inner.reactor_of(range);
+        let mut clients = self.inner.forwards.lock();
+        let address = node.address();
+        let known = clients.get(&(to, reactor, windows)).filter(|(known, _)| *known == address);
+        if let Some((_, client)) = known {
+            return Ok(client.clone());
+        }
+        // The channel is driven by the reactor on which it is made.
+        let _entered = self.inner.reactors.handle(reactor).enter();
+        let client = self.inner.dial_with(&address, windows).map_err(not_sent)?;
+        clients.insert((to, reactor, windows), (address, client.clone()));
+        Ok(client)
+    }
+
+    /// Returns the node's stream for short operations, if it is open and `request` is one.
+    fn stream(&self, node: &PeerNode, request: &wire::ForwardRequest) -> Option<Arc<Conn>> {
+        let reactor = self.inner.reactor_of(RangeId(request.range_id));
+        is_short(request).then(|| node.conn(reactor, Class::Forward).ok()).flatten()
+    }
+}
+
+/// Returns when the node falls silent.
+async fn silence(mut count: watch::Receiver<u64>) {
+    if count.changed().await.is_err() {
+        // The node is no longer part of the cluster, but its last answers may still arrive.
+        std::future::pending().await
+    }
+}
+
+/// Classifies the error of a failed call by whether the call left this node.
+fn forward_error(to: NodeId, status: &tonic::Status) -> ForwardError {
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return ForwardError::NotSent(to, status.message().to_owned());
+        }
+        cause = error.source();
+    }
+    ForwardError::Unknown(to, status.message().to_owned())
+}
+
+/// Whether an operation may share a stream with others because it is done soon: a command that is
+/// not large and waits for no other.
+fn is_short(request: &wire::ForwardRequest) -> bool {
+    matches!(&request.work, Some(Work::Command(command)) if command.len() <= SHORT_BYTES_MAX)
+}
+
+/// Converts the answer on a stream, or the lack of one.
+fn forwarded(
+    to: NodeId,
+    answer: Result<Body, PeerError>,
+) -> Result<wire::ForwardResponse, ForwardError> {
+    match answer {
+        Ok(Body::ForwardResponse(response)) => Ok(*response),
+        Ok(_) => Err(ForwardError::Unknown(to, "the answer is of another kind".into())),
+        // The operation was not begun.
+        Err(PeerError::Refused(reason)) => Err(ForwardError::NotSent(to, reason)),
+        Err(PeerError::Timeout) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+        Err(error) => Err(ForwardError::Unknown(to, error.to_string())),
+    }
+}

@@ -1,0 +1,154 @@
+//! Sending the messages of Raft to other nodes: entries, heartbeats, votes and snapshots.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_replica::{PeerAddress, PeerError, Peers, Session, SnapshotSource, SnapshotTurn};
+use holdfast_wire::peer::v1 as wire;
+use holdfast_wire::peer::v1::hello::Class;
+use holdfast_wire::peer::v1::message::Body;
+
+use super::{Inner, Transport};
+use crate::peers::conn::{Conn, Urgency};
+use crate::peers::snapshot;
+
+/// Limit of a heartbeat or read-index request; a later answer is useless.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Peers for Transport {
+    fn open_session(&self, to: &PeerAddress) -> Result<Session, PeerError> {
+        self.inner.conn(to, Class::Replication)?.open_session(to)
+    }
+
+    fn heartbeat(
+        &self,
+        to: &PeerAddress,
+        request: wire::AppendRequest,
+        urgent: bool,
+    ) -> BoxFuture<'static, Result<wire::AppendResponse, PeerError>> {
+        let urgency = if urgent { Urgency::Now } else { Urgency::Batched };
+        self.inner.call(
+            to,
+            Body::Heartbeat(request.into()),
+            urgency,
+            HEARTBEAT_TIMEOUT,
+            |b| match b {
+                Body::HeartbeatResponse(response) => Some(response),
+                _ => None,
+            },
+        )
+    }
+
+    fn shared_heartbeat(
+        &self,
+        node: NodeId,
+        request: wire::SharedHeartbeat,
+    ) -> BoxFuture<'static, Result<wire::SharedHeartbeatResponse, PeerError>> {
+        // It is for the node, not for a replica, but takes the stream of the replicas it is about.
+        let range = RangeId(request.ranges.first().map_or(0, |range| range.range_id));
+        let from = ReplicaId(0);
+        let to = ReplicaId(0);
+        let to = PeerAddress { cluster: self.cluster(), range, from, to, node };
+        let body = Body::SharedHeartbeat(request);
+        let limit = self.inner.options.silent_after;
+        self.inner.call(&to, body, Urgency::Now, limit, |b| match b {
+            Body::SharedHeartbeatResponse(response) => Some(response),
+            _ => None,
+        })
+    }
+
+    fn vote(
+        &self,
+        to: &PeerAddress,
+        request: wire::VoteRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<wire::VoteResponse, PeerError>> {
+        self.inner.call(to, Body::Vote(request), Urgency::Now, timeout, |b| match b {
+            Body::VoteResponse(response) => Some(response),
+            _ => None,
+        })
+    }
+
+    fn transfer(
+        &self,
+        to: &PeerAddress,
+        request: wire::TransferLeader,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<wire::TransferResponse, PeerError>> {
+        self.inner.call(to, Body::Transfer(request), Urgency::Now, timeout, |b| match b {
+            Body::TransferResponse(response) => Some(response),
+            _ => None,
+        })
+    }
+
+    fn read_index(
+        &self,
+        to: &PeerAddress,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<wire::ReadIndexResponse, PeerError>> {
+        let body = Body::ReadIndex(wire::ReadIndexRequest {});
+        self.inner.call(to, body, Urgency::Now, timeout, |b| match b {
+            Body::ReadIndexResponse(response) => Some(*response),
+            _ => None,
+        })
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        Self::is_connected(self, node)
+    }
+
+    fn snapshot_turn(&self) -> BoxFuture<'static, SnapshotTurn> {
+        let slots = self.inner.sending.slots.clone();
+        Box::pin(async move {
+            if slots.available_permits() == 0 {
+                holdfast_env::sometimes!(SNAPSHOT_WAITED);
+            }
+            SnapshotTurn::new(slots.acquire_owned().await)
+        })
+    }
+
+    fn send_snapshot(
+        &self,
+        to: &PeerAddress,
+        header: wire::SnapshotHeader,
+        source: Box<dyn SnapshotSource>,
+    ) -> BoxFuture<'static, Result<wire::SnapshotResult, PeerError>> {
+        let node = self.inner.node(to.node);
+        let inner = self.inner.clone();
+        let (cluster_id, from_node) = self.signature();
+        let header = wire::SnapshotHeader { cluster_id, from_node, to_node: to.node.0, ..header };
+        Box::pin(async move { snapshot::send(&inner, &*node?, header, source).await })
+    }
+
+    fn agreed_wall(&self) -> Option<Duration> {
+        self.clock().agreed()
+    }
+}
+
+impl Inner {
+    fn conn(&self, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
+        self.node(to.node)?.conn(self.reactor_of(to.range), class)
+    }
+
+    fn call<T: 'static>(
+        &self,
+        to: &PeerAddress,
+        body: Body,
+        urgency: Urgency,
+        limit: Duration,
+        pick: fn(Body) -> Option<T>,
+    ) -> BoxFuture<'static, Result<T, PeerError>> {
+        match self.conn(to, Class::Control) {
+            Err(error) => Box::pin(async { Err(error) }),
+            Ok(conn) => {
+                let answer = conn.call(to, body, urgency, limit);
+                Box::pin(async move {
+                    pick(answer.await?)
+                        .ok_or_else(|| PeerError::Broken("the answer is of another kind".into()))
+                })
+            }
+        }
+    }
+}
