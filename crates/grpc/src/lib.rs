@@ -9,23 +9,16 @@
 //!   return.
 //! * Keys and values are slices of the request's frame, never copies.
 
-mod accept;
 mod addressed;
 mod auth;
-mod authority;
 mod call;
 mod cluster;
-mod connection;
-mod contained;
-mod ending;
-mod guard;
 mod kv;
 mod lease;
-mod leaving;
 mod lock;
 mod messages;
-mod port;
 mod session;
+mod transport;
 mod watch;
 
 use std::sync::Arc;
@@ -41,9 +34,7 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
 pub use call::{identity, timeout};
-pub use guard::{Guard, Guarded, Wording};
-pub use leaving::Leaving;
-pub use port::{Direct, Port};
+pub use transport::{Direct, Guard, Guarded, Leaving, Port, Wording};
 
 /// Adds services of a gateway to the others.
 pub type Mount = Arc<dyn Fn(&Gateway, Routes) -> Routes + Send + Sync>;

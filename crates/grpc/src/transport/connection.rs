@@ -19,9 +19,9 @@ use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{Status, TimeoutExpired};
 
-use super::call::time_limit;
 use super::contained::{Answered, Serving};
 use super::port::{Port, Router};
+use crate::call::time_limit;
 
 /// HTTP/2 window of one stream, bytes; that of a connection is twice as large.
 const WINDOW_BYTES: u32 = 2 * 1024 * 1024;

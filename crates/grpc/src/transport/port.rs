@@ -24,10 +24,10 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tower_service::Service as Tower;
 
-use super::Service;
 use super::contained::{Answer, Serving};
 use super::ending::Ending;
 use super::guard::Guard;
+use crate::Service;
 
 type Kv = Guard<KvServer<Service>>;
 
@@ -80,7 +80,7 @@ pub struct Port {
 }
 
 impl Port {
-    pub(super) fn new(
+    pub(crate) fn new(
         gateway: Gateway,
         direct: Vec<Box<dyn Direct>>,
         others: Routes,
@@ -184,7 +184,7 @@ impl Router {
     /// Calls the service that a request names.
     fn route(&mut self, request: Request<Incoming>) -> Answer {
         let Self { port, ends, kv } = self;
-        if let Some(refusal) = super::addressed::refusal(&port.gateway, request.headers()) {
+        if let Some(refusal) = crate::addressed::refusal(&port.gateway, request.headers()) {
             return Box::pin(ready(Ok(refusal.into_http())));
         }
         if !port.gateway.roles().serve(request.uri().path()) {

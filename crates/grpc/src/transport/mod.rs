@@ -1,0 +1,19 @@
+//! HTTP/2 and gRPC on a client port, from accepting a connection to the last frame of a response.
+//!
+//! [`accept`] takes a connection, [`authority`] repairs its first request, and [`connection`] runs
+//! HTTP on it. [`port`] routes each request to its service, behind the checks of [`guard`].
+//! [`contained`] catches panics, [`leaving`] sends large responses, and [`ending`] closes streams
+//! when the node stops.
+
+mod accept;
+mod authority;
+mod connection;
+mod contained;
+mod ending;
+mod guard;
+mod leaving;
+mod port;
+
+pub use guard::{Guard, Guarded, Wording};
+pub use leaving::Leaving;
+pub use port::{Direct, Port};
