@@ -235,13 +235,16 @@ impl Write for Stderr {
 pub(crate) type Relog = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Targets that a log level may name, and those that it then covers as well, unless it names them
-/// itself: code that has moved to crates of its own is still found under its former name.
-const MOVED_TARGETS: [(&str, &str); 11] = [
+/// itself: code that has moved is still found under its previous name.
+const MOVED_TARGETS: [(&str, &str); 14] = [
+    ("holdfast_grpc::accept", "holdfast_grpc::transport::accept"),
+    ("holdfast_grpc::connection", "holdfast_grpc::transport::connection"),
+    ("holdfast_grpc::leaving", "holdfast_grpc::transport::leaving"),
     ("holdfast_node", "holdfast_access"),
     ("holdfast_node", "holdfast_cluster"),
     ("holdfast_node", "holdfast_gateway"),
     ("holdfast_node", "holdfast_grpc"),
-    ("holdfast_node::lifecycle::accept", "holdfast_grpc::accept"),
+    ("holdfast_node::lifecycle::accept", "holdfast_grpc::transport::accept"),
     ("holdfast_node::router", "holdfast_gateway::router"),
     ("holdfast_node::services", "holdfast_grpc"),
     ("holdfast_node::system", "holdfast_cluster"),
