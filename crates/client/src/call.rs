@@ -279,7 +279,7 @@ impl Inner {
                     let is_good = |connection: &Arc<Connection>| !attempts.avoids(connection);
                     match self.cache.answering(attempts.limit.deadline, is_good).await {
                         Ok(answering) => asked = answering,
-                        // If it were sent to a node that does not answer, its outcome would be unknown.
+                        // Sent to a node that does not answer, it would have an unknown outcome.
                         Err(error @ Error::Unavailable(_)) => {
                             let pause = attempts.unsent(error);
                             if !self.rest(attempts, pause).await {
