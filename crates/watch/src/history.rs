@@ -135,6 +135,8 @@ pub(crate) struct Page {
 impl HistoryPart {
     fn new(owner: u64, epoch: RangeEpoch, since: Revision, page: ChangesPage) -> Self {
         let ChangesPage { revisions, complete_to } = page;
+        let is_whole = revisions.is_sorted_by(|a, b| a.revision < b.revision);
+        assert!(is_whole, "each revision is in one piece, in order");
         let revisions: Vec<_> = revisions.into_iter().map(Outline::bare).collect();
         let events = (0..).zip(&revisions).map(|(at, outline)| (at, &outline.revision.events));
         let events = events.flat_map(|(at, list)| (0..).zip(list).map(move |(e, _)| (at, e)));

@@ -150,6 +150,7 @@ impl Hub {
         };
         let filter = filter.clone();
         state.live.insert(id, Live { filter, from: next, items, buffered, complete_to });
+        assert!(state.live.len() <= state.watches, "every buffer belongs to a counted watch");
         if state.live.len() == state.watches {
             self.history.forget();
         }
@@ -299,7 +300,11 @@ impl WatchStream {
     /// Notes that nothing is left to deliver up to `item`, and returns it.
     fn delivered(&mut self, item: WatchItem) -> WatchItem {
         let delivered = match &item {
-            WatchItem::Events(events) => events.revision,
+            WatchItem::Events(events) => {
+                // Progress raises `next` too, so this also fails if it ran ahead of events.
+                assert!(events.revision >= self.next, "revisions are delivered once, in order");
+                events.revision
+            }
             WatchItem::Progress(point) => point.revision,
             WatchItem::Canceled { .. } => Revision(0),
         };
