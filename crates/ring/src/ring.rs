@@ -84,10 +84,14 @@ impl Ring {
         let wanted = (wanted as usize).min(self.members.len());
         let mut chosen: Vec<usize> = Vec::with_capacity(wanted);
         while chosen.len() < wanted {
-            let Some(next) = self.next_replica(point(range), &chosen, loads) else { break };
+            let next = self.next_replica(point(range), &chosen, loads);
+            let next = next.expect("a member is eligible until all have a replica");
             loads.held[next] += 1;
             chosen.push(next);
         }
+        let is_used = |zone: &usize| chosen.iter().any(|one| self.members[*one].zone == *zone);
+        let zones = (0..self.zones).filter(is_used).count();
+        assert_eq!(zones, wanted.min(self.zones), "no zone is used twice while another is unused");
         chosen.into_iter().map(|member| self.members[member].id).collect()
     }
 
