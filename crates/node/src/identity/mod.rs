@@ -379,12 +379,23 @@ impl Identity {
     ) -> Result<(), IdentityError> {
         let _saving = self.saving.lock();
         let record = self.record.lock().clone();
-        let Some(next) = change(record)? else { return Ok(()) };
+        let Some(next) = change(record.clone())? else { return Ok(()) };
+        assert_continues(&record, &next);
         sealed::store(&*self.disk, &self.dir, Kind::Identity, &next)
             .map_err(|e| IdentityError::Storage(e.to_string()))?;
         *self.record.lock() = next;
         Ok(())
     }
+}
+
+/// Asserts that a change keeps what peers recognize this node by, and what it recognizes them by.
+fn assert_continues(record: &Record, next: &Record) {
+    assert_eq!(next.store_id, record.store_id, "a directory keeps its store id");
+    assert_eq!(next.boot_counter, record.boot_counter, "only a start raises the boot counter");
+    let membership = |of: &Record| ClusterId::from_bytes(&of.cluster_id).zip(Some(of.node_id));
+    let is_kept = membership(record).is_none_or(|joined| membership(next) == Some(joined));
+    assert!(is_kept, "a directory keeps its cluster and node id");
+    assert!(next.known.len() >= record.known.len(), "no known node is forgotten");
 }
 
 #[cfg(test)]
