@@ -149,7 +149,8 @@ impl Arrival {
 impl Drop for Arrival {
     fn drop(&mut self) {
         if let Some(Arrivals(budget)) = &self.budget {
-            budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+            let taken = budget.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+            assert!((self.bytes..=budget.bytes_max).contains(&taken), "the budget is kept");
         }
     }
 }

@@ -197,6 +197,7 @@ impl Window {
             return;
         }
         let kept = Bytes::copy_from_slice(beginning(key));
+        assert!(kept.len() <= KEY_BYTES_MAX && self.slots.len() <= KEYS_MAX, "a table is bounded");
         let key_bytes = key.len();
         let mut slot = Slot { range, hash, key: kept, key_bytes, most: 0, touches: [0; 4] };
         slot.count(touch);
