@@ -7,7 +7,7 @@ use holdfast_model::{NodeId, RangeId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Placement;
-use crate::shares::{Part, REPLICA, Zone, shares, zone_shares};
+use crate::shares::{Claimant, REPLICA, Zone, shares, zone_shares};
 
 /// Tokens of a node of weight 1.0.
 pub const TOKENS_PER_WEIGHT: u64 = 256;
@@ -84,10 +84,14 @@ impl Ring {
         let wanted = (wanted as usize).min(self.members.len());
         let mut chosen: Vec<usize> = Vec::with_capacity(wanted);
         while chosen.len() < wanted {
-            let Some(next) = self.next_replica(point(range), &chosen, loads) else { break };
+            let next = self.next_replica(point(range), &chosen, loads);
+            let next = next.expect("a member is eligible until all have a replica");
             loads.held[next] += 1;
             chosen.push(next);
         }
+        let is_used = |zone: &usize| chosen.iter().any(|one| self.members[*one].zone == *zone);
+        let zones = (0..self.zones).filter(is_used).count();
+        assert_eq!(zones, wanted.min(self.zones), "no zone is used twice while another is unused");
         chosen.into_iter().map(|member| self.members[member].id).collect()
     }
 
@@ -163,12 +167,12 @@ impl Loads {
         let wanted: Vec<u64> = ranges.values().map(|wanted| u64::from(*wanted)).collect();
         for (zone, zone_share) in zone_shares(&zones, &wanted).into_iter().enumerate() {
             let members: Vec<usize> = members_of(ring, zone).collect();
-            let part = |member: &usize| Part {
+            let part = |member: &usize| Claimant {
                 weight: ring.members[*member].weight,
                 min: 0,
                 max: ranges.len() as u64 * REPLICA,
             };
-            let parts: Vec<Part> = members.iter().map(part).collect();
+            let parts: Vec<Claimant> = members.iter().map(part).collect();
             for (member, amount) in members.into_iter().zip(shares(zone_share, &parts)) {
                 share[member] = amount;
             }

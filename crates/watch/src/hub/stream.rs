@@ -1,40 +1,23 @@
-//! Watches: live events while a consumer keeps up, history read from the engine while it does not.
-//!
-//! Owns: the watches and their filters, the bounded buffer of each watch, the switch
-//! between live events and history.
-//! Invariants:
-//! * Revisions are delivered in order, whole, and exactly once.
-//! * A full buffer ends live delivery for its watch: the events are in the engine, and the watch
-//!   reads them there at its own pace. Nothing is lost until history itself is compacted, which the
-//!   watch reports ([`HubItem::Canceled`]).
-//! * A buffer may exceed its bound by one revision. All of them together hold a bounded number of
-//!   bytes, and one revision for each watch whose buffer is empty: watches that are read are not
-//!   held up by those that are not. Events that several watches wait for are stored once.
-//! * Large revisions that wait take a bounded part of the node's memory. If it has no more room for
-//!   them, their long values are read when their watch is next.
-//! * Progress never runs ahead of delivered events.
-//! * What is read for a watch is not lost if its caller stops waiting and asks again.
+//! The stream of one watch: it reads history until it has caught up, and then takes live events.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::Bytes;
 use holdfast_env::defect;
-use holdfast_env::lock::Mutex;
-use holdfast_kv::{Event, LockGrant, ReadPoint, Reader, RevisionEvents};
+use holdfast_kv::{Reader, RevisionEvents};
 use holdfast_model::Revision;
 use holdfast_runtime::{BoxFuture, Pool};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
+use super::{Hub, Live, Waiting, HubItem};
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
 use crate::outline::{Outline, fill_previous};
-use crate::shared::{ByKey, Share, SharedRevision};
 
 /// Items that may wait in one watch's buffer, in addition to the bound in bytes.
 const BUFFER_ITEMS_MAX: usize = 4_096;
@@ -47,404 +30,6 @@ const PREVIOUS_FEW_BYTES_MAX: usize = HISTORY_BYTES_MAX;
 /// Events of one revision that a watch filters on the reactor; more of them take milliseconds, and
 /// the watch needs a slot.
 const CUT_HERE_EVENTS_MAX: usize = 1_000;
-/// Watches that one change has to reach for them to count as many.
-const MANY_WATCHES: usize = 16;
-/// Waiters for lock grants, per range.
-const GRANT_WAITERS_MAX: usize = 100_000;
-
-/// An item that a watch delivers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HubItem {
-    /// The changes of one revision to the watched keys; revisions are never split.
-    Events(RevisionEvents),
-    /// Everything up to this point was delivered. Sent on request.
-    Progress(ReadPoint),
-    /// The watch is over.
-    Canceled {
-        /// First revision that was not delivered: resume there.
-        resume: Revision,
-        /// The reason.
-        reason: WatchError,
-    },
-}
-
-/// An item that waits to be delivered.
-#[derive(Clone)]
-enum Waiting {
-    /// A revision of which the watch wants some events, and the bytes it counts with.
-    Shared(Arc<SharedRevision>, usize),
-    /// The events that the watch wants of a revision of history.
-    Past(Outline),
-    Item(HubItem),
-}
-
-impl Waiting {
-    /// Returns the revision whose events wait; 0 for other items.
-    fn revision(&self) -> Revision {
-        match self {
-            Self::Shared(revision, _) => revision.outline().revision.revision,
-            Self::Past(outline) => outline.revision.revision,
-            Self::Item(_) => Revision(0),
-        }
-    }
-
-    /// Returns the events that the watch wants, with everything that has to be read for them.
-    fn read(
-        &self,
-        reader: &Reader,
-        filter: &WatchFilter,
-    ) -> holdfast_kv::Result<Option<RevisionEvents>> {
-        let wanted = match self {
-            Self::Shared(revision, _) => revision.outline().cut(filter),
-            Self::Past(outline) => Some(outline.clone()),
-            Self::Item(_) => None,
-        };
-        wanted.map(|outline| outline.read(reader, filter)).transpose()
-    }
-}
-
-/// All watches of one replica.
-pub struct Hub {
-    /// A lock, since watches begin on other threads than the one that applies; held for map
-    /// operations and non-blocking sends only.
-    state: Mutex<State>,
-    limits: WatchLimits,
-    history: Arc<ReplicaHistory>,
-    /// Bytes in all buffers.
-    buffered: Arc<AtomicUsize>,
-    /// Whether the last changes were for many watches.
-    wakes_many: AtomicBool,
-}
-
-/// Limits for the watches of one replica.
-#[derive(Clone, Copy, Debug)]
-pub struct WatchLimits {
-    /// Number of watches.
-    pub watches_max: usize,
-    /// Events buffered for one watch, bytes; the last revision may exceed it.
-    pub buffer_bytes_max: usize,
-    /// Events buffered for all watches, bytes.
-    pub total_bytes_max: usize,
-}
-
-#[derive(Default)]
-struct State {
-    live: BTreeMap<u64, Live>,
-    /// Live watches on a single key, by key.
-    by_key: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// All other live watches.
-    ranges: BTreeSet<u64>,
-    next_id: u64,
-    watches: usize,
-    /// Everything up to here was published.
-    point: ReadPoint,
-    stopped: bool,
-    grants: BTreeMap<(Bytes, Bytes), Vec<oneshot::Sender<LockGrant>>>,
-    grant_waiters: usize,
-}
-
-struct Live {
-    filter: Arc<WatchFilter>,
-    /// Revisions below this one were delivered from history.
-    from: Revision,
-    items: mpsc::Sender<Waiting>,
-    buffered: Arc<AtomicUsize>,
-    /// Set when live delivery ends: everything up to this revision is in the buffer.
-    complete_to: Arc<AtomicU64>,
-}
-
-impl State {
-    /// Ends live delivery for a watch whose buffer holds all of its events up to `complete_to`.
-    fn remove_live(&mut self, id: u64, complete_to: Revision) {
-        let Some(live) = self.live.remove(&id) else { return };
-        live.complete_to.store(complete_to.0, Ordering::Release);
-        match live.filter.single_key() {
-            Some(key) => {
-                if let Some(ids) = self.by_key.get_mut(key) {
-                    ids.remove(&id);
-                    if ids.is_empty() {
-                        self.by_key.remove(key);
-                    }
-                }
-            }
-            None => drop(self.ranges.remove(&id)),
-        }
-    }
-
-    fn interested(&self, events: &[Event]) -> Vec<u64> {
-        let by_key = events.iter().filter_map(|e| self.by_key.get(&e.entry.key)).flatten();
-        let mut ids: Vec<_> = self.ranges.iter().chain(by_key).copied().collect();
-        ids.sort_unstable();
-        ids.dedup();
-        ids
-    }
-}
-
-impl Hub {
-    /// Has no watches yet; everything up to `point` counts as published.
-    pub fn new(limits: WatchLimits, history: ReplicaHistory, point: ReadPoint) -> Arc<Self> {
-        let state = Mutex::new(State { point, ..State::default() });
-        let (history, buffered, wakes_many) =
-            (Arc::new(history), Arc::default(), AtomicBool::default());
-        Arc::new(Self { state, limits, history, buffered, wakes_many })
-    }
-
-    /// Bytes of events that wait for their watchers.
-    pub fn buffered_bytes(&self) -> usize {
-        self.buffered.load(Ordering::Relaxed)
-    }
-
-    /// Whether there are watches or waiters for locks.
-    pub fn is_watched(&self) -> bool {
-        let state = self.state.lock();
-        state.watches > 0 || state.grant_waiters > 0
-    }
-
-    /// Whether the last changes were for so many watches that the reactor is busy with them for a
-    /// while. The next ones will usually be, too.
-    pub fn wakes_many(&self) -> bool {
-        self.wakes_many.load(Ordering::Relaxed)
-    }
-
-    /// Publishes the events of an apply, in order of revision, and its lock grants. Never waits.
-    pub fn publish(&self, events: &[Event], grants: Vec<LockGrant>, point: ReadPoint) {
-        let mut state = self.state.lock();
-        let mut reached = 0;
-        if !state.live.is_empty() {
-            for (number, events) in Event::by_revision(events) {
-                reached += self.deliver(&mut state, number, events);
-            }
-        }
-        self.wakes_many.store(reached >= MANY_WATCHES, Ordering::Relaxed);
-        state.point = point;
-        for grant in grants {
-            let waiters = state.grants.remove(&(grant.name.clone(), grant.owner.clone()));
-            let waiters = waiters.unwrap_or_default();
-            state.grant_waiters -= waiters.len();
-            for waiter in waiters {
-                // A waiter that has gone finds its grant in the lock's state.
-                let _ = waiter.send(grant.clone());
-            }
-        }
-    }
-
-    /// Adds a revision to the buffers of the watches that want it; returns their number.
-    fn deliver(&self, state: &mut State, number: Revision, events: &[Event]) -> usize {
-        let interested = state.interested(events);
-        if interested.is_empty() {
-            return 0;
-        }
-        let mut live = interested.iter().filter_map(|id| state.live.get(id));
-        let previous = live.any(|live| live.filter.previous);
-        let room = self.history.live_room();
-        let revision = SharedRevision::detached(number, events, previous, &self.buffered, room);
-        let by_key = ByKey::new(&revision);
-        let before_it = Revision(number.0 - 1);
-        let mut reached = 0;
-        for id in interested {
-            let Some(live) = state.live.get(&id).filter(|live| number >= live.from) else {
-                continue;
-            };
-            let Some(Share { revision, bytes }) = by_key.share(&live.filter) else { continue };
-            let before = live.buffered.load(Ordering::Acquire);
-            // The revision itself does not count against the watch's bound: otherwise a removal of
-            // many keys would end live delivery for every watch that has anything in its buffer,
-            // and each of them would read it again. The total already includes the shared copy.
-            let fits = before <= self.limits.buffer_bytes_max
-                && self.buffered_bytes() <= self.limits.total_bytes_max;
-            if before != 0 && !fits {
-                if defect!(WATCH_LOSES_WHEN_FULL) {
-                    continue;
-                }
-                state.remove_live(id, before_it);
-                continue;
-            }
-            // Added before the item can be received, because the receiver subtracts it.
-            live.buffered.fetch_add(bytes, Ordering::AcqRel);
-            if live.items.try_send(Waiting::Shared(revision, bytes)).is_ok() {
-                reached += 1;
-            } else {
-                live.buffered.fetch_sub(bytes, Ordering::AcqRel);
-                state.remove_live(id, before_it);
-            }
-        }
-        reached
-    }
-
-    /// Makes live watches go on from history, because the state jumped (a snapshot was installed).
-    pub fn jumped(&self, point: ReadPoint) {
-        let mut state = self.state.lock();
-        // Every live watch is complete up to here, even one that had no event for long. It must not
-        // go on from its last event: the history after that may be compacted.
-        let complete_to = state.point.revision.0;
-        let ended = std::mem::take(&mut state.live);
-        ended.values().for_each(|live| live.complete_to.store(complete_to, Ordering::Release));
-        state.by_key.clear();
-        state.ranges.clear();
-        state.point = point;
-        // Callers that wait for a lock look at its state again.
-        state.grants.clear();
-        state.grant_waiters = 0;
-    }
-
-    /// Ends all watches.
-    pub fn stop(&self) {
-        let point = {
-            let mut state = self.state.lock();
-            state.stopped = true;
-            state.point
-        };
-        self.jumped(point);
-    }
-
-    /// Begins a watch.
-    pub fn watch(
-        self: &Arc<Self>,
-        reader: Reader,
-        pool: Pool,
-        filter: WatchFilter,
-    ) -> Result<WatchStream, WatchError> {
-        let mut state = self.state.lock();
-        if state.stopped {
-            return Err(WatchError::Stopped);
-        }
-        if state.watches >= self.limits.watches_max {
-            holdfast_env::sometimes!(WATCH_REFUSED);
-            return Err(WatchError::TooMany { limit: self.limits.watches_max });
-        }
-        let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
-        let oldest = reader.compacted();
-        if next.0 < oldest.0 {
-            holdfast_env::sometimes!(WATCH_COMPACTED);
-            return Err(WatchError::Compacted { oldest });
-        }
-        state.watches += 1;
-        drop(state);
-        let history = self.history.clone();
-        let filter = Arc::new(filter);
-        let source = Source { history, reader, pool, filter };
-        let hub = self.clone();
-        let mode = Mode::History(History::default());
-        let (progress, ended) = (false, false);
-        Ok(WatchStream { hub, source, next, mode, reading: None, progress, ended })
-    }
-
-    /// Waits for the grant of lock `name` to `owner`. Must be called before the lock is requested.
-    pub fn wait_for_grant(self: &Arc<Self>, name: Bytes, owner: Bytes) -> Option<LockWaiter> {
-        let mut state = self.state.lock();
-        if state.stopped || state.grant_waiters >= GRANT_WAITERS_MAX {
-            return None;
-        }
-        let (sender, granted) = oneshot::channel();
-        let lock = (name, owner);
-        state.grants.entry(lock.clone()).or_default().push(sender);
-        state.grant_waiters += 1;
-        Some(LockWaiter { hub: self.clone(), lock, granted })
-    }
-
-    /// Removes the waiters for `lock` that have gone.
-    fn forget_waiters(&self, lock: &(Bytes, Bytes)) {
-        let mut state = self.state.lock();
-        let Some(waiters) = state.grants.get_mut(lock) else { return };
-        let before = waiters.len();
-        waiters.retain(|waiter| !waiter.is_closed());
-        let gone = before - waiters.len();
-        let is_empty = waiters.is_empty();
-        if is_empty {
-            state.grants.remove(lock);
-        }
-        state.grant_waiters -= gone;
-    }
-
-    /// Registers a live watch that has seen everything before `next`; `None` if there is newer
-    /// history to read first.
-    fn go_live(
-        &self,
-        filter: &Arc<WatchFilter>,
-        next: Revision,
-        progress: bool,
-    ) -> Option<LiveFeed> {
-        let mut state = self.state.lock();
-        if state.stopped || next <= state.point.revision {
-            return None;
-        }
-        let (items, receiver) = mpsc::channel(BUFFER_ITEMS_MAX);
-        let buffered = Arc::new(AtomicUsize::new(0));
-        let id = state.next_id;
-        state.next_id += 1;
-        match filter.single_key() {
-            Some(key) => drop(state.by_key.entry(key.clone()).or_default().insert(id)),
-            None => drop(state.ranges.insert(id)),
-        }
-        if progress {
-            // The buffer is empty, so there is room.
-            let _ = items.try_send(Waiting::Item(HubItem::Progress(state.point)));
-        }
-        let complete_to = Arc::new(AtomicU64::new(0));
-        let feed = LiveFeed {
-            id,
-            items: receiver,
-            buffered: buffered.clone(),
-            complete_to: complete_to.clone(),
-        };
-        let filter = filter.clone();
-        state.live.insert(id, Live { filter, from: next, items, buffered, complete_to });
-        if state.live.len() == state.watches {
-            self.history.forget();
-        }
-        Some(feed)
-    }
-
-    /// Returns the first revision that was not published to a live watch; 0 if something waits in
-    /// its buffer.
-    fn next_of(&self, feed: &LiveFeed) -> Revision {
-        // While it is locked, nothing is added to the buffer.
-        let state = self.state.lock();
-        if !feed.items.is_empty() {
-            return Revision(0);
-        }
-        let complete_to = match state.live.contains_key(&feed.id) {
-            true => state.point.revision.0,
-            false => feed.complete_to.load(Ordering::Acquire),
-        };
-        Revision(complete_to + 1)
-    }
-
-    /// Returns how much history one watch may hold, bytes.
-    fn history_bytes(&self) -> usize {
-        let share = self.limits.total_bytes_max / self.state.lock().watches.max(1);
-        share.clamp(HISTORY_BYTES_MIN, HISTORY_BYTES_MAX)
-    }
-
-    fn progress(&self, id: u64) -> bool {
-        let state = self.state.lock();
-        let progress = Waiting::Item(HubItem::Progress(state.point));
-        state.live.get(&id).is_some_and(|live| live.items.try_send(progress).is_ok())
-    }
-}
-
-/// A wait for the grant of a lock. Dropping it ends the wait.
-pub struct LockWaiter {
-    hub: Arc<Hub>,
-    /// Name and owner.
-    lock: (Bytes, Bytes),
-    granted: oneshot::Receiver<LockGrant>,
-}
-
-impl LockWaiter {
-    /// Returns the grant; `None` if the caller should look at the lock itself, because the
-    /// replica's state jumped or it stops. Cancel safe.
-    pub async fn granted(&mut self) -> Option<LockGrant> {
-        (&mut self.granted).await.ok()
-    }
-}
-
-impl Drop for LockWaiter {
-    fn drop(&mut self) {
-        self.granted.close();
-        self.hub.forget_waiters(&self.lock);
-    }
-}
 
 enum Mode {
     /// Reading past revisions.
@@ -497,6 +82,107 @@ pub struct WatchStream {
     /// Whether progress was requested while history was read.
     progress: bool,
     ended: bool,
+}
+
+impl Hub {
+    /// Begins a watch.
+    pub fn watch(
+        self: &Arc<Self>,
+        reader: Reader,
+        pool: Pool,
+        filter: WatchFilter,
+    ) -> Result<WatchStream, WatchError> {
+        let mut state = self.state.lock();
+        if state.stopped {
+            return Err(WatchError::Stopped);
+        }
+        if state.watches >= self.limits.watches_max {
+            holdfast_env::sometimes!(WATCH_REFUSED);
+            return Err(WatchError::TooMany { limit: self.limits.watches_max });
+        }
+        let next = filter.from.unwrap_or(Revision(state.point.revision.0 + 1));
+        let oldest = reader.compacted();
+        if next.0 < oldest.0 {
+            holdfast_env::sometimes!(WATCH_COMPACTED);
+            return Err(WatchError::Compacted { oldest });
+        }
+        state.watches += 1;
+        drop(state);
+        let history = self.history.clone();
+        let filter = Arc::new(filter);
+        let source = Source { history, reader, pool, filter };
+        let hub = self.clone();
+        let mode = Mode::History(History::default());
+        let (progress, ended) = (false, false);
+        Ok(WatchStream { hub, source, next, mode, reading: None, progress, ended })
+    }
+
+    /// Registers a live watch that has seen everything before `next`; `None` if there is newer
+    /// history to read first.
+    fn go_live(
+        &self,
+        filter: &Arc<WatchFilter>,
+        next: Revision,
+        progress: bool,
+    ) -> Option<LiveFeed> {
+        let mut state = self.state.lock();
+        if state.stopped || next <= state.point.revision {
+            return None;
+        }
+        let (items, receiver) = mpsc::channel(BUFFER_ITEMS_MAX);
+        let buffered = Arc::new(AtomicUsize::new(0));
+        let id = state.next_id;
+        state.next_id += 1;
+        match filter.single_key() {
+            Some(key) => drop(state.by_key.entry(key.clone()).or_default().insert(id)),
+            None => drop(state.ranges.insert(id)),
+        }
+        if progress {
+            // The buffer is empty, so there is room.
+            let _ = items.try_send(Waiting::Item(HubItem::Progress(state.point)));
+        }
+        let complete_to = Arc::new(AtomicU64::new(0));
+        let feed = LiveFeed {
+            id,
+            items: receiver,
+            buffered: buffered.clone(),
+            complete_to: complete_to.clone(),
+        };
+        let filter = filter.clone();
+        state.live.insert(id, Live { filter, from: next, items, buffered, complete_to });
+        assert!(state.live.len() <= state.watches, "every buffer belongs to a counted watch");
+        if state.live.len() == state.watches {
+            self.history.forget();
+        }
+        Some(feed)
+    }
+
+    /// Returns the first revision that was not published to a live watch; 0 if something waits in
+    /// its buffer.
+    fn next_of(&self, feed: &LiveFeed) -> Revision {
+        // While it is locked, nothing is added to the buffer.
+        let state = self.state.lock();
+        if !feed.items.is_empty() {
+            return Revision(0);
+        }
+        let complete_to = match state.live.contains_key(&feed.id) {
+            true => state.point.revision.0,
+            false => feed.complete_to.load(Ordering::Acquire),
+        };
+        Revision(complete_to + 1)
+    }
+
+    /// Returns how much history one watch may hold, bytes.
+    fn history_bytes(&self) -> usize {
+        let share = self.limits.total_bytes_max / self.state.lock().watches.max(1);
+        share.clamp(HISTORY_BYTES_MIN, HISTORY_BYTES_MAX)
+    }
+
+    fn progress(&self, id: u64) -> bool {
+        let state = self.state.lock();
+        let progress = Waiting::Item(HubItem::Progress(state.point));
+        state.live.get(&id).is_some_and(|live| live.items.try_send(progress).is_ok())
+    }
 }
 
 impl WatchStream {
@@ -614,7 +300,11 @@ impl WatchStream {
     /// Notes that nothing is left to deliver up to `item`, and returns it.
     fn delivered(&mut self, item: HubItem) -> HubItem {
         let delivered = match &item {
-            HubItem::Events(events) => events.revision,
+            HubItem::Events(events) => {
+                // Progress raises `next` too, so this also fails if it ran ahead of events.
+                assert!(events.revision >= self.next, "revisions are delivered once, in order");
+                events.revision
+            }
             HubItem::Progress(point) => point.revision,
             HubItem::Canceled { .. } => Revision(0),
         };
@@ -672,6 +362,31 @@ impl WatchStream {
         let reading = self.source.clone().item(waiting, events, self.next);
         self.reading = Some(Box::pin(reading));
         None
+    }
+}
+
+impl Waiting {
+    /// Returns the revision whose events wait; 0 for other items.
+    fn revision(&self) -> Revision {
+        match self {
+            Self::Shared(revision, _) => revision.outline().revision.revision,
+            Self::Past(outline) => outline.revision.revision,
+            Self::Item(_) => Revision(0),
+        }
+    }
+
+    /// Returns the events that the watch wants, with everything that has to be read for them.
+    fn read(
+        &self,
+        reader: &Reader,
+        filter: &WatchFilter,
+    ) -> holdfast_kv::Result<Option<RevisionEvents>> {
+        let wanted = match self {
+            Self::Shared(revision, _) => revision.outline().cut(filter),
+            Self::Past(outline) => Some(outline.clone()),
+            Self::Item(_) => None,
+        };
+        wanted.map(|outline| outline.read(reader, filter)).transpose()
     }
 }
 
