@@ -236,7 +236,26 @@ pub(crate) type Relog = Box<dyn Fn(&str) + Send + Sync>;
 
 /// Targets that a log level may name, and those that it then covers as well, unless it names them
 /// itself: code that has moved is still found under its previous name.
-const MOVED_TARGETS: [(&str, &str); 14] = [
+const MOVED_TARGETS: &[(&str, &str)] = &[
+    ("holdfast_cluster::admit", "holdfast_cluster::nodes::admission"),
+    ("holdfast_cluster::check", "holdfast_cluster::consistency"),
+    ("holdfast_cluster::divergence", "holdfast_cluster::consistency"),
+    ("holdfast_cluster::driver", "holdfast_cluster::moves::planner"),
+    ("holdfast_cluster::finish", "holdfast_cluster::keyspaces::reconciler"),
+    ("holdfast_cluster::follow", "holdfast_cluster::system_range"),
+    ("holdfast_cluster::founding", "holdfast_cluster::bootstrap"),
+    ("holdfast_cluster::join", "holdfast_cluster::bootstrap"),
+    ("holdfast_cluster::led", "holdfast_cluster::moves::local_range"),
+    ("holdfast_cluster::maps", "holdfast_cluster::system_range::map_discovery"),
+    ("holdfast_cluster::quota", "holdfast_cluster::quotas"),
+    ("holdfast_cluster::record", "holdfast_cluster::nodes::own_record"),
+    ("holdfast_cluster::refound", "holdfast_cluster::keyspaces::first_leader"),
+    ("holdfast_cluster::removed", "holdfast_cluster::moves::cleanup"),
+    ("holdfast_cluster::room", "holdfast_cluster::leaders::evacuation"),
+    ("holdfast_cluster::seeds", "holdfast_cluster::bootstrap::seeds"),
+    ("holdfast_cluster::steward", "holdfast_cluster::leaders"),
+    ("holdfast_cluster::steward", "holdfast_cluster::upkeep"),
+    ("holdfast_cluster::tally", "holdfast_cluster::quotas::count"),
     ("holdfast_grpc::accept", "holdfast_grpc::transport::accept"),
     ("holdfast_grpc::connection", "holdfast_grpc::transport::connection"),
     ("holdfast_grpc::leaving", "holdfast_grpc::transport::leaving"),
@@ -354,6 +373,12 @@ mod tests {
         for one in [moved, "holdfast_access=warn", "holdfast_cluster=warn", "openraft=error"] {
             assert!(directives.contains(&one), "{one} in {filter}");
         }
+    }
+
+    #[test]
+    fn previous_name_of_a_cluster_module_selects_its_successor() {
+        let filter = filter("warn,holdfast_cluster::driver=debug").to_string();
+        assert!(filter.contains("holdfast_cluster::moves::planner=debug"), "{filter}");
     }
 
     #[test]
