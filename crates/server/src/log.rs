@@ -238,13 +238,17 @@ pub(crate) type Relog = Box<dyn Fn(&str) + Send + Sync>;
 /// itself: code that has moved is still found under its previous name.
 const MOVED_TARGETS: &[(&str, &str)] = &[
     ("holdfast_cluster::admit", "holdfast_cluster::nodes::admission"),
-    ("holdfast_cluster::check", "holdfast_cluster::consistency"),
-    ("holdfast_cluster::divergence", "holdfast_cluster::consistency"),
+    ("holdfast_cluster::check", "holdfast_cluster::consistency::check"),
+    ("holdfast_cluster::check", "holdfast_cluster::consistency::schedule"),
+    ("holdfast_cluster::divergence", "holdfast_cluster::consistency::divergence"),
+    ("holdfast_cluster::divergence", "holdfast_cluster::consistency::quarantine"),
     ("holdfast_cluster::driver", "holdfast_cluster::moves::planner"),
+    ("holdfast_cluster::dropping", "holdfast_cluster::keyspaces::dropping"),
     ("holdfast_cluster::finish", "holdfast_cluster::keyspaces::reconciler"),
-    ("holdfast_cluster::follow", "holdfast_cluster::system_range"),
+    ("holdfast_cluster::follow", "holdfast_cluster::system_range::follow"),
+    ("holdfast_cluster::follow", "holdfast_cluster::system_range::map_file"),
     ("holdfast_cluster::founding", "holdfast_cluster::bootstrap"),
-    ("holdfast_cluster::join", "holdfast_cluster::bootstrap"),
+    ("holdfast_cluster::join", "holdfast_cluster::bootstrap::join"),
     ("holdfast_cluster::led", "holdfast_cluster::moves::local_range"),
     ("holdfast_cluster::maps", "holdfast_cluster::system_range::map_discovery"),
     ("holdfast_cluster::quota", "holdfast_cluster::quotas"),
@@ -376,9 +380,12 @@ mod tests {
     }
 
     #[test]
-    fn previous_name_of_a_cluster_module_selects_its_successor() {
-        let filter = filter("warn,holdfast_cluster::driver=debug").to_string();
-        assert!(filter.contains("holdfast_cluster::moves::planner=debug"), "{filter}");
+    fn previous_name_of_a_cluster_module_selects_only_its_successors() {
+        let level = "warn,holdfast_cluster::dropping=debug,holdfast_cluster::check=off";
+        let filter = filter(level).to_string();
+        assert!(filter.contains("holdfast_cluster::keyspaces::dropping=debug"), "{filter}");
+        assert!(filter.contains("holdfast_cluster::consistency::check=off"), "{filter}");
+        assert!(!filter.contains("consistency=off") && !filter.contains("divergence"), "{filter}");
     }
 
     #[test]
