@@ -187,7 +187,7 @@ impl Auditor {
 
     /// Returns the verdict on a read that only administrators may make, after recording a
     /// refusal.
-    pub(crate) fn looked(
+    pub(crate) fn record_refusal(
         &self,
         call: &Call,
         method: &'static str,

@@ -37,6 +37,6 @@ pub(crate) struct AdminService {
 impl AdminService {
     /// Allows a look at what only administrators may see. Refusals are recorded.
     fn administer_look(&self, call: &Call, method: &'static str) -> Result<(), ApiError> {
-        self.auditor.looked(call, method, self.authorizer.administer(call))
+        self.auditor.record_refusal(call, method, self.authorizer.administer(call))
     }
 }

@@ -66,7 +66,7 @@ impl AdminService {
             self.topology.local.admit()?;
             self.administer_look(call, "list_users")?;
             let record = self.cluster.users(call).await?;
-            self.auditor.looked(
+            self.auditor.record_refusal(
                 call,
                 "list_users",
                 check_administrator(&record, &call.identity),

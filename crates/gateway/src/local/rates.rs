@@ -54,7 +54,8 @@ impl RateLimiter {
     /// # Errors
     /// [`ApiError::Overloaded`].
     fn admit(&self, budget: &Arc<Budget>, amounts: [u64; 2]) -> Result<Admitted, ApiError> {
-        let admitted = budget.admit(self.clock.monotonic(), amounts, |ranges| self.led(ranges));
+        let admitted =
+            budget.admit(self.clock.monotonic(), amounts, |ranges| self.count_leaders(ranges));
         admitted.map_err(|Exceeded { unit, per_second, wait }| {
             let keyspace = budget.keyspace();
             self.observer.limited(keyspace, unit);
@@ -123,13 +124,15 @@ impl RateLimiter {
     }
 
     fn charge(&self, budget: &Budget, amounts: [u64; 2], refusable: bool) {
-        budget.charge(self.clock.monotonic(), amounts, refusable, |ranges| self.led(ranges));
+        budget.charge(self.clock.monotonic(), amounts, refusable, |ranges| {
+            self.count_leaders(ranges)
+        });
         let [operations, bytes] = amounts;
         self.observer.served(budget.keyspace(), operations, bytes);
     }
 
     /// Returns how many of these ranges this node leads.
-    fn led(&self, ranges: &[RangeId]) -> u64 {
+    fn count_leaders(&self, ranges: &[RangeId]) -> u64 {
         let replicas = ranges.iter().filter_map(|range| self.topology.local.replica(*range));
         replicas.filter(|replica| replica.is_leader()).count() as u64
     }

@@ -13,7 +13,7 @@ use holdfast_model::Revision;
 use holdfast_runtime::{BoxFuture, Pool};
 use tokio::sync::mpsc;
 
-use super::{Hub, Live, Waiting, HubItem};
+use super::{Hub, HubItem, Live, Waiting};
 use crate::error::WatchError;
 use crate::filter::WatchFilter;
 use crate::history::ReplicaHistory;
