@@ -49,3 +49,18 @@ fn every_test_is_in_the_sources_of_a_crate_or_in_a_test_program() {
     found.retain(|path| !is_run(path) && !OTHER_WORKSPACES.iter().any(|d| path.starts_with(d)));
     none(found, "tests that neither `make test` nor `make test-long` runs:");
 }
+
+/// Cargo ignores a directory without `main.rs`, and the compiler a file that no module declares.
+#[test]
+fn every_file_of_a_test_program_is_declared_in_its_main_file() {
+    let files = sources();
+    let is_undeclared = |path: &str| {
+        let (directory, name) = path.strip_suffix(".rs")?.rsplit_once('/')?;
+        let is_module = directory.ends_with("/tests/all") || directory.ends_with("/tests/long");
+        let main = files.iter().find(|file| file.path == format!("{directory}/main.rs"));
+        let is_declared = main.is_some_and(|main| main.text.contains(&format!("mod {name};")));
+        (is_module && name != "main" && !is_declared).then(|| path.to_owned())
+    };
+    let found = files.iter().filter_map(|file| is_undeclared(&file.path)).collect();
+    none(found, "files that no test program compiles:");
+}
