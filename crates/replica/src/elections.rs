@@ -96,13 +96,10 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
             inner.sleep.unpark();
         }
         inner.leadership.update(info, &membership);
-        let needs_answers = inner.leadership.is_leader() && inner.leadership.has_several_voters();
-        inner.network.tail.own_syncs.lead(needs_answers);
         if !next_view(&mut metrics, now).await {
             break;
         }
     }
-    inner.network.tail.own_syncs.lead(false);
     let ended = inner.raft.metrics().borrow_watched().running_state.clone();
     inner.health.failed(match ended {
         Err(fatal) => format!("Raft core: {fatal}"),

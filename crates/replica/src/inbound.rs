@@ -103,7 +103,8 @@ impl Replica {
     /// Serves a request for a vote or pre-vote.
     ///
     /// Refused during the boot delay, because this replica has forgotten the leases it granted. A
-    /// transfer from the leader that it follows is exempt, since that leader has given up its lease.
+    /// transfer from the leader that it follows is exempt, since that leader has given up its
+    /// lease.
     ///
     /// # Errors
     /// [`Error::Malformed`]; [`Error::Stopped`] also for the refusal.
@@ -386,8 +387,8 @@ impl Inner {
             && after(applied).saturating_sub(after(committed)) > UNAPPLIED_BYTES_MAX
     }
 
-    /// Waits until the journal has room for the entries of `request`, and the core and apply keep up.
-    /// `None` if the session ends before that.
+    /// Waits until the journal has room for the entries of `request`, and the core and apply keep
+    /// up. `None` if the session ends before that.
     async fn let_in(
         &self,
         request: &peer::AppendRequest,

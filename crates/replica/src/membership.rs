@@ -167,8 +167,9 @@ impl Replica {
                 self.check_stays(&voters)?;
             }
             self.check_newcomers(voters.difference(before).copied().collect()).await?;
-            // openraft would skip the joint membership where the quorums of both sets intersect, but
-            // placement and the leaders of earlier releases take the same steps for every change.
+            // openraft would skip the joint membership where the quorums of both sets intersect,
+            // but placement and the leaders of earlier releases take the same steps for every
+            // change.
             let mut position = planned_on;
             if *before != voters {
                 position = self.begin_joint(membership, voters.clone(), planned_on).await?;

@@ -41,7 +41,8 @@ pub struct Status {
     pub followers: BTreeMap<ReplicaId, Option<LogIndex>>,
     /// Its read point.
     pub point: ReadPoint,
-    /// Whether its timers are stopped: it follows and hears from its leader, or it leads and sleeps.
+    /// Whether its timers are stopped: it follows and hears from its leader, or it leads and
+    /// sleeps.
     pub parked: bool,
     /// Commands under way, bytes.
     pub in_flight_bytes: u64,

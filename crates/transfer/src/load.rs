@@ -275,12 +275,13 @@ impl<'w> Loading<'w> {
                 self.tally.failure = self.tally.failure.take().or(unread);
                 return Ok(());
             }
+            let may_read = goes_on && !is_read && !self.lanes.is_full();
             tokio::select! {
                 Some(sent) = under_way.next(), if !under_way.is_empty() => {
                     self.ended(sent);
                     progress(&*self);
                 }
-                chunk = found.recv(), if goes_on && !is_read && !self.lanes.is_full() => match chunk {
+                chunk = found.recv(), if may_read => match chunk {
                     Some(chunk) => is_read = self.take_chunk(chunk),
                     // The reading thread has died before the end of the file.
                     None => return Err(refused("reading the file ended too early".to_owned())),

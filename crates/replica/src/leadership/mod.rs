@@ -168,11 +168,6 @@ impl Leadership {
         *self.members.lock() == [self.node]
     }
 
-    /// Whether the range has several voters, so that one of them alone commits nothing.
-    pub(crate) fn has_several_voters(&self) -> bool {
-        self.members.lock().len() > 1
-    }
-
     pub(crate) fn leader(&self) -> Option<(ReplicaId, NodeId)> {
         self.info.borrow().leader
     }

@@ -47,8 +47,8 @@ impl Answers {
     /// Completes when a replication session to `member` that begins now is of no more use: there is
     /// another leader, the member is removed, or openraft has stopped.
     ///
-    /// openraft reads a session that it has closed to its end, which takes minutes if the member does
-    /// not respond. And while such a session reads the log, a purge holds up the whole core.
+    /// openraft reads a session that it has closed to its end, which takes minutes if the member
+    /// does not respond. And while such a session reads the log, a purge holds up the whole core.
     pub(crate) fn session_obsolete(&self, member: ReplicaId) -> impl Future<Output = ()> + use<> {
         let metrics = self.raft.get().map(Group::server_metrics);
         async move {
@@ -80,8 +80,8 @@ impl Answers {
     /// Replaces the heartbeat that became due during the last one, which `took` that long.
     ///
     /// openraft counts the lease from when a heartbeat was due, not from when it was sent. If the
-    /// round trip is longer than the heartbeat interval, the lease would lose up to one interval and
-    /// expire between two responses.
+    /// round trip is longer than the heartbeat interval, the lease would lose up to one interval
+    /// and expire between two responses.
     pub(crate) async fn refresh_next_heartbeat(&self, took: Duration) {
         let Some(raft) = self.raft.get() else { return };
         let interval = Duration::from_millis(raft.config().heartbeat_interval);

@@ -173,9 +173,11 @@ impl LogStore {
             let Some(flushed) = flushed else { return };
             match (result, tail.upgrade()) {
                 (Ok(()), Some(tail)) => {
-                    last.into_iter().for_each(|at| promises::report(group, Promise::Entry(at)));
-                    let last = last.map_or(0, |last| last.index);
-                    tail.synced(last, flushed).into_iter().for_each(|due| landing.add(due));
+                    if let Some(last) = last {
+                        promises::report(group, Promise::Entry(last));
+                        tail.synced(last.index);
+                    }
+                    landing.add(flushed);
                 }
                 (result, _) => flushed.io_completed(result),
             }

@@ -9,7 +9,6 @@ pub(crate) mod late_commits;
 pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod network;
-pub(crate) mod own_syncs;
 pub(crate) mod queue;
 pub(crate) mod reopened;
 pub(crate) mod restored;

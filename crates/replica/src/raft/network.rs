@@ -325,7 +325,8 @@ impl Network {
         // Listens before it looks at the rounds, so that it misses none.
         let probed = shared.probed.notified();
         let urgent = shared.rounds.load(Ordering::Acquire) > 0;
-        // openraft sends a member one heartbeat at a time, and waits for the response without a limit.
+        // openraft sends a member one heartbeat at a time, and waits for the response without a
+        // limit.
         let sent =
             timeout(shared.answers.lease(), shared.peers.heartbeat(&self.address, request, urgent));
         let mut answer =

@@ -186,7 +186,6 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
         if result.is_ok() {
             self.matched = self.matched.max(last.unwrap_or(0));
             self.follow.set_matched(self.matched);
-            self.follow.answered(self.matched);
         }
         self.ended = result.is_err();
         Poll::Ready(Some(Ok(result)))

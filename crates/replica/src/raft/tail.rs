@@ -14,10 +14,6 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use holdfast_env::lock::Mutex;
-use openraft::storage::IOFlushed;
-
-use crate::raft::own_syncs::OwnSyncs;
-use crate::raft::types::TypeConfig;
 
 /// Last appended and last committed index of one replica's log.
 #[derive(Default)]
@@ -28,7 +24,6 @@ pub(crate) struct Tail {
     synced: AtomicU64,
     /// The value of `synced` that was first seen to lag behind the log, and when.
     lagging: Mutex<Option<(u64, Duration)>>,
-    pub(crate) own_syncs: OwnSyncs,
     /// Sessions to wake, one for each other replica of the range. The lock is held
     /// while they are woken.
     sessions: Mutex<Vec<Arc<Listener>>>,
@@ -69,17 +64,9 @@ impl Tail {
         }
     }
 
-    /// Notes that everything up to `index` is durable here. Returns the sync if openraft has to
-    /// learn of it now.
-    #[must_use]
-    pub(crate) fn synced(
-        &self,
-        index: u64,
-        sync: IOFlushed<TypeConfig>,
-    ) -> Option<IOFlushed<TypeConfig>> {
+    /// Notes that everything up to `index` is durable here.
+    pub(crate) fn synced(&self, index: u64) {
         self.synced.store(index, Ordering::Release);
-        let committed = self.committed.load(Ordering::Acquire);
-        self.own_syncs.ended(index, self.end(), committed, sync)
     }
 
     /// Returns for how long entries have waited without any sync, as far as earlier calls saw it.
@@ -147,13 +134,6 @@ impl Follow {
     pub(crate) fn has_entries(&self, sent: u64, waker: &Waker) -> bool {
         self.listener.waker.register(waker);
         self.tail.end() > sent
-    }
-
-    /// Notes that the follower has matched `index`; see [`OwnSyncs::answered`].
-    pub(crate) fn answered(&self, index: u64) {
-        if index > self.tail.committed.load(Ordering::Acquire) {
-            self.tail.own_syncs.answered(index);
-        }
     }
 
     /// Returns the last committed index if no entry is under way.

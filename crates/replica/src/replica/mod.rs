@@ -22,6 +22,8 @@ use tokio::sync::watch;
 
 use crate::admission::Admission;
 use crate::elections;
+#[cfg(doc)]
+use crate::error::Error;
 use crate::error::{ProposeError, Result};
 use crate::health::{Failure, Health};
 use crate::leadership::{LeaderInfo, Leadership, Role};
@@ -97,7 +99,7 @@ impl Replica {
     /// it again after every start until the group has a leader.
     ///
     /// # Errors
-    /// [`Error::Membership`](crate::Error::Membership) if this replica is not among the voters, [`Error::Stopped`](crate::Error::Stopped).
+    /// [`Error::Membership`] if this replica is not among the voters, [`Error::Stopped`].
     pub fn initialize(&self, voters: BTreeMap<ReplicaId, NodeId>) -> BoxFuture<'_, Result<()>> {
         Box::pin(crate::membership::initialize(&self.inner, voters))
     }
@@ -170,8 +172,8 @@ impl Replica {
     /// leader.
     ///
     /// # Errors
-    /// [`Error::NotLeader`](crate::Error::NotLeader); [`Error::Membership`](crate::Error::Membership) if no other voter can take it;
-    /// [`Error::Timeout`](crate::Error::Timeout): no voter took it; [`Error::Unconfirmed`](crate::Error::Unconfirmed): one may have.
+    /// [`Error::NotLeader`]; [`Error::Membership`] if no other voter can take it;
+    /// [`Error::Timeout`]: no voter took it; [`Error::Unconfirmed`]: one may have.
     pub fn transfer_leader(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<ReplicaId>> {
         Box::pin(async move {
             let context = self.inner.context.clone();
@@ -228,15 +230,15 @@ impl Replica {
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let inner = &self.inner;
+            let range = inner.options.range;
             inner.health.stopping();
             inner.progress.hub.stop();
             inner.tasks.ask_to_stop();
             if timeout(STOP_PATIENCE, inner.end_raft()).await.is_err() {
-                let range = inner.options.range;
                 tracing::warn!(%range, "the disk does not answer; the replica stops once it does");
             }
             if let Err(error) = inner.tasks.stop(STOP_PATIENCE).await {
-                tracing::warn!(range = %inner.options.range, %error, "replica did not stop in time");
+                tracing::warn!(%range, %error, "replica did not stop in time");
             }
         })
     }
@@ -265,12 +267,12 @@ impl Replica {
         self.inner.sleep.is_calm()
     }
 
-    /// Stops or resumes the timers of this replica; the node calls this for every replica every tenth
-    /// of a second, or some tenths if the range sleeps.
+    /// Stops or resumes the timers of this replica; the node calls this for every replica every
+    /// tenth of a second, or some tenths if the range sleeps.
     ///
-    /// A follower that heard from its own group's leader a moment ago needs no election timer. Without
-    /// a known leader it is never parked, except while its core waits for the log. A leader is parked
-    /// only while it sleeps.
+    /// A follower that heard from its own group's leader a moment ago needs no election timer.
+    /// Without a known leader it is never parked, except while its core waits for the log. A leader
+    /// is parked only while it sleeps.
     pub fn tend(&self) {
         let info = self.inner.leadership.info();
         let is_heard = self.hears_leader(info.role);
@@ -312,7 +314,8 @@ impl Inner {
 
     /// Ends openraft's core; it has ended when this returns, whatever the result.
     ///
-    /// Runs in a task that is never cancelled, so that the end is noted even if the caller gives up.
+    /// Runs in a task that is never cancelled, so that the end is noted even if the caller gives
+    /// up.
     pub(crate) async fn end_raft(&self) {
         let raft = self.raft.clone();
         let has_ended = self.has_ended.clone();
