@@ -14,12 +14,9 @@ mod http;
 mod keys;
 mod locks;
 mod rest;
-mod semaphores;
 mod spread;
 #[path = "../support/mod.rs"]
 mod support;
 mod surfaces;
 mod transfers;
-mod ttl;
 mod watches;
-mod workloads;

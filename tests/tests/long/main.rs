@@ -33,8 +33,11 @@ mod released_fcd813d4;
 mod removals;
 mod restarts;
 mod roles;
+mod semaphores;
 mod snapshots;
 #[path = "../support/mod.rs"]
 mod support;
 mod torture;
+mod ttl;
 mod turnover;
+mod workloads;

@@ -317,7 +317,7 @@ fn without_the_program_its_verbs_name_the_remedy_and_a_wipe_leaves_what_is_not_o
 
 #[test]
 fn make_lists_every_verb() {
-    let listed = String::from_utf8(make("help").output().unwrap().stdout).unwrap();
+    let listed = String::from_utf8(make("help-all").output().unwrap().stdout).unwrap();
     for verb in ["cluster", "kill", "pause", "restart", "bench-etcd"] {
         assert!(listed.contains(&format!("\n  {verb} ")), "{verb}: {listed}");
     }

@@ -6,7 +6,6 @@ mod histories;
 mod invariants;
 mod mutations;
 mod reference;
-mod runs;
 mod searches;
 mod service;
 mod sim;

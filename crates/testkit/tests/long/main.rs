@@ -4,8 +4,8 @@ mod campaigns;
 mod halfway;
 mod names;
 mod public_histories;
-#[path = "../all/runs.rs"]
 mod runs;
 mod scheduled;
 mod sectors;
+mod sim;
 mod turnover;

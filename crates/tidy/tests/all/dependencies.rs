@@ -215,7 +215,7 @@ fn tests_that_are_built_with_seeded_defects_find_their_crates_there() {
     let borrowed = manifest.lines().filter_map(|line| line.strip_prefix("path = \"../../../"));
     let folders = borrowed.filter_map(|path| path.strip_suffix("main.rs\""));
     let folders: Vec<&str> = folders.collect();
-    assert!(folders.contains(&"crates/replica/tests/all/"), "{folders:?}");
+    assert!(folders.contains(&"crates/replica/tests/long/"), "{folders:?}");
     let mut missing = BTreeSet::new();
     for file in sources().iter().filter(|f| folders.iter().any(|folder| f.path.contains(folder))) {
         let uses = file.text.lines().filter_map(|line| line.strip_prefix("use holdfast_"));

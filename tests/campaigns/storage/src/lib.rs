@@ -30,5 +30,5 @@ pub mod rig;
 #[path = "../../../../crates/journal/tests/all/world.rs"]
 pub mod world;
 // The model of the engine.
-#[path = "../../../../crates/lsm/tests/all/harness.rs"]
+#[path = "../../../../crates/lsm/tests/long/harness.rs"]
 pub mod harness;

@@ -1,4 +1,4 @@
-//! Runs simulated clusters for the test programs `all` and `long`.
+//! Runs simulated clusters for the other modules.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
