@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use holdfast_client::Error;
-use holdfast_tests::{Rpc, refusal, shared};
+use holdfast_tests::{Rpc, exclusive_shared, refusal, shared};
 use holdfast_wire::v1;
 
 #[test]
@@ -72,7 +72,8 @@ fn a_lock_whose_holder_fell_silent_goes_to_the_next_after_its_ttl_and_not_before
 
 #[test]
 fn a_waiter_that_gave_up_is_never_granted_the_lock() {
-    shared(async |cluster| {
+    // Under load, the waiter's last request can arrive after its withdrawal, and lasts for a TTL.
+    exclusive_shared(async |cluster| {
         let client = cluster.client().await?;
         let first = client.lock("locks/given-up").acquire().await?;
         let impatient = client.with_deadline(Duration::from_secs(2))?;

@@ -137,7 +137,8 @@ fn killing_everything_with_a_word_of_the_command_leaves_the_keeper_to_end_the_re
     };
     let named: Vec<String> = all.filter(has_word).map(|pid| pid.to_string()).collect();
     assert_eq!(named.len(), 2, "`holdfast lock` and the command: {named:?}");
-    kill("KILL", named.join(" "));
+    // The keeper may have ended the command before its signal is sent.
+    kill("KILL", format_args!("{} || true", named.join(" ")));
     child.wait().unwrap();
     all_end(&pids);
 }
