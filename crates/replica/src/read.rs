@@ -167,16 +167,29 @@ impl Replica {
 
     /// Waits until the log is applied up to `index`.
     async fn applied(&self, index: u64, deadline: Deadline) -> Result<(), ReadError> {
-        let applied = &self.inner.progress.applied;
-        if *applied.borrow() >= index || defect!(FOLLOWER_READ_BEFORE_APPLY) {
+        if *self.inner.progress.applied.borrow() >= index || defect!(FOLLOWER_READ_BEFORE_APPLY) {
             return Ok(());
         }
-        let mut applied = applied.subscribe();
-        let waited = deadline.limit(applied.wait_for(|applied| *applied >= index)).await;
-        match waited {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ReadError::Stopped),
-            Err(_) => Err(self.behind()),
+        self.apply_until(|applied| *applied >= index, deadline).await
+    }
+
+    /// Waits until `is_enough` holds for the applied index. A replica that is removed from its
+    /// range gets no more entries, and is stopped: the read can then be served by another one.
+    async fn apply_until(
+        &self,
+        is_enough: impl FnMut(&u64) -> bool,
+        deadline: Deadline,
+    ) -> Result<(), ReadError> {
+        let mut applied = self.inner.progress.applied.subscribe();
+        let stop = self.inner.stop_signal();
+        tokio::select! {
+            biased;
+            waited = deadline.limit(applied.wait_for(is_enough)) => match waited {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(_)) => Err(ReadError::Stopped),
+                Err(_) => Err(self.behind()),
+            },
+            () = stop.wanted() => Err(ReadError::Stopped),
         }
     }
 
@@ -188,14 +201,9 @@ impl Replica {
         if reached(point) || defect!(TOKEN_NOT_AWAITED) {
             return Ok(point);
         }
-        let mut applied = self.inner.progress.applied.subscribe();
         let reader = &self.inner.reader;
-        let waited = request.deadline.limit(applied.wait_for(|_| reached(reader.point()))).await;
-        match waited {
-            Ok(Ok(_)) => Ok(reader.point()),
-            Ok(Err(_)) => Err(ReadError::Stopped),
-            Err(_) => Err(self.behind()),
-        }
+        self.apply_until(|_| reached(reader.point()), request.deadline).await?;
+        Ok(reader.point())
     }
 
     fn behind(&self) -> ReadError {

@@ -36,6 +36,23 @@ async fn one_learns_late(by: Duration) -> (Cluster, NodeId) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reads_that_wait_for_entries_end_when_their_replica_stops() {
+    let (cluster, late) = one_learns_late(Duration::from_secs(60)).await;
+    let point = cluster.put("k", "w").await.point;
+    let replica = &cluster.nodes[&late].replica;
+    let linearizable = ReadRequest::new(ReadLevel::Linearizable, deadline());
+    let min_point = Some((point.revision, point.clock_ms));
+    let at_token = ReadRequest { min_point, ..ReadRequest::new(ReadLevel::Follower, deadline()) };
+    let stop = async {
+        sleep(Duration::from_millis(100)).await;
+        replica.stop().await;
+    };
+    let (first, second, ()) =
+        tokio::join!(replica.read(&linearizable), replica.read(&at_token), stop);
+    assert_eq!([first.err(), second.err()], [Some(ReadError::Stopped), Some(ReadError::Stopped)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_read_on_a_follower_that_learns_of_entries_late_waits_for_them() {
     let (cluster, late) = one_learns_late(Duration::from_millis(50)).await;
     for i in 0..20 {
