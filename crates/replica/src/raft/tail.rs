@@ -1,4 +1,5 @@
-//! The end of a replica's log and its committed index, for the sessions that replicate it.
+//! The end of a replica's log, and how far it is committed and synced. Sessions, heartbeats and the
+//! admission of entries depend on these.
 //!
 //! openraft reports every commit to every follower at once, in a request of its own if there are no
 //! entries to send. While entries are under way such a request is wasted: their own requests, or
