@@ -13,12 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease, lock_secret};
-use holdfast_replica::{LockWaiter, Replica};
+use holdfast_replica::{LockWaiter, Replica, WatchError};
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn, timeout};
 
-use super::Executor;
 use super::leadership::{Leadership, leader_lost};
+use super::{Executor, stopped};
 use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::query::{Proposed, lock_outcome};
@@ -54,12 +54,13 @@ impl Executor {
         loop {
             let name = acquire.name.clone();
             let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
-            let Some(grant) = replica.wait_for_grant(name, secret) else {
-                return Err(ApiError::Overloaded {
+            let grant = replica.wait_for_grant(name, secret).map_err(|error| match error {
+                WatchError::TooMany { .. } => ApiError::Overloaded {
                     what: "waiters for locks of the range".into(),
                     retry_after: LEAVE_MAX,
-                });
-            };
+                },
+                _ => stopped(replica.options().range),
+            })?;
             let proposed = self.propose(replica, who, command, deadline).await?;
             if !is_waiting(&proposed) {
                 return Ok(proposed);

@@ -41,7 +41,7 @@ async fn an_answer_tells_the_revision_of_its_operation_and_not_of_those_applied_
     let running = Running::single().await;
     let (lock, kv) = (LockClient::new(running.channel().await), running.kv().await);
     let names: [&str; 50] = std::array::from_fn(|n| &*format!("{{t}}{n}").leak());
-    let both = names.map(|name| {
+    let both = names.into_iter().map(|name| {
         let (mut lock, mut kv) = (lock.clone(), kv.clone());
         async move {
             let acquired = lock.acquire(acquire(name, 1, 9_000, false));
@@ -239,4 +239,56 @@ async fn a_waiter_for_a_lock_is_told_that_its_keyspace_was_dropped() {
     let info = holdfast_wire::error_info(&waiting.await.unwrap().unwrap_err()).unwrap();
     assert_eq!(info.code(), ErrorCode::UnknownKeyspace, "{info:?}");
     running.stop().await;
+}
+
+/// The TTL is so long that no keep-alive notices the new leader before the replica is destroyed.
+/// Moving the only replica of a range takes a minute.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_wait_continues_when_its_replica_moves() {
+    let (_alone, nodes) = three().await;
+    let mut cluster = v1::cluster_client::ClusterClient::new(nodes[0].channel().await);
+    let keyspace = || "moving".to_owned();
+    let create = v1::CreateKeyspaceRequest {
+        name: keyspace(),
+        ranges: 1,
+        replication_factor: 1,
+        ..Default::default()
+    };
+    cluster.create_keyspace(create).await.unwrap();
+    let ask = |owner, wait| v1::LockAcquireRequest {
+        keyspace: keyspace(),
+        ..acquire("l", owner, 600_000, wait)
+    };
+    let mut lock = LockClient::new(nodes[0].channel().await);
+    let held = lock.acquire(ask(1, false)).await.unwrap().into_inner();
+    let header = held.header.unwrap();
+    let mut second = lock.clone();
+    let mut request = Request::new(ask(2, true));
+    request.set_timeout(Duration::from_secs(120));
+    let waiting = spawn(async move { second.acquire(request).await });
+    eventually("it waits", || async {
+        let look =
+            v1::LockInspectRequest { keyspace: keyspace(), name: "l".into(), ..Default::default() };
+        lock.clone().inspect(look).await.unwrap().into_inner().state.unwrap().waiters == 1
+    })
+    .await;
+    let (range_id, from_node_id) = (header.range_id, header.leader_node_id);
+    let moved = v1::MoveReplicaRequest { range_id, from_node_id, to_node_id: 0 };
+    eventually("the move is accepted", || async {
+        cluster.clone().move_replica(moved).await.is_ok()
+    })
+    .await;
+    let left = nodes.iter().find(|node| node.node.status().node_id == from_node_id).unwrap();
+    let range = holdfast_model::RangeId(range_id);
+    eventually("the replica is destroyed", || async {
+        left.node.registry().replica(range).is_none()
+    })
+    .await;
+    let done =
+        v1::LockReleaseRequest { keyspace: keyspace(), ..release("l", 1, held.fencing_token) };
+    lock.release(done).await.unwrap();
+    assert!(waiting.await.unwrap().unwrap().into_inner().acquired);
+    for node in nodes {
+        node.stop().await;
+    }
 }

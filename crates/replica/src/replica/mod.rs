@@ -135,8 +135,15 @@ impl Replica {
     }
 
     /// Waits for lock `name` to be granted to `owner`. Must be called before the lock is requested,
-    /// so that no grant is missed. `None` if too many callers wait.
-    pub fn wait_for_grant(&self, name: Bytes, owner: Bytes) -> Option<LockWaiter> {
+    /// so that no grant is missed.
+    ///
+    /// # Errors
+    /// [`WatchError::TooMany`], [`WatchError::Stopped`].
+    pub fn wait_for_grant(
+        &self,
+        name: Bytes,
+        owner: Bytes,
+    ) -> std::result::Result<LockWaiter, WatchError> {
         self.inner.progress.hub.wait_for_grant(name, owner)
     }
 

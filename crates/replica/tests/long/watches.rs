@@ -705,7 +705,7 @@ async fn a_waiter_that_gives_up_makes_room_for_the_next() {
         let waiters: Vec<_> = (0..60_000)
             .map(|i| replica.wait_for_grant("lock".into(), format!("{round}-{i}").into()))
             .collect();
-        assert!(waiters.iter().all(Option::is_some), "round {round}");
+        assert!(waiters.iter().all(Result::is_ok), "round {round}");
     }
 }
 

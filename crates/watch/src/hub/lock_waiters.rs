@@ -8,22 +8,33 @@ use holdfast_kv::LockGrant;
 use tokio::sync::oneshot;
 
 use super::Hub;
+use crate::WatchError;
 
 /// Waiters for lock grants, per range.
 const GRANT_WAITERS_MAX: usize = 100_000;
 
 impl Hub {
     /// Waits for the grant of lock `name` to `owner`. Must be called before the lock is requested.
-    pub fn wait_for_grant(self: &Arc<Self>, name: Bytes, owner: Bytes) -> Option<LockWaiter> {
+    ///
+    /// # Errors
+    /// [`WatchError::Stopped`], or [`WatchError::TooMany`] at the limit of waiters.
+    pub fn wait_for_grant(
+        self: &Arc<Self>,
+        name: Bytes,
+        owner: Bytes,
+    ) -> Result<LockWaiter, WatchError> {
         let mut state = self.state.lock();
-        if state.stopped || state.lock_waiters.count >= GRANT_WAITERS_MAX {
-            return None;
+        if state.stopped {
+            return Err(WatchError::Stopped);
+        }
+        if state.lock_waiters.count >= GRANT_WAITERS_MAX {
+            return Err(WatchError::TooMany { limit: GRANT_WAITERS_MAX });
         }
         let (sender, granted) = oneshot::channel();
         let lock = (name, owner);
         state.lock_waiters.by_lock.entry(lock.clone()).or_default().push(sender);
         state.lock_waiters.count += 1;
-        Some(LockWaiter { hub: self.clone(), lock, granted })
+        Ok(LockWaiter { hub: self.clone(), lock, granted })
     }
 }
 
