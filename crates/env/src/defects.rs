@@ -384,18 +384,4 @@ mod tests {
             assert!(!is_on(*defect));
         }
     }
-
-    #[test]
-    #[cfg(feature = "defects")]
-    fn a_defect_is_on_from_its_enabling_to_its_disabling_and_no_other_with_it() {
-        assert!(enable("no-such").is_err());
-        assert!(!crate::defect!(BLOOM_FALSE_NEGATIVE));
-        assert!(reached().any(|defect| defect == BLOOM_FALSE_NEGATIVE));
-        assert!(reached().all(|defect| defect != RENAME_BEFORE_SYNC));
-        enable("bloom-false-negative").unwrap();
-        assert!(crate::defect!(BLOOM_FALSE_NEGATIVE));
-        assert!(!crate::defect!(RENAME_BEFORE_SYNC));
-        disable("bloom-false-negative").unwrap();
-        assert!(!crate::defect!(BLOOM_FALSE_NEGATIVE));
-    }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use holdfast_env::defects;
+use holdfast_env::{defect, defects};
 use holdfast_storm_storage::campaign::{self, Campaign, Sums, replay_line, run_seed};
 use holdfast_storm_storage::{kill, seeds};
 
@@ -99,4 +99,18 @@ fn campaigns_fail_where_a_protection_is_removed() {
         });
         assert!(is_caught, "{campaign} does not notice {defect}");
     }
+}
+
+/// Uses defects of the SDK, which the campaigns that run in this process never reach.
+#[test]
+fn enabling_a_defect_switches_on_only_that_defect() {
+    assert!(defects::enable("no-such").is_err());
+    assert!(!defect!(UNKNOWN_OUTCOME_REPEATED));
+    assert!(defects::reached().any(|defect| defect == defects::UNKNOWN_OUTCOME_REPEATED));
+    assert!(defects::reached().all(|defect| defect != defects::REFUSAL_DECIDES_UNKNOWN));
+    defects::enable("unknown-outcome-repeated").unwrap();
+    assert!(defect!(UNKNOWN_OUTCOME_REPEATED));
+    assert!(!defect!(REFUSAL_DECIDES_UNKNOWN));
+    defects::disable("unknown-outcome-repeated").unwrap();
+    assert!(!defect!(UNKNOWN_OUTCOME_REPEATED));
 }
