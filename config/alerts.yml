@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. The job that scrapes the HTTP ports is called `holdfast`.
-# docs/metrics.md explains every metric; a test holds the names used here against it.
+# docs/reference/metrics.md explains every metric; a test holds the names used here against it.
 groups:
   - name: holdfast
     rules:

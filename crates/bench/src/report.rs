@@ -479,7 +479,7 @@ mod tests {
 
     #[test]
     fn every_field_of_a_report_is_documented() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/json.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/json.md");
         let page = std::fs::read_to_string(page).unwrap();
         let report = Report { figures: vec![figure(Some(1.97))], ..report(row(), 2.0) };
         let text = report.json().to_string();

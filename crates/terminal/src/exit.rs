@@ -116,7 +116,7 @@ pub fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// Returns the name of the SDK's error, as docs/errors.md lists it.
+/// Returns the name of the SDK's error, as docs/reference/errors.md lists it.
 fn name_of_call(error: &Error) -> String {
     let variant = format!("{error:?}");
     variant.chars().take_while(char::is_ascii_alphanumeric).collect()

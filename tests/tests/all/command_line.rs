@@ -309,7 +309,7 @@ fn the_state_of_the_cluster_is_shown_for_people_and_for_programs() {
         let map = json(&cli.run("cluster map")?.expect_code(0)?)?;
         ensure!(map.is_object(), "{map}");
         let version = cli.run("version")?.expect_code(0)?;
-        ensure!(version.text().contains("0.1.0"), "{version:?}");
+        ensure!(version.text().contains(env!("CARGO_PKG_VERSION")), "{version:?}");
         let script = cli.run("completion bash")?.expect_code(0)?;
         ensure!(script.text().contains("holdfast"), "no completion");
         Ok(())

@@ -106,7 +106,7 @@ fn every_command_of_the_page_answers_as_it_says() {
             Ok(())
         });
         ready.await?;
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/rest.md");
+        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/rest.md");
         let page = fs::read_to_string(page)?;
         ensure!(page.contains(ADDRESS), "the page names no address");
         // A watch does not end by itself.

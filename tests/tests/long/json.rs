@@ -1,4 +1,4 @@
-//! The answers of every command with `-o json`, compared with those in `docs/json.md`.
+//! The answers of every command with `-o json`, compared with those in `docs/reference/json.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -213,7 +213,7 @@ fn add_fields(value: &Value, found: &mut BTreeSet<String>) {
 
 #[test]
 fn every_released_field_is_on_the_page() -> Result<()> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/json.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/json.md");
     let (examples, mut present) = (examples(&fs::read_to_string(page)?)?, BTreeSet::new());
     for name in commands()? {
         let mut fields = BTreeSet::new();
@@ -289,7 +289,7 @@ fn every_command_prints_json_as_the_page_shows_it() {
     // The scenario provides a permit for one cluster, a folder and addresses.
     scenario(Options::nodes(1).left_empty(), async |cluster| {
         let shell = Shell::beside(cluster)?;
-        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/json.md");
+        let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/json.md");
         let examples = examples(&shell.fitted(&fs::read_to_string(page)?))?;
         for name in commands()?.iter().filter(|name| !WITHOUT.contains(&name.as_str())) {
             let is_shown = examples.iter().any(|example| example.runs(name));

@@ -12,7 +12,7 @@ use holdfast_wire::v1;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/metrics.md");
 /// Metrics that describe the setup; they must not be 0, and need not change.
 const CONSTANT: [&str; 8] = [
     "holdfast_build",

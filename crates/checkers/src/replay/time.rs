@@ -1,4 +1,4 @@
-//! Judges TTLs, leases and locks in true time, by the promises of `docs/guarantees.md` and
+//! Judges TTLs, leases and locks in true time, by the promises of `docs/concepts/guarantees.md` and
 //! `docs/internals/range-time.md`.
 //!
 //! The model expires everything by range time, so what remains is range time itself.

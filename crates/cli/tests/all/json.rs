@@ -44,7 +44,7 @@ fn names(value: &Value, found: &mut BTreeSet<String>) {
 
 #[test]
 fn the_page_names_every_field_that_a_healthy_cluster_does_not_show() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/json.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/json.md");
     let page = fs::read_to_string(page).unwrap();
     let mock = Mock::start();
     for (line, shown) in [
