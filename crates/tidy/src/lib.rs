@@ -4,7 +4,7 @@
 //! function may be, which licences and duplicates dependencies may bring in.
 //!
 //! Owns: walking the sources, telling code from comments and text, `cargo metadata`, licence
-//! expressions.
+//! expressions, the list of paraphrases.
 //! Must never know: everything else; no crate depends on it and it depends on none.
 //! Invariants:
 //! * Reads only the repository and the output of cargo; needs no network.
@@ -16,8 +16,10 @@ mod licence;
 mod mask;
 mod metadata;
 mod sources;
+mod vocabulary;
 
 pub use licence::is_allowed_by;
-pub use mask::{Function, functions, mask};
+pub use mask::{Function, functions, mask, strings};
 pub use metadata::{Dependency, Package, Workspace};
 pub use sources::{Allowed, SourceFile, allowed, root, sources};
+pub use vocabulary::{Paraphrase, paraphrases};

@@ -5,17 +5,30 @@
 
 /// Returns `source` with comments and the content of literals replaced by spaces; line breaks stay.
 pub fn mask(source: &str) -> String {
-    let mut scanner = Scanner { rest: source, masked: String::with_capacity(source.len()) };
-    while scanner.step() {}
-    scanner.masked
+    Scanner::scan(source).masked
+}
+
+/// Returns the string literals in `source`, with their quotes, each with its first line.
+pub fn strings(source: &str) -> Vec<(usize, &str)> {
+    Scanner::scan(source).strings
 }
 
 struct Scanner<'a> {
     rest: &'a str,
     masked: String,
+    /// The line at the start of `rest`, counted from 1.
+    line: usize,
+    strings: Vec<(usize, &'a str)>,
 }
 
-impl Scanner<'_> {
+impl<'a> Scanner<'a> {
+    fn scan(source: &'a str) -> Self {
+        let masked = String::with_capacity(source.len());
+        let mut scanner = Self { rest: source, masked, line: 1, strings: Vec::new() };
+        while scanner.step() {}
+        scanner
+    }
+
     /// Consumes one comment, literal, word or character; false at the end.
     fn step(&mut self) -> bool {
         let Some(first) = self.rest.chars().next() else { return false };
@@ -25,9 +38,9 @@ impl Scanner<'_> {
         } else if self.rest.starts_with("/*") {
             self.blank(comment_length(self.rest));
         } else if let Some(length) = raw_string_length(self.rest) {
-            self.blank(length);
+            self.string(length);
         } else if first == '"' {
-            self.blank(quoted_length(self.rest, '"'));
+            self.string(quoted_length(self.rest, '"'));
         } else if first == '\'' && is_character(self.rest) {
             self.blank(quoted_length(self.rest, '\''));
         } else {
@@ -36,16 +49,26 @@ impl Scanner<'_> {
         true
     }
 
-    fn copy(&mut self, length: usize) {
+    fn take(&mut self, length: usize) -> &'a str {
         let (taken, rest) = self.rest.split_at(length);
-        self.masked.push_str(taken);
+        self.line += taken.matches('\n').count();
         self.rest = rest;
+        taken
+    }
+
+    fn copy(&mut self, length: usize) {
+        let taken = self.take(length);
+        self.masked.push_str(taken);
     }
 
     fn blank(&mut self, length: usize) {
-        let (taken, rest) = self.rest.split_at(length);
+        let taken = self.take(length);
         self.masked.extend(taken.chars().map(|c| if c == '\n' { '\n' } else { ' ' }));
-        self.rest = rest;
+    }
+
+    fn string(&mut self, length: usize) {
+        self.strings.push((self.line, &self.rest[..length]));
+        self.blank(length);
     }
 }
 
@@ -181,6 +204,12 @@ mod tests {
             assert!(masked.contains(kept), "{kept} in {masked}");
         }
         assert_eq!(mask("'\\''; x"), "    ; x");
+    }
+
+    #[test]
+    fn strings_are_listed_with_their_lines() {
+        let source = "// \"no\"\nf(\"a\nb\", '\"', r#\"c\"#);";
+        assert_eq!(strings(source), [(2, "\"a\nb\""), (3, "r#\"c\"#")]);
     }
 
     #[test]

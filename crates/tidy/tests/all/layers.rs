@@ -8,10 +8,11 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 33] = [
+const LAYERS: [(&str, u32); 34] = [
     ("model", 0),
     ("env", 0),
     ("codegen", 0),
+    ("benchpage", 0),
     ("runtime", 1),
     ("lsm", 1),
     ("journal", 1),

@@ -8,6 +8,7 @@ mod profiles;
 mod style;
 mod suites;
 mod text;
+mod vocabulary;
 
 /// Fails with everything that was found, so that one run shows all there is to fix.
 fn none(found: Vec<String>, rule: &str) {

@@ -1,0 +1,130 @@
+//! What users read has the standard terms of the field, and version numbers instead of commits.
+
+use std::fs;
+
+use holdfast_tidy::{SourceFile, paraphrases, root, sources, strings};
+
+use crate::none;
+
+/// Prefixes of the files, other than Markdown, that users read as a whole.
+const READ_WHOLE: [&str; 3] = ["config/", "proto/holdfast/v1/", "crates/rest/src/openapi.json"];
+
+/// Crates whose messages only developers see.
+const DEVELOPER_CRATES: [&str; 3] = ["checkers", "testkit", "tidy"];
+
+/// The commits of the cluster versions.
+const COMMITS: [&str; 5] = ["5b9a5c7", "4cf28d7", "67a644e", "c6e31e7", "fcd813d4"];
+
+/// Pages that may name commits: the table of cluster versions, and those of compatibility tests.
+const PAGES_WITH_COMMITS: [&str; 3] =
+    ["docs/how-to/upgrade.md", "tests/data/README.md", "tests/released/README.md"];
+
+/// Describes the paraphrases in `text`, which starts at `line` of the file `path`.
+fn check(path: &str, line: usize, text: &str) -> Vec<String> {
+    let found = paraphrases(text).into_iter();
+    found.map(|p| format!("{path}:{}: {:?} → {}", line + p.line - 1, p.phrase, p.term)).collect()
+}
+
+/// Returns the Rust sources of the product, each without its unit tests.
+fn product_sources() -> Vec<SourceFile> {
+    let mut files = sources();
+    files.retain(|file| {
+        let is_test = ["tests.rs", "/tests/", "/scenarios/"].iter().any(|s| file.path.contains(s));
+        file.is_crate_source() && !is_test && !DEVELOPER_CRATES.contains(&file.crate_name())
+    });
+    for file in &mut files {
+        let tests = file.text.find("#[cfg(test)]\nmod tests {");
+        file.text.truncate(tests.unwrap_or(file.text.len()));
+    }
+    files
+}
+
+/// Returns the doc comments of a Rust file, each with its first line and the code that follows it.
+fn doc_comments(source: &str) -> Vec<(usize, String, &str)> {
+    let mut found = Vec::new();
+    let mut open: Option<(usize, String)> = None;
+    for (number, line) in (1..).zip(source.lines().map(str::trim)) {
+        if line.starts_with("///") {
+            open.get_or_insert((number, String::new())).1 += &format!("{line}\n");
+        } else if !line.starts_with("#[") {
+            found.extend(open.take().map(|(first, text)| (first, text, line)));
+        }
+    }
+    found
+}
+
+#[test]
+fn docs_use_standard_terms() {
+    let is_read = |file: &SourceFile| {
+        file.path.ends_with(".md") || READ_WHOLE.iter().any(|start| file.path.starts_with(start))
+    };
+    let files: Vec<SourceFile> = sources().into_iter().filter(is_read).collect();
+    assert!(files.len() > 40, "pages are found: {}", files.len());
+    none(files.iter().flat_map(|file| check(&file.path, 1, &file.text)).collect(), "paraphrases:");
+}
+
+/// The help of `holdfast` is covered as a page: `docs/reference/cli.md` is generated from it.
+#[test]
+fn make_help_uses_standard_terms() {
+    let makefile = fs::read_to_string(root().join("Makefile")).expect("there is a Makefile");
+    let help = (1..).zip(makefile.lines()).filter_map(|(n, l)| Some((n, l.split_once("## ")?.1)));
+    none(help.flat_map(|(line, text)| check("Makefile", line, text)).collect(), "paraphrases:");
+}
+
+#[test]
+fn messages_use_standard_terms() {
+    let (mut found, mut count) = (Vec::new(), 0);
+    for file in product_sources() {
+        for (line, text) in strings(&file.text) {
+            count += 1;
+            found.extend(check(&file.path, line, text));
+        }
+    }
+    assert!(count > 1000, "strings are found: {count}");
+    none(found, "paraphrases:");
+}
+
+#[test]
+fn sdk_documentation_uses_standard_terms() {
+    let (mut found, mut count) = (Vec::new(), 0);
+    for file in product_sources().iter().filter(|file| file.crate_name() == "client") {
+        for (line, text, item) in doc_comments(&file.text) {
+            // The variants of an enum have no `pub`.
+            if item.starts_with("pub ") || item.starts_with(char::is_uppercase) {
+                count += 1;
+                found.extend(check(&file.path, line, &text));
+            }
+        }
+    }
+    assert!(count > 100, "doc comments are found: {count}");
+    none(found, "paraphrases:");
+}
+
+#[test]
+fn console_pages_use_standard_terms() {
+    let (mut found, mut count) = (Vec::new(), 0);
+    for entry in fs::read_dir(root().join("crates/console/pages")).expect("there are pages") {
+        let path = entry.expect("the pages are readable").path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let text = fs::read_to_string(&path).expect("the pages are text");
+        if name.ends_with(".html") {
+            found.extend(check(&name, 1, &text));
+        } else if name.ends_with(".js") {
+            // With one kind of quotes, JavaScript's strings and comments are those of Rust.
+            for (line, text) in strings(&text.replace('`', "\"")) {
+                count += 1;
+                found.extend(check(&name, line, text));
+            }
+        }
+    }
+    assert!(count > 200, "strings are found: {count}");
+    none(found, "paraphrases in the console:");
+}
+
+#[test]
+fn pages_name_versions_instead_of_commits() {
+    let mut pages = sources();
+    pages.retain(|file| file.path.ends_with(".md") && !PAGES_WITH_COMMITS.contains(&&*file.path));
+    pages.retain(|page| COMMITS.iter().any(|commit| page.text.contains(commit)));
+    none(pages.into_iter().map(|page| page.path).collect(), "pages with commit hashes:");
+}
