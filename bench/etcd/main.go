@@ -32,8 +32,9 @@ const (
 
 type options struct {
 	etcd, holdfast, load string
-	folder, report       string
+	folder, report, json string
 	etcdVersion, built   string
+	version              string
 	time                 time.Duration
 	rounds               int
 	clients              []int
@@ -62,10 +63,12 @@ func parsed() (*options, error) {
 	flag.StringVar(&o.etcd, "etcd", "", "etcd's server")
 	flag.StringVar(&o.etcdVersion, "etcd-version", "", "its version, for the report")
 	flag.StringVar(&o.holdfast, "holdfast", "", "the holdfast command, with holdfastd beside it")
+	flag.StringVar(&o.version, "version", "", "its version, for the report")
 	flag.StringVar(&o.built, "built", "of an unknown build", "its origin, for the report")
 	flag.StringVar(&o.load, "load", "", "the client, etcd_load")
 	flag.StringVar(&o.folder, "folder", "", "where servers keep their data")
 	flag.StringVar(&o.report, "report", "", "folder for table and plot; empty: none")
+	flag.StringVar(&o.json, "json", "", "file for the medians as JSON; empty: none")
 	flag.Float64Var(&seconds, "seconds", 10, "how long a cell is measured")
 	flag.IntVar(&o.rounds, "rounds", 3, "how often every cell is measured; the median counts")
 	flag.StringVar(&clients, "clients", "1,64,512", "how many closed loops at once")
@@ -148,6 +151,11 @@ func run(o *options) (missed int, err error) {
 	}
 	if o.report != "" {
 		if err := writeReport(o, r, cells, verdicts, summary); err != nil {
+			return 0, err
+		}
+	}
+	if o.json != "" {
+		if err := writeJSON(o, r, cells); err != nil {
 			return 0, err
 		}
 	}

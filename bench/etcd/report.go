@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,9 +16,9 @@ func tableOf(cells []cell) string {
 		return ""
 	}
 	var text strings.Builder
-	text.WriteString("| workload | clients | asked | system | CPU per operation | times etcd's " +
-		"| operations/s | p50 | p99 | p99.9 | CPU of the client | memory of all servers " +
-		"| space on disk | peak of one server: memory | space |\n" +
+	text.WriteString("| workload | clients | sent to | system | CPU per operation | relative to etcd " +
+		"| operations/s | p50 | p99 | p99.9 | client CPU | memory of all servers " +
+		"| disk space | peak memory of one server | peak disk space |\n" +
 		"|---|--:|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|\n")
 	for _, one := range cells {
 		for system, name := range names {
@@ -30,7 +31,7 @@ func tableOf(cells []cell) string {
 				ratio = found.String()
 			}
 			if found, ok := one.ratioTo(tunedSide, system, sample.micros); ok && system == holdfastSide {
-				ratio += "; the tuned one's: " + found.String()
+				ratio += "; to tuned etcd: " + found.String()
 			}
 			fmt.Fprintf(&text,
 				"| %s | %d | %s | %s | %.1f µs | %s | %.0f | %v | %v | %v | %.1f µs "+
@@ -63,18 +64,18 @@ func writeReport(
 		return err
 	}
 	var text strings.Builder
-	fmt.Fprintf(&text, "# Holdfast's etcd API beside etcd\n\n")
-	fmt.Fprintf(&text, "%s and Holdfast, three nodes each, on one machine with %d cores (%s) "+
-		"that they share with the client. Holdfast is %s. Every cell was measured %d times for "+
-		"%v, the systems taking turns. CPU is that of all server processes. Figures are medians; "+
-		"ratios are those of the same round, with quartiles. [How to read them](reading.md).\n\n",
-		o.etcdVersion, runtime.NumCPU(), processor(), o.built, o.rounds, o.time)
-	fmt.Fprintf(&text, "Made by `%s`. The tuned etcd has `GOGC=400` and `--snapshot-count "+
-		"100000`. Keys that are listed: %d, of 1 KiB, with ten versions each.\n\n",
+	fmt.Fprintf(&text, "# Holdfast compared with etcd: full report\n\n")
+	fmt.Fprintf(&text, "This report lists every measurement of one run. It compares three nodes of "+
+		"%s with three nodes of Holdfast %s (%s), on one machine with %d cores (%s) that they share "+
+		"with the client. Each row is the median of %d rounds of %v. Ratios compare figures of the "+
+		"same round, with quartiles in parentheses. See [the method](../README.md).\n\n",
+		o.etcdVersion, o.version, o.built, runtime.NumCPU(), processor(), o.rounds, o.time)
+	fmt.Fprintf(&text, "Command: `%s`. The tuned etcd has `GOGC=400` and `--snapshot-count "+
+		"100000`. The lists read from %d keys of 1 KiB with ten versions each.\n\n",
 		command(o), o.listKeys)
 	text.WriteString("![CPU per operation](plot.svg)\n\n")
 	text.WriteString(tableOf(cells) + outageTable(r.outages))
-	fmt.Fprintf(&text, "\n## What had to come out\n\n%s.\n\n```text\n", summary)
+	fmt.Fprintf(&text, "\n## Targets\n\n%s.\n\n```text\n", summary)
 	for _, one := range verdicts {
 		fmt.Fprintln(&text, one)
 	}
@@ -87,6 +88,43 @@ func writeReport(
 		return err
 	}
 	return os.WriteFile(filepath.Join(o.report, "plot.svg"), []byte(plot(cells)), 0o644)
+}
+
+// writeJSON writes the medians of etcd and Holdfast for crates/benchpage.
+func writeJSON(o *options, r *result, cells []cell) error {
+	type object = map[string]any
+	figures := func(one cell, system int) object {
+		s, _ := one.medians(system)
+		return object{
+			"cpu_us": s.micros(), "per_second": s.perSecond, "p99_ms": s.p99.Seconds() * 1e3,
+			"memory_bytes": s.resident, "disk_bytes": s.disk,
+		}
+	}
+	rows, faults := []object{}, []object{}
+	for _, one := range cells {
+		if ratio, ok := one.ratio(holdfastSide, sample.micros); ok {
+			rows = append(rows, object{
+				"workload": one.workload, "clients": one.clients, "at_leader": one.atLeader,
+				"etcd": figures(one, etcdSide), "holdfast": figures(one, holdfastSide),
+				"cpu_ratio": []float64{ratio.low, ratio.median, ratio.high},
+			})
+		}
+	}
+	for _, one := range r.outages {
+		faults = append(faults, object{
+			"fault": one.fault, "system": one.system, "seconds": spreadOf(one.times).median,
+		})
+	}
+	text, err := json.Marshal(object{
+		"holdfast_version": o.version, "etcd_version": o.etcdVersion,
+		"cores": runtime.NumCPU(), "processor": processor(),
+		"rounds": o.rounds, "seconds": o.time.Seconds(),
+		"cells": rows, "outages": faults, "failed": len(r.failed),
+	})
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(o.json, text, 0o644)
 }
 
 // processor is the model of this machine's processors.
@@ -103,6 +141,9 @@ func command(o *options) string {
 	text := fmt.Sprintf("make bench-etcd SECONDS=%v ROUNDS=%d", o.time.Seconds(), o.rounds)
 	if o.scale != 100 {
 		text += fmt.Sprintf(" SCALE=%d", o.scale)
+	}
+	if clients := strings.Trim(fmt.Sprint(o.clients), "[]"); clients != "1 64 512" {
+		text += " CLIENTS=" + strings.ReplaceAll(clients, " ", ",")
 	}
 	if o.only != "" {
 		text += fmt.Sprintf(" ONLY=%q", o.only)
@@ -127,7 +168,7 @@ func plot(cells []cell) string {
 	var bars strings.Builder
 	y := top
 	for _, one := range cells {
-		fmt.Fprintf(&bars, `<text x="10" y="%d">%s, %d clients asking %s</text>`+"\n",
+		fmt.Fprintf(&bars, `<text x="10" y="%d">%s, %d clients, sent to %s</text>`+"\n",
 			y+barHeight-1, one.workload, one.clients, one.asked())
 		most := 1e-9
 		for system := range names {
