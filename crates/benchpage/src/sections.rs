@@ -50,7 +50,8 @@ fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
 
 fn machine(run: &Comparison) -> String {
     format!(
-        "* Holdfast {}, built with `--profile dist`, and {}, both with default settings.\n\
+        "* Holdfast {}, built with `--profile dist`, and {}.\n\
+         * Default settings, except that the storage quota of etcd is raised.\n\
          * One machine with {} cores ({}), shared by all nodes and the client.\n\
          * Each comparison with etcd is the median of {} rounds of {} s, in which the systems \
          alternate.",
