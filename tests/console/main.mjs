@@ -112,9 +112,9 @@ const scenarios = {
         })
       ).json();
     assert.equal((await value()).value, "theirs");
-    await page.getByRole("button", { name: "Go on with mine" }).click();
+    await page.getByRole("button", { name: "Keep my version" }).click();
     await page.getByRole("button", { name: "Save" }).click();
-    await page.getByText(/^Written at revision/).waitFor();
+    await page.getByText(/^Saved at revision/).waitFor();
     assert.equal((await value()).value, "mine");
     await close(page);
   },
@@ -128,7 +128,7 @@ const scenarios = {
     await page.getByLabel("Expires").selectOption("after");
     await page.getByRole("button", { name: "Create" }).press("Enter");
     await page.getByText("Expires in").waitFor();
-    await page.getByLabel("Begins with").fill("test/ty");
+    await page.getByLabel("Key prefix").fill("test/ty");
     await page.getByRole("treeitem", { name: "typed" }).waitFor();
     await page.getByRole("button", { name: "Delete" }).press("Enter");
     await page.getByRole("dialog").getByRole("button", { name: "Delete" }).press("Enter");
@@ -176,10 +176,10 @@ const scenarios = {
 
   async "a node that dies is missed within three seconds"() {
     const page = await open("overview");
-    const fine = page.getByRole("heading", { name: "Everything is served, by 3 nodes." });
+    const fine = page.getByRole("heading", { name: "Healthy: 3 nodes, all ranges available." });
     await fine.waitFor();
     await nodes.kill(3);
-    const missed = page.getByRole("heading", { name: /node 3 does not answer/ });
+    const missed = page.getByRole("heading", { name: /node 3 is unreachable/ });
     await missed.waitFor({ timeout: 3000 });
     await page.screenshot({ path: `${WORK}/node-down.png` });
     await nodes.start(3);

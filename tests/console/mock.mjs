@@ -68,10 +68,10 @@ const overview = () => {
   const isServed = ranges.every((range) => range.leader);
   const who =
     down.length === 1
-      ? `node ${down[0].id} does not answer`
-      : `${down.length} of 3 nodes do not answer`;
+      ? `node ${down[0].id} is unreachable`
+      : `${down.length} of 3 nodes are unreachable`;
   const problems = down.map(
-    (node) => `node ${node.id} does not answer: Connection refused (os error 111)`,
+    (node) => `node ${node.id} is unreachable: Connection refused (os error 111)`,
   );
   const now = (kind) => ranges.reduce((sum, range) => sum + calls(range, 0, kind), 0);
   const jitter = 0.9 + 0.2 * chance(Math.floor(Date.now() / 1000));
@@ -80,12 +80,12 @@ const overview = () => {
     cluster: "9f2c41d07be84a3fa1c66b0a5d3e7718",
     write: !isReadOnly,
     health: !down.length
-      ? { level: "good", text: "Everything is served, by 3 nodes.", problems }
+      ? { level: "good", text: "Healthy: 3 nodes, all ranges available.", problems }
       : isServed
-        ? { level: "warn", text: `Everything is served; ${who}.`, problems }
+        ? { level: "warn", text: `Degraded: ${who}. All ranges are available.`, problems }
         : {
             level: "bad",
-            text: `${ranges.length} of ${ranges.length} ranges cannot be used: ${who}.`,
+            text: `Critical: ${ranges.length} of ${ranges.length} ranges unavailable; ${who}.`,
             problems,
           },
     traffic: {
@@ -422,7 +422,7 @@ function rest(request, answer, path, query, body) {
   const key = percent(path.slice("/v1/keys/".length));
   if (request.method !== "GET") return change(request, answer, keyspace, key, query, body);
   const entry = latest(keyspace, key);
-  if (!entry) return problem(answer, 404, "there is no such key", { code: "NotFound" });
+  if (!entry) return problem(answer, 404, "key not found", { code: "NotFound" });
   const ttl = entry.expires && { "holdfast-ttl-ms": entry.expires - Date.now() };
   const headers = { etag: tagOf(entry), ...ttl };
   if (request.headers.accept === "application/json")

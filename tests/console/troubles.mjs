@@ -30,7 +30,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.getByLabel("Value").fill("mine");
     await put("test/unseen", "theirs");
     await page.getByRole("button", { name: "Save" }).click();
-    await page.getByText("Another client was faster. Nothing was overwritten.").waitFor();
+    await page.getByText("Another client changed this key first. Nothing was overwritten.").waitFor();
     assert.equal(await (await fetch(`${nodes.url}/v1/keys/test/unseen`)).text(), "theirs");
     await close(page);
   },
@@ -56,7 +56,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await answered;
     await pause(500);
     assert.equal(await page.getByLabel("Value").inputValue(), "typed with care");
-    assert.equal(await page.getByText(/^Written at/).count(), 0);
+    assert.equal(await page.getByText(/^Saved at/).count(), 0);
     await close(page);
   },
 
@@ -93,7 +93,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByLabel("Value").fill("first and second");
     go();
-    await page.getByText(/^Written at revision/).waitFor();
+    await page.getByText(/^Saved at revision/).waitFor();
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByRole("region", { name: "Value" }).getByText("first and second").waitFor();
     await close(page);
@@ -111,15 +111,15 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.getByRole("button", { name: "Edit" }).click();
     await page.getByLabel("Value").fill("2");
     await page.getByRole("button", { name: "Save" }).click();
-    await page.getByText(/^It is not known whether this was done/).waitFor();
-    await page.getByText("The key has this value now.").waitFor();
+    await page.getByText(/^The outcome is unknown/).waitFor();
+    await page.getByText("This value is already saved.").waitFor();
     await page.goto(`${nodes.url}/#/ranges`);
     await instead(page, "/console/api/leader", (route) =>
       route.fulfill(problem(504, { detail: "out of time", may_have_happened: true })),
     );
-    await page.getByRole("button", { name: "Hand over" }).first().click();
+    await page.getByRole("button", { name: "Transfer leadership" }).first().click();
     await page.getByRole("dialog").getByRole("button", { name: "Node" }).first().click();
-    await page.getByText(/^It is not known whether range \d+ was handed over/).waitFor();
+    await page.getByText(/^Leadership transfer of range \d+ has an unknown outcome/).waitFor();
     await close(page);
   },
 
@@ -153,7 +153,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
   async "who has no token is asked for one, and enters it by keyboard"() {
     const page = await open("overview");
     // The answer of a node to a caller without a token.
-    const detail = "the keyspace has users: send a token as Authorization: Bearer …";
+    const detail = "the keyspace requires authentication; send `Authorization: Bearer TOKEN`";
     const refusal = problem(401, { code: "Unauthenticated", detail });
     const guard = (route, request) =>
       request.headers().authorization === "Bearer secret"
@@ -162,12 +162,12 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await instead(page, "/v1/locks", guard);
     await instead(page, "/v1/leases", guard);
     await page.goto(`${nodes.url}/#/locks`);
-    await page.getByText("This keyspace has users.").waitFor();
+    await page.getByText("This keyspace requires authentication.").waitFor();
     await page.getByRole("button", { name: "Enter a token" }).press("Enter");
     // With a sign that headers cannot have, every later request would fail.
-    await page.getByLabel("Token of a user").fill("secret…");
+    await page.getByLabel("API key or token").fill("secret…");
     await page.keyboard.press("Enter");
-    await page.getByLabel("Token of a user").fill(" secret ");
+    await page.getByLabel("API key or token").fill(" secret ");
     await page.keyboard.press("Enter");
     await page.getByRole("heading", { name: "Leases" }).waitFor();
     await close(page);
@@ -180,25 +180,25 @@ export const troubles = ({ nodes, open, close, put }) => ({
         ? route.fulfill({ json: { leader: 3 } })
         : route.fulfill(problem(400, { detail: "user name is empty" })),
     );
-    await page.getByRole("button", { name: "Hand over" }).first().click();
+    await page.getByRole("button", { name: "Transfer leadership" }).first().click();
     await page.getByRole("dialog").getByRole("button", { name: "Node" }).first().click();
-    await page.getByText("This keyspace has users.").waitFor();
+    await page.getByText("This keyspace requires authentication.").waitFor();
     await page.getByRole("button", { name: "Enter a token" }).click();
-    await page.getByLabel("Token of a user").fill("secret");
+    await page.getByLabel("API key or token").fill("secret");
     await page.keyboard.press("Enter");
-    await page.getByText(/^Node 3 leads range/).waitFor();
+    await page.getByText(/^Node 3 is now the leader of range/).waitFor();
     await close(page);
   },
 
   async "nothing of one keyspace is shown in another"() {
     const page = await open("keys");
-    await page.getByLabel("Follow changes").check();
-    await page.getByText("Nothing has changed yet.").waitFor();
+    await page.getByLabel("Watch for changes").check();
+    await page.getByText("No changes yet.").waitFor();
     await pause(500);
     await put("test/here", "1");
     await page.getByRole("link", { name: "test/here" }).waitFor();
     await page.getByLabel("Keyspace").selectOption("etcd");
-    await page.getByText("Nothing has changed yet.").waitFor();
+    await page.getByText("No changes yet.").waitFor();
     let go;
     const held = new Promise((done) => (go = done));
     const lock = { name: "late", held: false, waiters: 0 };
@@ -224,7 +224,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
       if (asked === 1) return route.fulfill({ contentType: "text/event-stream", body });
       return asked === 2 ? route.abort() : route.continue();
     });
-    await page.getByLabel("Follow changes").check();
+    await page.getByLabel("Watch for changes").check();
     await page.locator(".alert").waitFor();
     await page.locator(".alert").waitFor({ state: "detached" });
     await put("test/after", "1");
@@ -258,7 +258,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
       Object.defineProperty(Navigator.prototype, "clipboard", { value: undefined });
     };
     const page = await open("connect", { before: forbid });
-    await page.getByRole("button", { name: /^Colours/ }).click();
+    await page.getByRole("button", { name: /^Theme/ }).click();
     assert.equal(await page.getByRole("button", { name: "Copy" }).count(), 0);
     await close(page);
   },

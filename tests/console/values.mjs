@@ -39,7 +39,7 @@ export const values = ({ nodes, open, close, put }) => ({
   async "a key is found in the tree by Tab, arrows and Enter"() {
     await put("test/arrows/one", "by arrows");
     const page = await open("keys");
-    await page.getByLabel("Begins with").fill("test/arr");
+    await page.getByLabel("Key prefix").fill("test/arr");
     const item = (name) => page.getByRole("treeitem", { name, exact: true });
     await item("arrows/").waitFor();
     const focus = page.locator("[role=treeitem]:focus");
@@ -67,7 +67,7 @@ export const values = ({ nodes, open, close, put }) => ({
     const page = await open("keys/default/test/typed/a+b&c");
     await page.getByRole("region", { name: "Value" }).getByText("found").waitFor();
     await page.getByRole("button", { name: "History" }).click();
-    await page.getByText("1 version, back to the first").waitFor();
+    await page.getByText("1 version, full history").waitFor();
     await close(page);
   },
 
@@ -80,9 +80,9 @@ export const values = ({ nodes, open, close, put }) => ({
     await newest.waitFor();
     const began = performance.now();
     await newest.click();
-    await page.getByRole("region", { name: "Difference" }).getByText("+ three 0").waitFor();
+    await page.getByRole("region", { name: "Diff" }).getByText("+ three 0").waitFor();
     assert.ok(performance.now() - began < 2000, `${performance.now() - began} ms`);
-    assert.equal(await page.getByRole("region", { name: "Difference" }).count(), 1);
+    assert.equal(await page.getByRole("region", { name: "Diff" }).count(), 1);
     await close(page);
   },
 
@@ -90,9 +90,9 @@ export const values = ({ nodes, open, close, put }) => ({
     const keys = Array.from({ length: 250 }, (_, i) => `test/wide/${i}`);
     await Promise.all(keys.map((key) => put(key, "1")));
     const page = await open("keys");
-    await page.getByLabel("Begins with").fill("test/wide/");
+    await page.getByLabel("Key prefix").fill("test/wide/");
     await page.getByRole("treeitem", { name: "Show more" }).dblclick();
-    await page.getByText("0 folders, 250 keys").waitFor();
+    await page.getByText("0 groups, 250 keys").waitFor();
     await page.waitForTimeout(500);
     assert.equal(await page.getByRole("treeitem").count(), 250);
     await close(page);

@@ -37,7 +37,7 @@ export const views = ({ nodes, open, close, put }) => ({
   async "a console that is read-only offers no change"() {
     await put("test/kept", "1");
     const page = await open("keys/default/test%2Fkept");
-    const offers = page.getByRole("button", { name: /^(New key|Edit|Delete|Hand over)/ });
+    const offers = page.getByRole("button", { name: /^(New key|Edit|Delete|Transfer)/ });
     const names = page.getByLabel("Keyspace").locator("option");
     await page.getByRole("button", { name: "Edit" }).waitFor();
     assert.equal(await offers.count(), 3);
@@ -61,7 +61,7 @@ export const views = ({ nodes, open, close, put }) => ({
     await change(page, "/console/api/ranges", () => found);
     await page.goto(`${nodes.url}/#/ring`);
     const slice = (name) => page.getByRole("button", { name, exact: true });
-    const first = slice("Range 7, led by node 1, replicas on nodes 1, 2");
+    const first = slice("Range 7, leader on node 1, replicas on nodes 1, 2");
     await first.waitFor();
     for (const [kind, count] of Object.entries({ replica: 3, leads: 1, comes: 1 }))
       assert.equal(await first.locator(`path.${kind}`).count(), count, kind);
@@ -70,9 +70,9 @@ export const views = ({ nodes, open, close, put }) => ({
     await page.getByRole("heading", { name: "Range 7" }).waitFor();
     await page.keyboard.press("ArrowRight");
     await page.getByRole("heading", { name: "Range 8" }).waitFor();
-    await page.getByRole("listitem").filter({ hasText: "Node 2, zone hall-2 leads" }).waitFor();
+    await page.getByRole("listitem").filter({ hasText: "Node 2, zone hall-2 (leader)" }).waitFor();
     found.ranges[0].leader = 2;
-    await page.getByText("Range 7: node 2 leads, before it node 1.").waitFor();
+    await page.getByText("Range 7: new leader is node 2 (was 1).").waitFor();
     await close(page, "ring-moves");
   },
 
@@ -89,9 +89,9 @@ export const views = ({ nodes, open, close, put }) => ({
     const [quiet, busy] = [await map.evaluate(shade, 0.25), await map.evaluate(shade, 0.75)];
     assert.ok(quiet > 0 && quiet < 50 && busy > 200, `${quiet} and ${busy}`);
     await map.press("ArrowDown");
-    await page.getByText("Range 8 of default, now: 1,000 writes per second").waitFor();
+    await page.getByText("Range 8 (default), now: 1,000 writes per second").waitFor();
     await map.press("ArrowLeft");
-    await page.getByText("Range 8 of default, 1 minute ago: 1,000 writes per second").waitFor();
+    await page.getByText("Range 8 (default), 1 minute ago: 1,000 writes per second").waitFor();
     await close(page);
   },
 
@@ -160,12 +160,12 @@ export const views = ({ nodes, open, close, put }) => ({
 
   async "who looks at a node that dies is told, and sent to another one"() {
     const page = await open("overview");
-    const fine = page.getByRole("heading", { name: "Everything is served, by 3 nodes." });
+    const fine = page.getByRole("heading", { name: "Healthy: 3 nodes, all ranges available." });
     await fine.waitFor({ timeout: 60_000 });
     const overview = await (await fetch(`${nodes.url}/console/api/overview`)).json();
     await nodes.kill(1);
     try {
-      await page.getByText("This node does not answer. What you see is as it was.").waitFor();
+      await page.getByText("This node is unreachable. Showing the last known state.").waitFor();
       assert.ok(await fine.isVisible());
       const other = page.getByRole("link", { name: "node 2", exact: true });
       const address = `http://${overview.nodes[1].http}/#/overview`;
@@ -173,14 +173,14 @@ export const views = ({ nodes, open, close, put }) => ({
       await page.screenshot({ path: `${process.env.WORK}/own-node-down.png` });
       if (nodes.isReal) {
         await other.click();
-        await page.getByRole("heading", { name: /node 1 does not answer/ }).waitFor();
+        await page.getByRole("heading", { name: /node 1 is unreachable/ }).waitFor();
       }
     } finally {
       // The other scenarios need it.
       await nodes.start(1);
     }
     await fine.waitFor({ timeout: 60_000 });
-    await page.getByText("This node does not answer.").waitFor({ state: "detached" });
+    await page.getByText("This node is unreachable.").waitFor({ state: "detached" });
     await close(page);
   },
 });

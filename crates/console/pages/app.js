@@ -74,7 +74,7 @@ function theme(next) {
   const names = Object.keys(THEMES);
   const button = part("theme");
   show(button, THEMES[chosen] ?? THEMES[""]);
-  button.setAttribute("aria-label", `Colours: ${THEMES[chosen]}. Change`);
+  button.setAttribute("aria-label", `Theme: ${THEMES[chosen]}. Switch theme`);
   button.onclick = () => theme(names[(names.indexOf(chosen) + 1) % names.length]);
 }
 
@@ -94,9 +94,9 @@ function banner() {
     h(
       "p",
       { class: "alert" },
-      h("strong", null, error.status ? error.message : "This node does not answer."),
-      overview ? " What you see is as it was." : null,
-      others.length ? [" Go on with", others.map(link)] : null,
+      h("strong", null, error.status ? error.message : "This node is unreachable."),
+      overview ? " Showing the last known state." : null,
+      others.length ? [" Switch to", others.map(link)] : null,
     ),
   );
 }

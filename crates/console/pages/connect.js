@@ -6,13 +6,13 @@ import { onOverview } from "./data.js";
 const quoted = (list) => list.map((one) => `"${one}"`).join(", ");
 
 const CERTIFICATES =
-  "Connections are encrypted: give curl --cacert, --cert and --key, and other clients these files.";
+  "TLS is enabled. Pass --cacert, --cert and --key to curl, and the same files to other clients.";
 
 const SNIPPETS = {
   curl: ({ scheme, http }) => `curl -X PUT --data hello ${scheme}//${http}/v1/keys/greeting
 curl ${scheme}//${http}/v1/keys/greeting
 
-# Changes as they happen
+# Watch for changes
 curl -N '${scheme}//${http}/v1/watch?prefix=config/'`,
   "Command line": ({ clients }) => `export HOLDFAST_ENDPOINTS=${clients.join(",")}
 holdfast put greeting hello
@@ -27,7 +27,7 @@ async fn main() -> Result<(), holdfast_client::Error> {
     println!("{:?}", client.get("greeting").await?);
     Ok(())
 }`,
-  Go: ({ clients }) => `// Clients of etcd work as they are. They see the keyspace "etcd".
+  Go: ({ clients }) => `// etcd clients work unchanged. They use the keyspace "etcd".
 package main
 
 import (
@@ -47,17 +47,17 @@ func main() {
 \tif _, err := client.Put(context.Background(), "greeting", "hello"); err != nil {
 \t\tlog.Fatal(err)
 \t}
-\tanswer, err := client.Get(context.Background(), "greeting")
+\tresp, err := client.Get(context.Background(), "greeting")
 \tif err != nil {
 \t\tlog.Fatal(err)
 \t}
-\tfmt.Println(string(answer.Kvs[0].Value))
+\tfmt.Println(string(resp.Kvs[0].Value))
 }`,
   Python: ({ scheme, http }) => `from urllib.request import Request, urlopen
 
 url = "${scheme}//${http}/v1/keys/greeting"
-kind = {"Content-Type": "application/octet-stream"}
-urlopen(Request(url, data=b"hello", headers=kind, method="PUT"))
+headers = {"Content-Type": "application/octet-stream"}
+urlopen(Request(url, data=b"hello", headers=headers, method="PUT"))
 print(urlopen(url).read())`,
 };
 
@@ -71,7 +71,7 @@ function page({ nodes, node }) {
   const places = { scheme, clients: nodes.map((one) => one.client), http };
   return [
     h("h1", null, "Connect"),
-    h("p", { class: "note" }, "One node that can be reached is enough: each knows the others."),
+    h("p", { class: "note" }, "Clients can connect to any node. One reachable address is enough."),
     scheme === "https:" && h("p", { class: "note" }, CERTIFICATES),
     Object.entries(SNIPPETS).map(([name, text]) =>
       h(

@@ -15,10 +15,10 @@ async function enterToken(again) {
     autocomplete: "off",
     // Browsers send no request at all with anything else.
     pattern: "\\s*[\\x21-\\x7e]*\\s*",
-    title: "A token has only letters, digits and signs of ASCII.",
+    title: "A token contains only printable ASCII characters, without spaces.",
   });
-  const label = h("label", { for: "token" }, "Token of a user ", field);
-  if (!(await ask("Token", label, ["use", "Use it", "main"]))) return;
+  const label = h("label", { for: "token" }, "API key or token ", field);
+  if (!(await ask("Authenticate", label, ["use", "Continue", "main"]))) return;
   token = field.value.trim();
   again();
 }
@@ -51,7 +51,7 @@ export function complaint(error, again) {
 /** An answer that is an error. `problem` is its body, if it has one. */
 export class Refusal extends Error {
   constructor(status, problem) {
-    super(problem?.detail || problem?.title || `the node answers with status ${status}`);
+    super(problem?.detail || problem?.title || `the node responded with status ${status}`);
     this.status = status;
     this.problem = problem ?? {};
   }
@@ -69,7 +69,7 @@ export async function request(path, options = {}) {
   if (problem && isNobody && !headers.has("authorization")) {
     // Programs are told which header to send; people get a button.
     const whose = problem.detail?.includes("cluster has users") ? "cluster" : "keyspace";
-    throw new Refusal(401, { ...problem, detail: `This ${whose} has users.` });
+    throw new Refusal(401, { ...problem, detail: `This ${whose} requires authentication.` });
   }
   throw new Refusal(answer.status, problem);
 }

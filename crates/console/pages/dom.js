@@ -136,7 +136,7 @@ export function copier(text, label = "Copy") {
       .writeText(text)
       .then(
         () => "Copied",
-        () => "Not allowed",
+        () => "Copy failed",
       )
       .then((done) => (button.textContent = done));
     setTimeout(() => (button.textContent = label), 1500);

@@ -40,12 +40,12 @@ function beginning(value) {
 /** Says what became of a change that was answered with an error. */
 function outcome(error, isNew) {
   if (error.status === 412) {
-    const reason = isNew ? "This key exists already." : "Another client was faster.";
+    const reason = isNew ? "This key already exists." : "Another client changed this key first.";
     return `${reason} Nothing was overwritten.`;
   }
   return isWithoutEffect(error)
     ? `Nothing was changed: ${error.message}`
-    : `It is not known whether this was done (${error.message}). Look at the key first.`;
+    : `The outcome is unknown (${error.message}). Check the key before you retry.`;
 }
 
 /** Returns what a draft remembers of the entry that it replaces, if there is one. */
@@ -142,7 +142,7 @@ export class Entry {
   async save() {
     const { draft, isNew } = this;
     const key = isNew ? encode(this.name) : this.key;
-    if (!key) return this.say("A key has at least one character.");
+    if (!key) return this.say("The key must not be empty.");
     const { text } = draft;
     const ttl = { keep: null, never: 0, after: Number(draft.seconds) }[draft.expiry];
     const write = () => put(this.keyspace, key, withEnds(draft), draft.tag, ttl);
@@ -152,7 +152,7 @@ export class Entry {
       if (draft.text === text) this.draft = null;
       else Object.assign(draft, base(written));
       await this.load();
-      return this.say(`Written at revision ${written.revision}.`);
+      return this.say(`Saved at revision ${written.revision}.`);
     });
   }
 
@@ -163,9 +163,9 @@ export class Entry {
       null,
       "Delete ",
       h("code", null, readable(key)),
-      "? Its history stays for as long as the keyspace keeps one.",
+      "? Previous versions remain for as long as the keyspace retains history.",
     );
-    if (!(await ask("Delete a key", text, ["yes", "Delete", "danger"]))) return;
+    if (!(await ask("Delete key", text, ["yes", "Delete", "danger"]))) return;
     await this.change(
       key,
       () => remove(keyspace, key, found.tag),
@@ -216,7 +216,7 @@ export class Entry {
   draw() {
     const said = h("p", { role: "status", class: "said" }, this.said);
     const isOpen = this.key || this.isNew;
-    show(this.root, isOpen ? this.page(said) : [said, h("p", { class: "empty" }, "Choose a key.")]);
+    show(this.root, isOpen ? this.page(said) : [said, h("p", { class: "empty" }, "Select a key.")]);
   }
 
   page(said) {
@@ -250,7 +250,7 @@ export class Entry {
       ["Revision", found.revision],
       ["Version", found.version],
       ["Size", size(found.value.length)],
-      ["Created at", found.create_revision],
+      ["Create revision", found.create_revision],
       found.ttl_ms && ["Expires in", span(found.ttl_ms - (Date.now() - this.at))],
       found.lease && ["Lease", found.lease],
     ];
@@ -281,13 +281,13 @@ export class Entry {
         "div",
         { class: "row" },
         known.length > 1
-          ? h("div", { class: "choice", role: "group", "aria-label": "Form" }, known.map(choice))
+          ? h("div", { class: "choice", role: "group", "aria-label": "Format" }, known.map(choice))
           : null,
         cluster.overview?.write ? this.changes(isText) : null,
         h(
           "button",
           { type: "button", class: "quiet", onclick: () => this.store() },
-          "Save as file",
+          "Download",
         ),
       ),
       h(
@@ -296,7 +296,7 @@ export class Entry {
         this.shown(form, text),
       ),
       isLong(found)
-        ? h("p", { class: "note" }, `The first ${size(SHOWN_MAX)} of ${size(found.value.length)}.`)
+        ? h("p", { class: "note" }, `Showing ${size(SHOWN_MAX)} of ${size(found.value.length)}.`)
         : null,
     ];
   }
@@ -347,9 +347,9 @@ export class Entry {
       h("label", { for: "value" }, "Value"),
       this.field("value", "textarea", "text", draft),
       wasJson && !parses(draft.text)
-        ? h("p", { class: "note" }, "It was JSON, and now it is not.")
+        ? h("p", { class: "note" }, "This value is no longer valid JSON.")
         : null,
-      isMixed ? h("p", { class: "note" }, "Its lines end in several ways; now all in LF.") : null,
+      isMixed ? h("p", { class: "note" }, "Mixed line endings will be saved as LF.") : null,
       this.expiry(),
       h(
         "div",
@@ -382,7 +382,7 @@ export class Entry {
       draft[name] = event.target.value;
       this.draw();
     };
-    const ways = { keep: isNew ? null : "as before", never: "never", after: "after" };
+    const ways = { keep: isNew ? null : "unchanged", never: "never", after: "after" };
     const option = ([way, text]) =>
       h("option", { key: way, value: way, selected: way === draft.expiry }, text);
     return h(
@@ -430,7 +430,7 @@ export class Entry {
     const isText = theirs !== null && !isLong(found);
     // As after a change whose outcome was unknown.
     const isOwn = theirs === withEnds(draft);
-    const changed = isOwn ? "The key has this value now." : "Another client has changed this key.";
+    const changed = isOwn ? "This value is already saved." : "Another client has changed this key.";
     return h(
       "div",
       { class: "conflict", role: "alert" },
@@ -438,16 +438,16 @@ export class Entry {
         "p",
         null,
         h("strong", null, found ? changed : "This key was deleted."),
-        ` You began at revision ${draft.revision ?? "–"}`,
-        found ? `, now it is at ${found.revision}.` : ".",
-        " Lines with − are theirs, lines with + yours.",
+        ` You started editing at revision ${draft.revision ?? "–"}`,
+        found ? `; the current revision is ${found.revision}.` : ".",
+        " Lines marked − are the stored value; lines marked + are your edit.",
       ),
       difference(found ? beginning(found.value) : "", draft.text),
       h(
         "div",
         { class: "row" },
-        isText ? h("button", { type: "button", onclick: take(theirs) }, "Take theirs") : null,
-        h("button", { type: "button", onclick: take(draft.text) }, "Go on with mine"),
+        isText ? h("button", { type: "button", onclick: take(theirs) }, "Use stored value") : null,
+        h("button", { type: "button", onclick: take(draft.text) }, "Keep my version"),
       ),
     );
   }
@@ -488,7 +488,7 @@ export class Entry {
     return [
       button,
       h("ol", { class: "versions" }, past.versions.map(version)),
-      h("p", { class: "note" }, past.complete ? `${number}, back to the first` : `${number} kept`),
+      h("p", { class: "note" }, past.complete ? `${number}, full history` : `${number} available`),
     ];
   }
 }
@@ -502,7 +502,7 @@ function difference(before, after) {
   }
   return h(
     "pre",
-    { class: "difference", tabindex: 0, role: "region", "aria-label": "Difference" },
+    { class: "difference", tabindex: 0, role: "region", "aria-label": "Diff" },
     runs.map(({ sign, text }) => h("span", { class: kinds[sign] }, text)),
   );
 }

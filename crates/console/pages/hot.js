@@ -6,9 +6,9 @@ import { brief, number } from "./format.js";
 import { keyOf, readable } from "./rest.js";
 
 const HELP = {
-  linearizable: "Read it at the levels lease or follower: they need no quorum for each read.",
-  increments: "Count in several keys, and add them up to read.",
-  other: "Spread the data over several keys, or cache it in the clients.",
+  linearizable: "Use lease or follower reads, which do not contact a quorum for every read.",
+  increments: "Shard the counter across several keys, and sum them when reading.",
+  other: "Split the data across several keys, or cache it in the clients.",
 };
 
 export function open(root) {
@@ -34,9 +34,9 @@ function row(key) {
           min: 0,
           max: 100,
           value: key.share_percent,
-          "aria-label": "Share in the calls on its range",
+          "aria-label": "Share of the requests to its range",
         }),
-        ` ${key.share_percent} %`,
+        ` ${key.share_percent}%`,
       ),
       h("a", { href: `#/ranges/${key.range}` }, key.range),
       HELP[key.mostly],
@@ -49,20 +49,20 @@ const page = ({ keys, withheld, missing }) => [
   h(
     "p",
     { class: "note" },
-    "The keys with the most calls during the last ten seconds, at all nodes ",
-    "together. One call in 64 is counted, so a key is shown from about 25 calls per second on.",
+    "The most requested keys in the last 10 seconds, across all nodes. ",
+    "One request in 64 is sampled, so a key appears at about 25 requests per second.",
   ),
   keys.length
     ? table(
         "Hot keys",
-        ["Key", "Keyspace", ["Reads/s"], ["Writes/s"], "Share", "Range", "What helps"],
+        ["Key", "Keyspace", ["Reads/s"], ["Writes/s"], "Share of range", "Range", "Suggestion"],
         keys.map(row),
       )
-    : h("p", { class: "empty" }, "No key is hot."),
+    : h("p", { class: "empty" }, "No hot keys."),
   missing.length
-    ? h("p", { class: "note" }, `The calls at node ${missing.join(", ")} are missing.`)
+    ? h("p", { class: "note" }, `No data from node ${missing.join(", ")}.`)
     : null,
   withheld.length
-    ? h("p", { class: "note" }, `Only their administrators see the keys of ${withheld.join(", ")}.`)
+    ? h("p", { class: "note" }, `Hidden keyspaces (their own admins only): ${withheld.join(", ")}.`)
     : null,
 ];

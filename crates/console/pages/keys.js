@@ -142,7 +142,7 @@ class Keys {
   rows(at = this.tree, level = 1) {
     // Up to the last slash. What follows may be text although the whole key is none.
     const above = /^(.*%2F)?/.exec(at.prefix)[0].length;
-    const label = (key) => readable(key.slice(above)) || "(the folder itself)";
+    const label = (key) => readable(key.slice(above)) || "(key equal to this prefix)";
     const rows = at.folders.flatMap((one) => [
       { id: `folder ${one.prefix}`, level, label: label(one.prefix), folder: one },
       ...(one.isOpen ? this.rows(one, level + 1) : []),
@@ -234,14 +234,14 @@ class Keys {
       h(
         "label",
         null,
-        "Begins with ",
+        "Key prefix ",
         h("input", { type: "search", oninput: type, spellcheck: "false" }),
       ),
       h(
         "label",
         null,
         h("input", { type: "checkbox", onchange: (event) => this.follow(event.target.checked) }),
-        " Follow changes",
+        " Watch for changes",
       ),
       cluster.overview?.write ? h("button", { type: "button", onclick: create }, "New key") : null,
     ];
@@ -252,11 +252,11 @@ class Keys {
     const rows = this.rows();
     const current = rows.some((row) => row.id === this.current) ? this.current : rows[0]?.id;
     const none = !pages
-      ? "Loading …"
+      ? "Loading…"
       : this.search
-        ? "No key begins so."
-        : "There are no keys yet.";
-    const counted = `${count(folders.length, "folder")}, ${count(entries.length, "key")}`;
+        ? "No keys match this prefix."
+        : "This keyspace is empty.";
+    const counted = `${count(folders.length, "group")}, ${count(entries.length, "key")}`;
     return [
       this.broken().map((at) => complaint(at.error, () => this.load(at, at.page))),
       rows.length
@@ -268,7 +268,7 @@ class Keys {
         : null,
       rows.length || this.tree.error ? null : h("p", { class: "empty" }, none),
       folders.length + entries.length > COUNTED_MIN
-        ? h("p", { class: "note" }, counted, next ? " so far" : null)
+        ? h("p", { class: "note" }, counted, next ? " loaded so far" : null)
         : null,
     ];
   }
@@ -287,7 +287,7 @@ class Keys {
       this.lost ? complaint(this.lost, () => this.follow(true)) : null,
       this.changes.length
         ? h("ol", { class: "events" }, this.changes.map(change))
-        : h("p", { class: "empty" }, "Nothing has changed yet."),
+        : h("p", { class: "empty" }, "No changes yet."),
     ];
   }
 }

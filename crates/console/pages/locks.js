@@ -60,7 +60,7 @@ const lockRows = (state) =>
     key: lock.name,
     cells: [
       h("span", { class: "code" }, readable(lock.name)),
-      lock.held ? readable(lock.holder) || "–" : "nobody",
+      lock.held ? readable(lock.holder) || "–" : "not held",
       lock.held ? lock.fencing_token : "–",
       brief(lock.waiters),
       lock.held ? left(state, lock.ttl_ms) : "–",
@@ -104,7 +104,7 @@ function page(state, soon) {
           ),
         ),
       ),
-      h("label", null, "Begins with ", h("input", { type: "search", oninput: type })),
+      h("label", null, "Name prefix ", h("input", { type: "search", oninput: type })),
     ),
     error ? complaint(error, soon) : null,
     state.locks
@@ -113,20 +113,20 @@ function page(state, soon) {
           state.locks.found.length
             ? table(
                 "Locks",
-                ["Lock", "Holder", ["Fencing token"], ["Waiting"], ["Time left"]],
+                ["Lock", "Holder", ["Fencing token"], ["Waiters"], ["Expires in"]],
                 lockRows(state),
               )
-            : h("p", { class: "empty" }, "No lock is held."),
-          state.locks.more ? h("p", { class: "note" }, "There are more: narrow the names.") : null,
+            : h("p", { class: "empty" }, "No locks are held."),
+          state.locks.more ? h("p", { class: "note" }, "Enter a prefix to see more locks.") : null,
         ]
       : null,
     state.leases
       ? [
           h("h2", null, "Leases"),
           state.leases.found.length
-            ? table("Leases", ["Lease", ["Time left"], ["Granted for"]], leaseRows(state))
-            : h("p", { class: "empty" }, "There are no leases."),
-          state.leases.more ? h("p", { class: "note" }, "Only the first ones are shown.") : null,
+            ? table("Leases", ["Lease", ["Expires in"], ["Granted TTL"]], leaseRows(state))
+            : h("p", { class: "empty" }, "No active leases."),
+          state.leases.more ? h("p", { class: "note" }, "More leases exist than are shown.") : null,
         ]
       : null,
   ];

@@ -22,10 +22,10 @@ function note(overview) {
     seen.events.length = Math.min(seen.events.length, EVENTS_MAX);
   };
   for (const node of overview.nodes) {
-    const state = node.silence ? "does not answer" : "answers";
+    const state = node.silence ? "is unreachable" : "is reachable again";
     const before = seen.nodes.get(node.id);
     if (before && before !== state) tell(`Node ${node.id} ${state}.`);
-    if (!before && seen.nodes.size >= overview.nodes.length) tell(`Node ${node.id} has come.`);
+    if (!before && seen.nodes.size >= overview.nodes.length) tell(`Node ${node.id} joined.`);
     seen.nodes.set(node.id, state);
   }
   if (seen.text && seen.text !== overview.health.text) tell(overview.health.text);
@@ -58,7 +58,7 @@ function line(values, name) {
       viewBox: `0 0 ${width} ${height}`,
       class: "line",
       role: "img",
-      "aria-label": `${name} during the last two minutes`,
+      "aria-label": `${name} over the last two minutes`,
       preserveAspectRatio: "none",
     },
     s("polyline", { points: points.join(" "), "vector-effect": "non-scaling-stroke" }),
@@ -90,21 +90,21 @@ function figures({ traffic, nodes }) {
       line(seen.requests, "Requests per second"),
     ),
     figure(
-      "Duration, 99 % below",
+      "Latency (p99)",
       micros(traffic?.p99_us),
-      `50 %: ${micros(traffic?.p50_us)}, 99.9 %: ${micros(traffic?.p999_us)}`,
-      line(seen.p99, "Duration that 99 % stay below"),
+      `p50 ${micros(traffic?.p50_us)}, p99.9 ${micros(traffic?.p999_us)}`,
+      line(seen.p99, "Latency (p99)"),
     ),
     figure(
-      "Disk",
+      "Disk usage",
       sizes.length ? size(sum("used")) : "–",
       sizes.length ? `${size(least)} free on the fullest node` : null,
     ),
-    figure("To be compacted", sizes.length ? size(sum("debt")) : "–"),
+    figure("Compaction debt", sizes.length ? size(sum("debt")) : "–"),
     figure(
       "Replication lag",
       sizes.length ? size(lag) : "–",
-      "the replica that is furthest behind",
+      "of the slowest replica",
     ),
   );
 }
@@ -113,7 +113,7 @@ function nodeTable(overview) {
   const rows = overview.nodes.map((node) => {
     const { status } = node;
     const state = node.silence
-      ? h("span", { class: "bad", title: node.silence }, "no answer")
+      ? h("span", { class: "bad", title: node.silence }, "unreachable")
       : [status.state, node.standing && `, ${node.standing}`];
     const address =
       node.http && node.id !== overview.node
@@ -122,11 +122,11 @@ function nodeTable(overview) {
     return {
       key: node.id,
       cells: [
-        h("span", null, node.id, node.id === overview.node ? " (this one)" : ""),
+        h("span", null, node.id, node.id === overview.node ? " (this node)" : ""),
         address,
         node.zone || "–",
         state,
-        status ? `${status.leads} of ${status.replicas}` : "–",
+        status ? `${status.leads} / ${status.replicas}` : "–",
         node.requests_per_s === null ? "–" : brief(node.requests_per_s),
         status?.sizes ? size(status.sizes.free) : "–",
         status ? span(status.uptime_ms) : "–",
@@ -138,13 +138,13 @@ function nodeTable(overview) {
     "Nodes",
     [
       "Node",
-      "Clients",
+      "Client address",
       "Zone",
       "State",
-      ["Leads"],
+      ["Leaders / replicas"],
       ["Requests/s"],
-      ["Free disk"],
-      ["Up for"],
+      ["Free space"],
+      ["Uptime"],
       "Version",
     ],
     rows,
@@ -154,7 +154,7 @@ function nodeTable(overview) {
 const keyspaceTable = (overview) =>
   table(
     "Keyspaces",
-    ["Keyspace", "Kind", ["Ranges"], ["Replicas"], "History", "Quota"],
+    ["Keyspace", "Kind", ["Ranges"], ["Replicas"], "History retention", "Quota"],
     overview.keyspaces.map((one) => ({
       key: one.name,
       cells: [
@@ -180,7 +180,7 @@ function page(overview) {
           others.map((text) => h("li", null, text)),
         )
       : null,
-    moves ? h("p", null, h("a", { href: "#/ring" }, `${count(moves, "range")} on the move`)) : null,
+    moves ? h("p", null, h("a", { href: "#/ring" }, `Moving ${count(moves, "range")}`)) : null,
     figures(overview),
     h("h2", null, "Nodes"),
     nodeTable(overview),
@@ -188,7 +188,7 @@ function page(overview) {
     keyspaceTable(overview),
     seen.events.length
       ? [
-          h("h2", null, "Since you opened this"),
+          h("h2", null, "Events since you opened the console"),
           h(
             "ol",
             { class: "events" },

@@ -124,7 +124,7 @@ function map(state, kind, draw) {
     event.preventDefault();
   };
   const name =
-    `${kind} by range and minute; the most now: ` +
+    `${kind} by range and minute; currently busiest: ` +
     `${busy ? `range ${busy.id} with ${brief(busy[`${kind}_per_s`])} per second` : "none"}`;
   return h(
     "figure",
@@ -147,7 +147,7 @@ function map(state, kind, draw) {
     h(
       "div",
       { class: "axis", "aria-hidden": true },
-      h("span", null, "an hour ago"),
+      h("span", null, "1 hour ago"),
       h("span", null, "now"),
     ),
   );
@@ -162,11 +162,11 @@ function choose(state, range, draw) {
 function reading(state) {
   const { cell } = state;
   const range = cell && state.ranges.ranges.find((one) => one.id === cell.range);
-  if (!range) return "Point at a cell, or move with the arrow keys.";
+  if (!range) return "Hover over a cell or use the arrow keys to see its request rate.";
   const calls = cells(state, range, cell.kind)[cell.column];
   const ago = MINUTES - cell.column;
   return (
-    `Range ${range.id} of ${range.keyspace}, ${ago ? `${count(ago, "minute")} ago` : "now"}: ` +
+    `Range ${range.id} (${range.keyspace}), ${ago ? `${count(ago, "minute")} ago` : "now"}: ` +
     `${brief(calls)} ${cell.kind} per second`
   );
 }
@@ -174,8 +174,8 @@ function reading(state) {
 async function handOver(state, range, draw) {
   const voters = range.replicas.filter((one) => one.voter && one.node !== range.leader);
   const buttons = voters.map((one) => [`${one.node}`, `Node ${one.node}`, "main"]);
-  const text = `Node ${range.leader ?? "–"} leads it. Clients wait for some milliseconds.`;
-  const node = await ask(`Who shall lead range ${range.id}?`, h("p", null, text), ...buttons);
+  const text = `Current leader: node ${range.leader ?? "–"}. Requests will pause briefly.`;
+  const node = await ask(`New leader for range ${range.id}`, h("p", null, text), ...buttons);
   if (node) await give(state, range.id, Number(node), draw);
 }
 
@@ -185,21 +185,21 @@ async function give(state, range, node, draw) {
     const body = JSON.stringify({ range, node });
     const headers = { "content-type": "application/json" };
     const answer = await request("/console/api/leader", { method: "POST", headers, body });
-    state.said = `Node ${(await answer.json()).leader} leads range ${range}.`;
+    state.said = `Node ${(await answer.json()).leader} is now the leader of range ${range}.`;
   } catch (error) {
     if (isAboutCaller(error)) {
       state.refused = () => complaint(error, () => give(state, range, node, draw));
     } else if (isWithoutEffect(error)) {
-      state.said = `Range ${range} was not handed over: ${error.message}`;
+      state.said = `Could not transfer leadership of range ${range}: ${error.message}`;
     } else {
-      state.said = `It is not known whether range ${range} was handed over: ${error.message}`;
+      state.said = `Leadership transfer of range ${range} has an unknown outcome: ${error.message}`;
     }
   }
   draw();
 }
 
 const ORDERS = {
-  place: ["Place on the ring", () => 0],
+  place: ["Ring position", () => 0],
   writes: ["Writes", (a, b) => b.writes_per_s - a.writes_per_s],
   reads: ["Reads", (a, b) => b.reads_per_s - a.reads_per_s],
   size: ["Size", (a, b) => b.bytes - a.bytes],
@@ -220,7 +220,9 @@ function list(state, draw) {
       range.leader ? `Node ${range.leader}` : h("span", { class: "bad" }, "none"),
       range.replicas.map((one, i) => [
         i ? ", " : "",
-        one.behind ? h("span", { class: "bad", title: "behind" }, `${one.node} behind`) : one.node,
+        one.behind
+          ? h("span", { class: "bad", title: "lagging" }, `${one.node} lagging`)
+          : one.node,
       ]),
       size(range.bytes),
       brief(range.reads_per_s),
@@ -231,10 +233,10 @@ function list(state, draw) {
             {
               type: "button",
               class: "quiet",
-              "aria-label": `Hand over range ${range.id}`,
+              "aria-label": `Transfer leadership of range ${range.id}`,
               onclick: () => handOver(state, range, draw),
             },
-            "Hand over",
+            "Transfer",
           )
         : null,
     ].filter((cell) => cell !== null),
@@ -278,7 +280,7 @@ function page(state, draw) {
       h("h1", null, "Ranges"),
       select(
         "Keyspace",
-        [["", "all"], ...names],
+        [["", "All"], ...names],
         state.keyspace,
         (name) => (state.keyspace = name),
       ),

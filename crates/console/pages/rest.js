@@ -92,7 +92,7 @@ function at(path, keyspace, query = {}) {
 function place(key) {
   // Browsers take these for folders of the address, however they are encoded.
   if (/^(\.|%2E){1,2}$/i.test(key)) {
-    throw new Refusal(400, { detail: "Browsers cannot ask for this key; the command line can." });
+    throw new Refusal(400, { detail: "Browsers cannot request this key. Use the CLI instead." });
   }
   return `/v1/keys/${key}`;
 }

@@ -37,7 +37,7 @@ export function note({ ranges }) {
     if (before !== undefined && before !== leader) {
       tell(
         leader
-          ? `Range ${range.id}: node ${leader} leads${before ? `, before it node ${before}` : ""}.`
+          ? `Range ${range.id}: new leader is node ${leader}${before ? ` (was ${before})` : ""}.`
           : `Range ${range.id} has no leader.`,
       );
     }
@@ -47,7 +47,7 @@ export function note({ ranges }) {
       .sort((a, b) => a - b)
       .join(", ");
     const old = seen.replicas.get(range.id);
-    if (old && old !== nodes) tell(`Range ${range.id} is on nodes ${nodes}, before on ${old}.`);
+    if (old && old !== nodes) tell(`Range ${range.id} is now on nodes ${nodes} (was ${old}).`);
     seen.replicas.set(range.id, nodes);
   }
 }
@@ -80,7 +80,7 @@ function arc(inner, outer, from, to) {
 const describe = (range) =>
   [
     `Range ${range.id}`,
-    range.leader ? `led by node ${range.leader}` : "without a leader",
+    range.leader ? `leader on node ${range.leader}` : "no leader",
     `replicas on nodes ${range.replicas.map((replica) => replica.node).join(", ")}`,
   ].join(", ");
 
@@ -182,17 +182,17 @@ function card(range, nodes) {
       null,
       `Node ${replica.node}`,
       zone(replica.node) && `, zone ${zone(replica.node)}`,
-      replica.node === range.leader && h("b", null, " leads"),
-      !replica.voter && " is being filled",
-      replica.behind && h("span", { class: "bad" }, " is behind"),
+      replica.node === range.leader && h("b", null, " (leader)"),
+      !replica.voter && " (learner)",
+      replica.behind && h("span", { class: "bad" }, " (lagging)"),
     ),
   );
   return [
     h("h2", null, `Range ${range.id}`),
-    h("p", { class: "code" }, `${range.start} – ${/^0+$/.test(range.end) ? "top" : range.end}`),
+    h("p", { class: "code" }, `${range.start} – ${/^0+$/.test(range.end) ? "end" : range.end}`),
     h("ul", null, replicas),
-    range.waits && h("p", { class: "note" }, `Waits: ${range.waits}`),
-    h("p", null, h("a", { href: `#/ranges/${range.id}` }, "Calls and hand-over")),
+    range.waits && h("p", { class: "note" }, `Waiting: ${range.waits}`),
+    h("p", null, h("a", { href: `#/ranges/${range.id}` }, "View traffic and leadership")),
   ];
 }
 
@@ -201,7 +201,7 @@ const legend = (nodes, ranges) => [
   h(
     "p",
     { class: "note" },
-    "Each circle is a node, the outermost first. A filled part leads its range.",
+    "Each circle is a node, listed from the outside in. Segments are replicas; leaders are solid.",
   ),
   h(
     "ul",
@@ -215,8 +215,8 @@ const legend = (nodes, ranges) => [
         h("b", null, `Node ${node.id}`),
         node.zone && `, zone ${node.zone}`,
         node.answers
-          ? `: leads ${led.length} of ${held.length}`
-          : h("span", { class: "bad" }, ": no answer"),
+          ? `: ${count(held.length, "replica")}, ${count(led.length, "leader")}`
+          : h("span", { class: "bad" }, ": unreachable"),
       );
     }),
   ),
@@ -225,7 +225,7 @@ const legend = (nodes, ranges) => [
 function move(one) {
   const parts = [
     one.add.length && `to node ${one.add.join(", ")}`,
-    one.remove.length && `away from node ${one.remove.join(", ")}`,
+    one.remove.length && `from node ${one.remove.join(", ")}`,
   ]
     .filter(Boolean)
     .join(", ");
@@ -233,13 +233,13 @@ function move(one) {
   return h(
     "li",
     { key: one.range },
-    `Range ${one.range} ${parts} (${one.cause}), for `,
+    `Range ${one.range} ${parts} (reason: ${one.cause}), running for `,
     `${span(Math.max(0, Date.now() - one.since_ms))}.${sent}`,
     one.total_bytes
       ? h("progress", {
           max: one.total_bytes,
           value: one.sent_bytes,
-          "aria-label": `Range ${one.range}`,
+          "aria-label": `Move progress of range ${one.range}`,
         })
       : null,
   );
@@ -291,7 +291,7 @@ function page(state, draw) {
               h(
                 "button",
                 { type: "button", class: "quiet", onclick: () => choose(null) },
-                "All ranges",
+                "Show all ranges",
               ),
             ]
           : legend(nodes, ranges),
@@ -299,13 +299,13 @@ function page(state, draw) {
     ),
     moves.length
       ? [
-          h("h2", null, `${count(moves.length, "range")} on the move`),
+          h("h2", null, `Moving ${count(moves.length, "range")}`),
           h("ul", { class: "moves" }, moves.map(move)),
         ]
       : null,
     seen.events.length
       ? [
-          h("h2", null, "Moved since you opened this"),
+          h("h2", null, "Changes since you opened the console"),
           h(
             "ol",
             { class: "events" },

@@ -126,8 +126,8 @@ async fn hot_keys(State(console): State<Arc<Console>>, head: Parts) -> Answer {
 /// Hands the leadership of a range to a node.
 async fn hand_over(State(console): State<Arc<Console>>, head: Parts, body: Body) -> Answer {
     if !console.may_write {
-        let text = "the console is read-only; `console.write = true` in the configuration allows \
-                    changes";
+        let text = "the console is read-only; set `console.write = true` in the configuration to \
+                    allow changes";
         return Err(Problem::of(StatusCode::FORBIDDEN, text));
     }
     let (gateway, call) = console.admit(&head)?;

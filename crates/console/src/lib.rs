@@ -210,7 +210,7 @@ fn answer(page: &str, checks: &[Check], problems: &[String], is_verbose: bool) -
         (false, Some(problem)) => writeln!(text, "{problem}"),
     };
     for problem in problems {
-        let _ = writeln!(text, "but: {problem}");
+        let _ = writeln!(text, "warning: {problem}");
     }
     let status = if wrong.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, text).into_response()

@@ -41,8 +41,8 @@ const ACCEPT_REST: Duration = Duration::from_millis(50);
 /// Pages that are served without a certificate: supervisors and Prometheus often have none.
 const OPEN_PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/health"];
 /// Answer to clients that lack a certificate.
-const NO_CERTIFICATE: &str = "this page is for clients with a certificate \
-                              (tls.client_certificates); `holdfast cert client USER` makes one\n";
+const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.client_certificates); \
+                              create one with `holdfast cert client USER`\n";
 
 /// Everything that the port serves.
 #[derive(Clone)]
@@ -98,7 +98,7 @@ pub(crate) async fn serve(
             crowded.notify_waiters();
         }
         let Ok(Ok(place)) = timeout(ROOM_WAIT, places.clone().acquire_owned()).await else {
-            tracing::warn!(%from, "closed a connection to the HTTP port: too many are open");
+            tracing::warn!(%from, "HTTP port is at its connection limit; closed a connection");
             continue;
         };
         let pages = pages.clone();

@@ -42,22 +42,28 @@ impl Health {
         let silent: Vec<u64> = silent.map(|(id, _)| id.0).collect();
         let problems = problems(map, answers, &unled);
         let down = (!silent.is_empty()).then(|| match silent.as_slice() {
-            [one] => format!("node {one} does not answer"),
-            all => format!("{} of {} nodes do not answer", all.len(), answers.len()),
+            [one] => format!("node {one} is unreachable"),
+            all => format!("{} of {} nodes are unreachable", all.len(), answers.len()),
         });
         let (level, text) = match (unled.len(), down, problems.first()) {
             (0, None, None) => {
                 let nodes = count(answers.len(), "node");
-                (Level::Good, format!("Everything is served, by {nodes}."))
+                (Level::Good, format!("Healthy: {nodes}, all ranges available."))
             }
-            (0, Some(down), _) => (Level::Warn, format!("Everything is served; {down}.")),
-            (0, None, Some(first)) => {
-                (Level::Warn, format!("Everything is served; {}.", first.trim_end_matches('.')))
+            (0, Some(down), _) => {
+                (Level::Warn, format!("Degraded: {down}. All ranges are available."))
             }
+            (0, None, Some(first)) => (
+                Level::Warn,
+                format!("Warning: {}. All ranges are available.", first.trim_end_matches('.')),
+            ),
             (unled, down, _) => {
                 let all = map.ranges.len();
-                let why = down.unwrap_or_else(|| "no node leads them".to_owned());
-                (Level::Bad, format!("{unled} of {} cannot be used: {why}.", count(all, "range")))
+                let why = down.unwrap_or_else(|| "no leader is elected".to_owned());
+                (
+                    Level::Bad,
+                    format!("Critical: {unled} of {} unavailable; {why}.", count(all, "range")),
+                )
             }
         };
         Self { level, text, problems }
@@ -87,7 +93,7 @@ fn problems(map: &ClusterMap, answers: &Answers, unled: &[u64]) -> Vec<String> {
     }
     for (id, answer) in answers {
         match &answer.status {
-            Err(reason) => problems.push(format!("node {} does not answer: {reason}", id.0)),
+            Err(reason) => problems.push(format!("node {} is unreachable: {reason}", id.0)),
             Ok(status) => {
                 if status.state != "serving" {
                     problems.push(format!("node {} is {}", id.0, status.state));
@@ -179,17 +185,20 @@ mod tests {
     fn a_cluster_without_problems_says_so() {
         let found = health(3, [leading(&[0], &[4]), leading(&[1, 2], &[]), leading(&[], &[])]);
         assert_eq!((found.level, found.problems), (Level::Good, Vec::new()));
-        assert_eq!(found.text, "Everything is served, by 3 nodes.");
+        assert_eq!(found.text, "Healthy: 3 nodes, all ranges available.");
     }
 
     #[test]
     fn a_node_that_is_down_does_not_mean_that_something_is_not_served() {
         let found = health(2, [leading(&[0, 1], &[2]), down(), leading(&[], &[])]);
         assert_eq!((found.level, found.problems.len()), (Level::Warn, 1));
-        assert_eq!(found.text, "Everything is served; node 2 does not answer.");
+        assert_eq!(found.text, "Degraded: node 2 is unreachable. All ranges are available.");
         let found = health(4, [leading(&[0, 1], &[]), down(), down()]);
         assert_eq!(found.level, Level::Bad);
-        assert_eq!(found.text, "2 of 4 ranges cannot be used: 2 of 3 nodes do not answer.");
+        assert_eq!(
+            found.text,
+            "Critical: 2 of 4 ranges unavailable; 2 of 3 nodes are unreachable."
+        );
         assert_eq!(found.problems[0], "2 ranges have no leader (2, 3)");
     }
 

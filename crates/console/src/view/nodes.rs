@@ -104,7 +104,7 @@ impl Nodes {
         }
         let address = &node.client_address;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_| format!("{address:?} is not an address"))?;
+            .map_err(|_| format!("{address:?} is not a valid address"))?;
         let channel = net::channel(net.clone(), &endpoint, ANSWER_MAX);
         let client = ClusterClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         self.0.insert(node.id, (address.clone(), client.clone()));
@@ -147,7 +147,7 @@ async fn ask(
         )
     };
     let Ok((status, calls, moves)) = timeout(limit, asked).await else {
-        return Answer::none(format!("no answer within {} ms", limit.as_millis()));
+        return Answer::none(format!("no response within {} ms", limit.as_millis()));
     };
     let status = match status {
         Ok(status) => status.into_inner(),
@@ -159,7 +159,7 @@ async fn ask(
     let other = status.node_id;
     if other != 0 && other != id.0 {
         // A node that lost its data and joined as a new one may have the same address.
-        return Answer::none(format!("node {other} answers at its address"));
+        return Answer::none(format!("its address is in use by node {other}"));
     }
     let calls = calls.ok().map(Response::into_inner);
     Answer { status: Ok(status), calls, moves: moves.map(Response::into_inner) }

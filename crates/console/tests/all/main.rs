@@ -122,7 +122,7 @@ async fn every_check_has_a_line_where_that_is_asked_for() {
     assert_eq!((status, body.as_str()), (StatusCode::SERVICE_UNAVAILABLE, lines));
     let full = Fixed { problem: Some("disk full"), ..FINE };
     let (status, _, body) = get(full, "/readyz?a&verbose=1").await;
-    let lines = "[+]map ok\n[+]leaders ok\nreadyz check passed\nbut: disk full\n";
+    let lines = "[+]map ok\n[+]leaders ok\nreadyz check passed\nwarning: disk full\n";
     assert_eq!((status, body.as_str()), (StatusCode::OK, lines));
     let (status, _, body) = get(FINE, "/livez?verbose").await;
     assert_eq!((status, body.as_str()), (StatusCode::OK, "[+]reactors ok\nlivez check passed\n"));
@@ -132,7 +132,7 @@ async fn every_check_has_a_line_where_that_is_asked_for() {
 async fn a_node_with_a_problem_is_ready_and_says_it() {
     let full = Fixed { problem: Some("disk full (20 MB free)"), ..FINE };
     let (status, _, body) = get(full, "/readyz").await;
-    assert_eq!((status, body.as_str()), (StatusCode::OK, "ok\nbut: disk full (20 MB free)\n"));
+    assert_eq!((status, body.as_str()), (StatusCode::OK, "ok\nwarning: disk full (20 MB free)\n"));
 }
 
 #[tokio::test]
