@@ -45,7 +45,7 @@ pub(crate) struct ApiRequest {
 /// Refuses a header that is there more than once: only one of its values could count.
 pub(crate) fn once_only(headers: &HeaderMap, name: &HeaderName) -> Result<(), Problem> {
     match headers.get_all(name).iter().nth(1) {
-        Some(_) => Err(Problem::invalid(format!("{name}: given more than once"))),
+        Some(_) => Err(Problem::invalid(format!("{name} must not be repeated"))),
         None => Ok(()),
     }
 }
@@ -80,7 +80,7 @@ impl ApiRequest {
         once_only(&self.headers, &HeaderName::from_static(ONCE_HEADER))?;
         match self.headers.get(ONCE_HEADER).map(|name| name.as_bytes()) {
             Some(name) if !(1..=ONCE_BYTES_MAX).contains(&name.len()) => {
-                let text = format!("Idempotency-Key: 1 to {ONCE_BYTES_MAX} bytes");
+                let text = format!("Idempotency-Key must be 1 to {ONCE_BYTES_MAX} bytes long");
                 Err(Problem::invalid(text))
             }
             name => Ok(name),
@@ -90,7 +90,7 @@ impl ApiRequest {
     /// Takes a place of a request that waits, and so keeps its connection for long.
     pub fn place(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.places.clone().try_acquire_owned().map_err(|_| {
-            let what = "watches and waiting requests on this node".to_owned();
+            let what = "too many watches and waiting requests on this node".to_owned();
             Problem::of(&ApiError::Overloaded { what, retry_after: PLACE_WAIT }, Effect::None)
         })
     }
@@ -120,13 +120,13 @@ fn read_options(parameters: &Parameters) -> Result<ReadOptions, Problem> {
         Some("lease") => ReadLevel::Lease,
         Some("follower") => ReadLevel::Follower,
         Some(other) => {
-            let text = format!("read: linearizable, lease or follower, given {other:?}");
+            let text = format!("read must be linearizable, lease or follower, got {other:?}");
             return Err(Problem::invalid(text));
         }
     };
     let max_staleness = parameters.duration("max_staleness")?;
     if max_staleness.is_some() && level != ReadLevel::Follower {
-        return Err(Problem::invalid("max_staleness: only together with read=follower"));
+        return Err(Problem::invalid("max_staleness requires read=follower"));
     }
     Ok(ReadOptions { level, max_staleness, ..ReadOptions::default() })
 }

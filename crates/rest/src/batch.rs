@@ -152,9 +152,9 @@ impl GivenWrite {
     fn put(self) -> Result<Put, Problem> {
         let condition = match (self.if_revision, self.if_absent) {
             (Some(_), true) => {
-                return Err(Problem::invalid("if_revision and if_absent: not both"));
+                return Err(Problem::invalid("if_revision and if_absent cannot be combined"));
             }
-            (Some(0), false) => return Err(Problem::invalid("if_revision: at least 1, given 0")),
+            (Some(0), false) => return Err(Problem::invalid("if_revision must be at least 1")),
             (Some(revision), false) => Some(Condition::IfRevision(revision)),
             (None, true) => Some(Condition::IfAbsent(())),
             (None, false) => None,
@@ -162,7 +162,7 @@ impl GivenWrite {
         let value = forms::given("value", self.value, self.value_base64)?;
         Ok(Put {
             key: forms::key(self.key, self.key_base64)?,
-            value: value.ok_or_else(|| Problem::invalid("value: missing"))?,
+            value: value.ok_or_else(|| Problem::invalid("value is required"))?,
             ttl_ms: self.ttl.as_deref().map_or(Ok(0), ttl_from)?,
             condition,
             ..Put::default()
@@ -178,7 +178,7 @@ pub(crate) async fn write(mut asked: ApiRequest) -> Result<Response, Problem> {
     let most = asked.gateway.limits().batch_operations_max;
     if puts.len() > most {
         // Before a session is opened for them.
-        let text = format!("batch operations: at most {most}, given {}", puts.len());
+        let text = format!("batch has {} operations; the limit is {most}", puts.len());
         return Err(Problem::invalid(text));
     }
     let session = session(&asked, &puts.iter().map(|put| &put.key).collect::<Vec<_>>()).await?;

@@ -102,7 +102,8 @@ impl Serialize for EntryJson<'_> {
 /// Returns an answer in JSON, on a line of its own.
 pub(crate) fn json(document: &impl Serialize) -> Result<Response, Problem> {
     let text = serde_json::to_vec(document);
-    let mut text = text.map_err(|error| Problem::defect(format!("the answer: {error}")))?;
+    let mut text =
+        text.map_err(|error| Problem::defect(format!("cannot encode the response: {error}")))?;
     text.push(b'\n');
     let kind = HeaderValue::from_static("application/json");
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
@@ -113,7 +114,7 @@ pub(crate) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
     let body = if body.is_empty() { &b"{}"[..] } else { body };
     let mut parser = serde_json::Deserializer::from_slice(body);
     let read = T::deserialize(Quoting(&mut parser)).and_then(|read| parser.end().map(|()| read));
-    read.map_err(|error| Problem::invalid(format!("the body: {error}")))
+    read.map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
 }
 
 /// A list of at most `MOST` items in a request. Those beyond are counted and not kept: empty ones
@@ -139,7 +140,7 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for FewVisitor<T,
     type Value = Few<T, MOST>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a list of at most {MOST}")
+        write!(f, "a list of at most {MOST} items")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
@@ -157,7 +158,7 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for FewVisitor<T,
         if given == MOST {
             return Ok(Few(few));
         }
-        Err(A::Error::custom(format!("items of a list: at most {MOST}, given {given}")))
+        Err(A::Error::custom(format!("list has {given} items; the limit is {MOST}")))
     }
 }
 
@@ -168,11 +169,15 @@ pub(crate) fn given(
     base64: Option<String>,
 ) -> Result<Option<Bytes>, Problem> {
     match (text, base64) {
-        (Some(_), Some(_)) => Err(Problem::invalid(format!("{name} and {name}_base64: not both"))),
+        (Some(_), Some(_)) => {
+            Err(Problem::invalid(format!("{name} and {name}_base64 cannot be combined")))
+        }
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(text)) => match BASE64_STANDARD.decode(&text) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(Problem::invalid(format!("{name}_base64: {error}"))),
+            Err(error) => {
+                Err(Problem::invalid(format!("{name}_base64 is not valid base64: {error}")))
+            }
         },
         (None, None) => Ok(None),
     }
@@ -180,7 +185,7 @@ pub(crate) fn given(
 
 /// Returns the key that a request must have.
 pub(crate) fn key(text: Option<String>, base64: Option<String>) -> Result<Bytes, Problem> {
-    given("key", text, base64)?.ok_or_else(|| Problem::invalid("key: missing"))
+    given("key", text, base64)?.ok_or_else(|| Problem::invalid("key is required"))
 }
 
 /// Returns the token of the next page, as part of an address.
@@ -191,7 +196,9 @@ pub(crate) fn token(bytes: &[u8]) -> Option<String> {
 /// Reads the token of a page.
 pub(crate) fn token_from(text: Option<&str>) -> Result<Bytes, Problem> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(text.unwrap_or_default());
-    bytes.map(Bytes::from).map_err(|_| Problem::invalid("page: not a token of an earlier answer"))
+    bytes
+        .map(Bytes::from)
+        .map_err(|_| Problem::invalid("invalid page token; use `next` from the last response"))
 }
 
 #[cfg(test)]
@@ -237,7 +244,7 @@ mod tests {
         assert_eq!(few("[1, 2]").unwrap().0, [1, 2]);
         assert!(few("[]").unwrap().0.is_empty() && few("{}").is_err() && few("[1, 2").is_err());
         let refused = few("[1, 2, {}, [3]]").err().unwrap().json();
-        assert!(refused.contains("at most 2, given 4"), "{refused}");
+        assert!(refused.contains("4 items; the limit is 2"), "{refused}");
     }
 
     #[test]

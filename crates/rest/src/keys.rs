@@ -121,7 +121,7 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
     };
     let page = Kv::scan(&asked.gateway, &asked.call, scan).next().await;
     let page = page.transpose().map_err(|error| asked.problem(&error))?;
-    let page = page.ok_or_else(|| Problem::defect("a listing without a page"))?;
+    let page = page.ok_or_else(|| Problem::defect("the scan returned no page"))?;
     let ahead_ms = asked.gateway.ahead_of_entries(&page);
     let ScanPage { entries, prefixes, resume_token, .. } = page;
     let shown = entries.iter().map(|entry| {
@@ -141,7 +141,7 @@ pub(crate) async fn list(asked: ApiRequest) -> Result<Response, Problem> {
 /// Returns the limit of a list, at least 1, if the request names one.
 pub(crate) fn limit_of(asked: &ApiRequest) -> Result<Option<usize>, Problem> {
     match asked.parameters.number("limit")? {
-        Some(0) => Err(Problem::invalid("limit: at least 1, given 0")),
+        Some(0) => Err(Problem::invalid("limit must be at least 1")),
         limit => Ok(limit),
     }
 }
@@ -166,7 +166,7 @@ pub(crate) async fn history(asked: ApiRequest) -> Result<Response, Problem> {
     let read = asked.read_options()?;
     let level = Some(read.level);
     let key = asked.parameters.bytes("key").cloned();
-    let key = key.ok_or_else(|| Problem::invalid("key: missing"))?;
+    let key = key.ok_or_else(|| Problem::invalid("key is required"))?;
     let limit = limit_of(&asked)?.unwrap_or(VERSIONS_DEFAULT);
     let history = History { keyspace: asked.keyspace.clone(), key, limit, read };
     let answer = Kv::history(&asked.gateway, &asked.call, history).await;

@@ -77,7 +77,7 @@ fn owner_id(owner: &str) -> Result<Bytes, Problem> {
     if !(1..=OWNER_TEXT_BYTES_MAX).contains(&owner.len()) {
         let most = OWNER_TEXT_BYTES_MAX;
         let given = owner.len();
-        return Err(Problem::invalid(format!("owner: 1 to {most} bytes, given {given}")));
+        return Err(Problem::invalid(format!("owner must be 1 to {most} bytes, got {given}")));
     }
     let digest = Sha256::new().chain_update(b"owner of a lock").chain_update(owner).finalize();
     Ok(Bytes::copy_from_slice(digest.get(..OWNER_BYTES).unwrap_or_default()))
@@ -92,7 +92,7 @@ fn lock_of(asked: &ApiRequest, owner: &str) -> Result<LockName, Problem> {
 /// Reads the body of a request of the owner.
 fn claim(asked: &mut ApiRequest) -> Result<(LockName, u64), Problem> {
     let Claim { owner, fencing_token, .. } = forms::read(&asked.take_body().0)?;
-    let missing = || Problem::invalid("owner: missing; it is in the answer that granted the lock");
+    let missing = || Problem::invalid("owner is required; use the one returned with the lock");
     Ok((lock_of(asked, &owner.ok_or_else(missing)?)?, fencing_token))
 }
 
@@ -107,7 +107,7 @@ pub(crate) async fn acquire(mut asked: ApiRequest) -> Result<Response, Problem> 
     let Claim { owner, holder, .. } = forms::read(&asked.take_body().0)?;
     if owner.is_none() && asked.once()?.is_some() {
         // Each attempt would draw an owner of its own, and find the lock held by the last one.
-        return Err(Problem::invalid("Idempotency-Key: a lock is taken once by naming its owner"));
+        return Err(Problem::invalid("a lock request with Idempotency-Key needs an owner"));
     }
     asked.effect = effect_of(owner.as_deref());
     let owner = owner.unwrap_or_else(|| format!("{:032x}", asked.gateway.entropy().u128()));
@@ -138,7 +138,7 @@ pub(crate) async fn renew(mut asked: ApiRequest) -> Result<Response, Problem> {
     let started = asked.gateway.now();
     let (lock, token) = claim(&mut asked)?;
     if token == 0 {
-        return Err(Problem::invalid("fencing_token: missing"));
+        return Err(Problem::invalid("fencing_token is required"));
     }
     let keep = LockKeepAlive { lock, token };
     let answer = Lock::keep_alive(&asked.gateway, &asked.call, keep).await;
@@ -219,7 +219,7 @@ pub(crate) async fn leases(asked: ApiRequest) -> Result<Response, Problem> {
         true => LeaseId(0),
         false => {
             let id = <[u8; 8]>::try_from(&after[..]).map(u64::from_be_bytes);
-            LeaseId(id.map_err(|_| Problem::invalid("page: not a token of this list"))?)
+            LeaseId(id.map_err(|_| Problem::invalid("page token is not valid for this list"))?)
         }
     };
     let limit = limit_of(&asked)?.unwrap_or(LISTED_DEFAULT);

@@ -114,7 +114,8 @@ fn name_in(client: ClientId, range: RangeId) -> u32 {
 fn no_room(wait_s: u32) -> ApiError {
     let minutes = KEPT_S / 60;
     let what = format!(
-        "new names in Idempotency-Key: at most {NAMES_MAX} per range and node in {minutes} minutes"
+        "too many new Idempotency-Key values (at most {NAMES_MAX} per range and node in {minutes} \
+         minutes)"
     );
     ApiError::Overloaded { what, retry_after: Duration::from_secs(wait_s.into()) }
 }

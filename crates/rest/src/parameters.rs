@@ -20,11 +20,12 @@ impl Parameters {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             if !known.contains(&name) {
-                let text = format!("parameter {name:?}: not one of {}", known.join(", "));
+                let text =
+                    format!("unknown parameter {name:?}; expected one of: {}", known.join(", "));
                 return Err(Problem::invalid(text));
             }
             if found.iter().any(|(earlier, _)| earlier == name) {
-                return Err(Problem::invalid(format!("{name}: given more than once")));
+                return Err(Problem::invalid(format!("{name} must not be repeated")));
             }
             let value = decoded(value, true).ok_or_else(|| not_encoded(name))?;
             found.push((name.to_owned(), value));
@@ -40,13 +41,13 @@ impl Parameters {
     /// Returns a parameter that is text.
     pub fn text(&self, name: &str) -> Result<Option<&str>, Problem> {
         let text = self.bytes(name).map(|bytes| std::str::from_utf8(bytes));
-        text.transpose().map_err(|_| Problem::invalid(format!("{name}: must be UTF-8")))
+        text.transpose().map_err(|_| Problem::invalid(format!("{name} must be valid UTF-8")))
     }
 
     /// Returns a parameter that is a number.
     pub fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, Problem> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let wrong = |_| Problem::invalid(format!("{name}: a whole number, given {text:?}"));
+        let wrong = |_| Problem::invalid(format!("{name} must be an integer, got {text:?}"));
         text.parse().map(Some).map_err(wrong)
     }
 
@@ -60,7 +61,9 @@ impl Parameters {
         match self.text(name)? {
             Some("true" | "") => Ok(true),
             None | Some("false") => Ok(false),
-            Some(text) => Err(Problem::invalid(format!("{name}: true or false, given {text:?}"))),
+            Some(text) => {
+                Err(Problem::invalid(format!("{name} must be true or false, got {text:?}")))
+            }
         }
     }
 }
@@ -68,7 +71,10 @@ impl Parameters {
 /// Reads a time like `30`, `30s` or `1h30m`, which the request calls `name`.
 pub(crate) fn duration(name: &str, text: &str) -> Result<Duration, Problem> {
     parse_duration(text).map_err(|_| {
-        Problem::invalid(format!("{name}: a time like 30s or 1h30m, given {:?}", excerpt(text)))
+        Problem::invalid(format!(
+            "{name} must be a duration such as 30s or 1h30m, got {:?}",
+            excerpt(text)
+        ))
     })
 }
 
@@ -92,7 +98,7 @@ pub(crate) fn decoded(text: &str, is_query: bool) -> Option<Bytes> {
 
 /// The problem of a part of the address that cannot be decoded.
 pub(crate) fn not_encoded(what: &str) -> Problem {
-    Problem::invalid(format!("{what}: two hexadecimal digits belong after each percent sign"))
+    Problem::invalid(format!("invalid percent-encoding in {what}: expected two hex digits after %"))
 }
 
 #[cfg(test)]

@@ -99,12 +99,13 @@ impl Problem {
         // In the words of etcd, a caller without a token has an empty name.
         let (status, code, detail) = match error {
             ApiError::Auth(AuthRefusal::UserEmpty) => {
-                let detail = "the keyspace has users: send a token as Authorization: Bearer …";
+                let detail =
+                    "the keyspace requires authentication; send `Authorization: Bearer TOKEN`";
                 (StatusCode::UNAUTHORIZED, "Unauthenticated", detail.to_owned())
             }
             // Nothing was done, and the next attempt is judged by the new permissions.
             ApiError::Auth(AuthRefusal::AuthOldRevision) => {
-                let detail = "users or roles of the keyspace changed meanwhile";
+                let detail = "the keyspace's users or roles changed during the request; try again";
                 (StatusCode::SERVICE_UNAVAILABLE, "Unavailable", detail.to_owned())
             }
             _ => {
@@ -160,13 +161,13 @@ impl Problem {
 
     /// A path that has no route.
     pub fn no_route(path: &str) -> Self {
-        let text = format!("{path:?} is not part of the API: see /v1/openapi.json");
+        let text = format!("unknown path {path:?}; see /v1/openapi.json");
         Self::new(StatusCode::NOT_FOUND, "NotFound", text)
     }
 
     /// A method that the path does not have.
     pub fn no_method(allowed: &str) -> Self {
-        let text = format!("this path takes {allowed}");
+        let text = format!("method not allowed; this path supports {allowed}");
         let mut problem = Self::new(StatusCode::METHOD_NOT_ALLOWED, "Invalid", text);
         if let Ok(allowed) = HeaderValue::from_str(allowed) {
             problem.0.headers.insert(header::ALLOW, allowed);
@@ -176,15 +177,15 @@ impl Problem {
 
     /// A key that does not exist.
     pub fn no_key() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "NotFound", "no such key")
+        Self::new(StatusCode::NOT_FOUND, "NotFound", "key not found")
     }
 
     /// A condition that does not hold, with the current revision of the key; `None` if it does not
     /// exist.
     pub fn condition(current: Option<Revision>) -> Self {
         let text = match current {
-            Some(revision) => format!("the key is at revision {revision}"),
-            None => "the key does not exist".to_owned(),
+            Some(revision) => format!("condition failed: the key is at revision {revision}"),
+            None => "condition failed: the key does not exist".to_owned(),
         };
         let mut problem = Self::new(StatusCode::PRECONDITION_FAILED, "ConditionFailed", text);
         problem.0.revision = current.map(|revision| revision.0);

@@ -235,7 +235,7 @@ async fn handle(endpoint: Endpoint, asked: ApiRequest) -> Result<Response, Probl
         Endpoint::RenewLock => locks::renew(asked).await,
         Endpoint::ReleaseLock => locks::release(asked).await,
         Endpoint::ListLeases => locks::leases(asked).await,
-        Endpoint::Describe => Err(Problem::defect("the description has no handler")),
+        Endpoint::Describe => Err(Problem::defect("no handler for the OpenAPI document")),
     }
 }
 

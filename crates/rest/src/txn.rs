@@ -115,7 +115,7 @@ impl Test {
         ];
         let mut targets = targets.into_iter().flatten();
         let (Some(target), None) = (targets.next(), targets.next()) else {
-            let text = "a test has one of value, revision, version and exists";
+            let text = "a comparison needs exactly one of value, revision, version or exists";
             return Err(Problem::invalid(text));
         };
         let comparison = match self.is {
@@ -141,7 +141,7 @@ impl Step {
                 let value = forms::given("value", put.value, put.value_base64)?;
                 TxnOperation::Put(Put {
                     key: forms::key(put.key, put.key_base64)?,
-                    value: value.ok_or_else(|| Problem::invalid("value: missing"))?,
+                    value: value.ok_or_else(|| Problem::invalid("value is required"))?,
                     ttl_ms: put.ttl.as_deref().map_or(Ok(0), ttl_from)?,
                     ..Put::default()
                 })
@@ -211,13 +211,13 @@ impl<'a> StepResult<'a> {
 /// `POST /v1/txn`.
 pub(crate) async fn run(mut asked: ApiRequest) -> Result<Response, Problem> {
     let txn = forms::read::<GivenTxn>(&asked.take_body().0)?.txn()?;
-    let key = key_of(&txn).ok_or_else(|| Problem::invalid("a transaction without keys"))?;
+    let key = key_of(&txn).ok_or_else(|| Problem::invalid("transaction has no keys"))?;
     let Answer { header, value } = write(&asked, Operation::Txn, &key, txn).await?;
     // The transaction itself has moved this clock to the present.
     let ahead_ms = asked.gateway.ahead_ms(header.clock_ms);
     match value {
         Outcome::Txn(ran) if ran.results_lost => {
-            let text = "the transaction was carried out before, and history has lost its results";
+            let text = "the transaction already ran, but its results are no longer in the history";
             Err(Problem::forgotten(text))
         }
         Outcome::Txn(ran) => forms::json(&Ran {

@@ -53,11 +53,13 @@ impl Precondition {
         match (matches, differs) {
             (None, None) => Ok(Self::None),
             (None, Some("*")) => Ok(Self::Absent),
-            (None, Some(_)) => Err(Problem::invalid("If-None-Match of a write: only *")),
-            (Some(_), Some(_)) => Err(Problem::invalid("If-Match and If-None-Match: not both")),
+            (None, Some(_)) => Err(Problem::invalid("If-None-Match must be * on a write")),
+            (Some(_), Some(_)) => {
+                Err(Problem::invalid("If-Match and If-None-Match cannot be combined"))
+            }
             (Some("*"), None) => Ok(Self::Exists),
             (Some(tag), None) => {
-                let text = "If-Match: * or one entity tag, like \"7\"";
+                let text = "If-Match must be * or a single ETag, such as \"7\"";
                 Tag::parse(tag).map(Self::Tag).ok_or_else(|| Problem::invalid(text))
             }
         }
@@ -92,7 +94,7 @@ impl Precondition {
 /// Refuses the conditions of a write that would ignore them.
 pub(crate) fn check_unconditional(headers: &HeaderMap) -> Result<(), Problem> {
     match headers.contains_key(header::IF_MATCH) || headers.contains_key(header::IF_NONE_MATCH) {
-        true => Err(Problem::invalid("If-Match and If-None-Match: only to put or delete one key")),
+        true => Err(Problem::invalid("this write does not support If-Match or If-None-Match")),
         false => Ok(()),
     }
 }
@@ -119,14 +121,14 @@ fn value_of(asked: &mut ApiRequest) -> Result<Bytes, Problem> {
     if !is_json(&asked.headers, header::CONTENT_TYPE) {
         return Ok(body);
     }
-    let hint = "to store a document in JSON as it is, send it as application/octet-stream";
+    let hint = "to store a JSON document unchanged, send it as application/octet-stream";
     let entry = forms::read::<GivenEntry>(&body).map_err(|problem| problem.with(hint))?;
     let key = forms::given("key", entry.key, entry.key_base64)?;
     if key.is_some_and(|key| key != asked.subject) {
-        return Err(Problem::invalid("key: not that of the address"));
+        return Err(Problem::invalid("key in the body does not match the key in the URL"));
     }
     let value = forms::given("value", entry.value, entry.value_base64)?;
-    value.ok_or_else(|| Problem::invalid("value: missing").with(hint))
+    value.ok_or_else(|| Problem::invalid("value is required").with(hint))
 }
 
 /// `PUT /v1/keys/{key}`.
@@ -136,7 +138,7 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
     let ttl_ms = ttl(&asked)?;
     let keeps_ttl = parameters.flag("keep_ttl")?;
     if keeps_ttl && ttl_ms != 0 {
-        return Err(Problem::invalid("ttl and keep_ttl: not both"));
+        return Err(Problem::invalid("ttl and keep_ttl cannot be combined"));
     }
     let put =
         Put { key: asked.subject.clone(), value: value_of(&mut asked)?, ttl_ms, ..Put::default() };
@@ -284,7 +286,7 @@ async fn replace(
 ) -> Result<Answer<Outcome>, Problem> {
     if asked.once()?.is_some() {
         // The second attempt of the client would be another write.
-        let text = "Idempotency-Key: not together with keep_ttl or If-Match: *";
+        let text = "Idempotency-Key cannot be combined with keep_ttl or If-Match: *";
         return Err(Problem::invalid(text));
     }
     for _ in 0..ATTEMPTS_MAX {
@@ -307,7 +309,7 @@ async fn replace(
             settled => return settled,
         }
     }
-    let reason = format!("the key changed {ATTEMPTS_MAX} times meanwhile");
+    let reason = format!("the key was modified concurrently in all {ATTEMPTS_MAX} attempts");
     Err(asked.problem(&ApiError::NotReady(reason)))
 }
 
@@ -360,12 +362,12 @@ pub(crate) async fn session(
 fn not_opened(error: ApiError) -> Problem {
     match error {
         ApiError::SessionExpired => Problem::forgotten(
-            "the Idempotency-Key was last sent more than 15 minutes ago: look whether the write \
-             happened then, and use another name",
+            "the Idempotency-Key was last used more than 15 minutes ago; check whether that write \
+             was applied, then use a new Idempotency-Key",
         ),
         // Opening a session again changes nothing.
         error if error.is_unknown() => {
-            let text = "the session of the Idempotency-Key was not confirmed";
+            let text = "could not confirm the session for the Idempotency-Key";
             Problem::of(&ApiError::NotReady(text.into()), Effect::None)
         }
         // A session belongs to the user who has opened it.

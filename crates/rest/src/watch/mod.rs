@@ -56,7 +56,9 @@ impl Question {
     fn of(asked: &ApiRequest) -> Result<Self, Problem> {
         let parameters = &asked.parameters;
         let (key, is_prefix) = match (parameters.bytes("key"), parameters.bytes("prefix")) {
-            (Some(_), Some(_)) => return Err(Problem::invalid("key and prefix: not both")),
+            (Some(_), Some(_)) => {
+                return Err(Problem::invalid("key and prefix cannot be combined"));
+            }
             (Some(key), None) => (key.clone(), false),
             (None, prefix) => (prefix.cloned().unwrap_or_default(), true),
         };
@@ -65,7 +67,7 @@ impl Question {
         let start = match last_id(&asked.headers).or(parameters.text("after")?) {
             Some(id) => {
                 let place = Place::from_id(id);
-                let damaged = || Problem::invalid("the id of the last event is damaged");
+                let damaged = || Problem::invalid("invalid event ID in Last-Event-ID or `after`");
                 Start::After(place.ok_or_else(damaged)?)
             }
             None if from != 0 => Start::From(Revision(from)),
@@ -154,7 +156,7 @@ impl Source {
             ..Watch::default()
         };
         let mut items = gateway.watch(&call, watch);
-        let broken = || ApiError::NotHere("the watch did not begin".into());
+        let broken = || ApiError::NotHere("the watch could not be started".into());
         let token = match items.next().await {
             Some(Ok(WatchItem::Created { resume_token, .. })) => resume_token,
             Some(Ok(WatchItem::Canceled { error, .. }) | Err(error)) => return Err(error),
@@ -183,7 +185,7 @@ impl Source {
         match item {
             Some(Ok(WatchItem::Canceled { error, .. }) | Err(error)) => Err(error),
             Some(Ok(item)) => Ok(item),
-            None => Err(ApiError::NotHere("the watch has ended".into())),
+            None => Err(ApiError::NotHere("the watch was closed".into())),
         }
     }
 }

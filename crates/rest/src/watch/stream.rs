@@ -188,7 +188,7 @@ impl Feed {
     /// Says that changes are missing: history was compacted before they could be sent.
     fn write_lost(&self, text: &mut Vec<u8>, error: &ApiError) {
         let problem = Problem::of(error, Effect::None);
-        let problem = problem.with("read the keys again: their changes are sent from now on");
+        let problem = problem.with("read the keys again; the stream continues with new changes");
         write(text, "compacted", Some(&self.source.place), &problem);
     }
 

@@ -45,7 +45,10 @@ async fn a_list_that_is_too_long_is_refused_before_its_items_are_looked_at() {
     ] {
         let given = most + 300;
         let detail = refused(path, name, item, given).await["detail"].to_string();
-        assert!(detail.contains(&format!("at most {most}, given {given}")), "{path}: {detail}");
+        assert!(
+            detail.contains(&format!("{given} items; the limit is {most}")),
+            "{path}: {detail}"
+        );
     }
     // A key is text or an object, and nothing else is read to its end first.
     let detail = refused("mget", "keys", "[[0], 0]", 1).await["detail"].to_string();
