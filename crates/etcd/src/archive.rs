@@ -93,25 +93,25 @@ enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
     /// They do not begin like an archive.
-    #[error("not a snapshot of a keyspace")]
+    #[error("the file is not a keyspace snapshot")]
     Magic,
     /// A later build wrote it.
-    #[error("snapshot of format {0}; this build knows format {VERSION}")]
+    #[error("the snapshot has format version {0}; this binary supports version {VERSION}")]
     Version(u32),
     /// They end too early.
-    #[error("the snapshot ends at byte {at}, before its end")]
+    #[error("the snapshot is truncated at byte {at}")]
     Torn {
         /// Offset of the record that is cut off.
         at: usize,
     },
     /// A record does not match its checksum, or cannot be decoded.
-    #[error("the record at byte {at} of the snapshot is damaged")]
+    #[error("the snapshot has a corrupt record at byte {at}")]
     Damaged {
         /// Offset of the record.
         at: usize,
     },
     /// Records are missing, repeated or out of order.
-    #[error("the snapshot is not complete")]
+    #[error("the snapshot is incomplete")]
     Incomplete,
 }
 

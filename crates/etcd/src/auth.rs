@@ -68,7 +68,7 @@ impl auth_server::Auth for Service {
             AuthAnswer::Status { enabled, revision } => {
                 Ok(AuthStatusResponse { header, enabled, auth_revision: revision })
             }
-            other => Err(unexpected("question about users", &other)),
+            other => Err(unexpected("status", &other)),
         })
         .await
     }
@@ -116,7 +116,7 @@ impl auth_server::Auth for Service {
         let name = request.get_ref().name.clone();
         self.respond(&request, Change::UserGet(AuthName { name }), |header, answer| match answer {
             AuthAnswer::User { roles } => Ok(AuthUserGetResponse { header, roles }),
-            other => Err(unexpected("question about a user", &other)),
+            other => Err(unexpected("user get", &other)),
         })
         .await
     }
@@ -127,7 +127,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthUserListResponse> {
         self.respond(&request, Change::UserList(()), |header, answer| match answer {
             AuthAnswer::Names(users) => Ok(AuthUserListResponse { header, users }),
-            other => Err(unexpected("list of users", &other)),
+            other => Err(unexpected("user list", &other)),
         })
         .await
     }
@@ -193,7 +193,7 @@ impl auth_server::Auth for Service {
                 let perm = permissions.into_iter().map(permission).collect();
                 Ok(AuthRoleGetResponse { header, perm })
             }
-            other => Err(unexpected("question about a role", &other)),
+            other => Err(unexpected("role get", &other)),
         })
         .await
     }
@@ -204,7 +204,7 @@ impl auth_server::Auth for Service {
     ) -> Reply<AuthRoleListResponse> {
         self.respond(&request, Change::RoleList(()), |header, answer| match answer {
             AuthAnswer::Names(roles) => Ok(AuthRoleListResponse { header, roles }),
-            other => Err(unexpected("list of roles", &other)),
+            other => Err(unexpected("role list", &other)),
         })
         .await
     }
@@ -251,7 +251,7 @@ impl Service {
     ) -> Reply<A> {
         self.respond(request, change, |header, outcome| match outcome {
             AuthAnswer::Done => Ok(answer(header)),
-            other => Err(unexpected("change of users", &other)),
+            other => Err(unexpected("user or role update", &other)),
         })
         .await
     }
@@ -280,7 +280,7 @@ impl Service {
             (header, Outcome::EtcdAuth(outcome)) => {
                 Ok((self.answers(asked).header(&header), outcome))
             }
-            (_, other) => Err(unexpected("operation on users", &other)),
+            (_, other) => Err(unexpected("user management", &other)),
         }
     }
 

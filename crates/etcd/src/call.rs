@@ -113,7 +113,7 @@ impl Service {
     fn check_kind(&self, call: &Call, keyspace: &str) -> Result<(), Status> {
         match self.gateway.kind_for(call, keyspace) {
             Some(KeyspaceKind::Native) => {
-                let text = format!("keyspace {keyspace:?} is not of etcd's kind");
+                let text = format!("keyspace {keyspace:?} is not an etcd keyspace");
                 Err(error_of(&ApiError::FailedPrecondition(text)))
             }
             _ => Ok(()),

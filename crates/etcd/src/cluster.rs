@@ -21,14 +21,14 @@ use crate::EtcdError;
 use crate::call::{Failure, KeyspaceCall, Service};
 
 /// Answer to a client that wants to add a member.
-const ADD_INSTEAD: &str = "etcdserver: members are nodes: start holdfastd with cluster.seeds, and \
-                           it joins by itself";
+const ADD_INSTEAD: &str = "etcdserver: members cannot be added through the etcd API; start \
+                           holdfastd with cluster.seeds, and the node joins automatically";
 /// Answer to a client that wants to remove a member.
-const REMOVE_INSTEAD: &str = "etcdserver: members are nodes, which hold many keyspaces: they are \
-                              removed by the cluster's administrator";
+const REMOVE_INSTEAD: &str = "etcdserver: members cannot be removed through the etcd API; use \
+                              `holdfast cluster drain`, then `holdfast cluster remove`";
 /// Answer to a client that wants to change the address of a member.
-const UPDATE_INSTEAD: &str = "etcdserver: members are nodes: start holdfastd with another \
-                              advertise.peer, and it tells the others by itself";
+const UPDATE_INSTEAD: &str = "etcdserver: members cannot be updated through the etcd API; restart \
+                              holdfastd with a new advertise.peer";
 
 #[async_trait]
 impl cluster_server::Cluster for Service {

@@ -113,9 +113,9 @@ impl kv_server::Kv for Service {
                 Outcome::Applied(mutation) => Ok(answers.delete(&header, mutation)),
                 Outcome::Etcd(outcome) => {
                     let answer = answers.delete_range(&header, outcome);
-                    answer.ok_or_else(|| unexpected("removal", &"another step"))
+                    answer.ok_or_else(|| unexpected("delete", &"another step"))
                 }
-                other => Err(unexpected("removal", &other)),
+                other => Err(unexpected("delete", &other)),
             }
         });
         Ok(self.written(self.done(Operation::Delete, None, started, result)?))

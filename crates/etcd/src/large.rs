@@ -133,7 +133,7 @@ impl Parts {
         }
         if self.bytes > self.bytes_max {
             let most = self.bytes_max;
-            let text = format!("an answer is at most {most} bytes; ask for fewer keys at a time");
+            let text = format!("response exceeds the limit of {most} bytes; request fewer keys");
             return Err(ApiError::Invalid(text).into());
         }
         Ok(more)

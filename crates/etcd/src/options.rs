@@ -146,42 +146,43 @@ impl Options {
         let (least, most) = (REQUEST_BYTES_FLOOR, REQUEST_BYTES_CEILING);
         let given = self.request_bytes_max;
         if !(least..=most).contains(&given) {
-            let problem = format!("between {least} and {most}, given {given}");
+            let problem = format!("must be between {least} and {most}, got {given}");
             return Err(invalid("etcd.request_bytes_max", problem));
         }
         if !is_version(&self.version) {
-            let problem = format!("three numbers like 3.7.1, given {:?}", self.version);
+            let problem = format!("must be a version such as 3.7.1, got {:?}", self.version);
             return Err(invalid("etcd.version", problem));
         }
         let given = self.progress_notify_interval_ms;
         if given < PROGRESS_NOTIFY_MIN_MS {
-            let problem = format!("at least {PROGRESS_NOTIFY_MIN_MS}, given {given}");
+            let problem = format!("must be at least {PROGRESS_NOTIFY_MIN_MS}, got {given}");
             return Err(invalid("etcd.progress_notify_interval_ms", problem));
         }
         let (least, most) = (TOKEN_TTL_MIN_MS, TOKEN_TTL_MAX_MS);
         let given = self.auth_token_ttl_ms;
         if !(least..=most).contains(&given) {
-            let problem = format!("between {least} and {most}, given {given}");
+            let problem = format!("must be between {least} and {most}, got {given}");
             return Err(invalid("etcd.auth_token_ttl_ms", problem));
         }
         if !BCRYPT_COSTS.contains(&self.bcrypt_cost) {
             let least = BCRYPT_COSTS.start();
             let most = BCRYPT_COSTS.end();
-            let problem = format!("between {least} and {most}, given {}", self.bcrypt_cost);
+            let problem = format!("must be between {least} and {most}, got {}", self.bcrypt_cost);
             return Err(invalid("etcd.bcrypt_cost", problem));
         }
         if self.listen.len() > LISTENERS_MAX {
-            let problem = format!("at most {LISTENERS_MAX} ports, given {}", self.listen.len());
+            let problem =
+                format!("must list at most {LISTENERS_MAX} ports, got {}", self.listen.len());
             return Err(invalid("etcd.listen", problem));
         }
         for keyspace in self.listen.iter().map(|listen| &listen.keyspace).chain([&self.keyspace]) {
             if keyspace.is_empty() {
-                return Err(invalid("etcd.keyspace", "a keyspace must be named".to_owned()));
+                return Err(invalid("etcd.keyspace", "must not be empty".to_owned()));
             }
         }
         for Listen { address, advertise, .. } in &self.listen {
             if address.parse::<SocketAddr>().is_err() {
-                let problem = format!("an address like 127.0.0.1:2379, not {address:?}");
+                let problem = format!("must be an address such as 127.0.0.1:2379, got {address:?}");
                 return Err(invalid("etcd.listen", problem));
             }
             if !advertise.is_empty() {

@@ -101,7 +101,7 @@ async fn write_pieces(pieces: Pieces, text: mpsc::Sender<Result<Bytes, Status>>)
 }
 
 fn nothing() -> Status {
-    Status::internal("a method answered with nothing")
+    Status::internal("the method returned no response")
 }
 
 /// Creates a gRPC request with all messages in `body`.
@@ -113,7 +113,8 @@ pub(super) fn request_of(
     let mut frames = BytesMut::new();
     for message in messages(method, body)? {
         let length = u32::try_from(message.len());
-        let length = length.map_err(|_| Status::resource_exhausted("too long"))?;
+        let length =
+            length.map_err(|_| Status::resource_exhausted("request message is too large"))?;
         frames.reserve(PREFIX_BYTES + message.len());
         frames.put_u8(0);
         frames.put_u32(length);
@@ -153,7 +154,7 @@ fn messages(method: &Method, body: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
         found.push(Vec::new());
     }
     if found.len() > 1 && !method.takes_stream {
-        return Err(Status::invalid_argument("one message is taken"));
+        return Err(Status::invalid_argument("this method accepts only one request message"));
     }
     Ok(found)
 }

@@ -112,7 +112,7 @@ fn write_value(kind: &Kind, value: &Value, text: &mut Vec<u8>) -> Result<(), Sta
         (Kind::Message(message), Value::Bytes(value)) => {
             return write_message(message, value.clone(), text);
         }
-        _ => return Err(broken(&"a field has the encoding of another type")),
+        _ => return Err(broken(&"a field has the wrong wire type")),
     };
     written.map_err(|error| broken(&error))
 }

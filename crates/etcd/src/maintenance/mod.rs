@@ -34,8 +34,8 @@ const HASH_ATTEMPTS_MAX: usize = 17;
 /// Value that stands for "nothing was compacted".
 const NEVER_COMPACTED: i64 = -1;
 /// Answer to a client that wants to begin a downgrade.
-const NO_DOWNGRADE: &str = "etcdserver: the version is what etcd.version of the configuration \
-                            says; there is nothing to downgrade";
+const NO_DOWNGRADE: &str = "etcdserver: downgrade is not supported; the reported version is set \
+                            by etcd.version in the configuration";
 
 #[async_trait]
 impl maintenance_server::Maintenance for Service {
@@ -303,7 +303,7 @@ fn hash_again(error: ApiError, attempts: usize) -> Result<(), ApiError> {
     match error {
         ApiError::NotReady(_) if attempts < HASH_ATTEMPTS_MAX => Ok(()),
         ApiError::NotReady(reason) if reason.ends_with(APPLIED_MEANWHILE) => {
-            let text = format!("{reason}; while keys are written, use HashKV");
+            let text = format!("{reason}; use HashKV while writes are in progress");
             Err(ApiError::FailedPrecondition(text))
         }
         error => Err(error),
