@@ -43,11 +43,11 @@ struct Example {
     answer: String,
 }
 
-/// Returns the examples in the blocks of code that name no language.
+/// Returns the examples in the `sh` code blocks.
 fn examples(page: &str) -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let blocks = page.split("```").skip(1).step_by(2);
-    for line in blocks.filter_map(|block| block.strip_prefix('\n')).flat_map(str::lines) {
+    for line in blocks.filter_map(|block| block.strip_prefix("sh\n")).flat_map(str::lines) {
         let (text, answer) = line.rsplit_once(" # ").unwrap_or((line, ""));
         let text = text.trim_end();
         let is_open = |example: &&mut Example| example.command.matches('\'').count() % 2 == 1;
