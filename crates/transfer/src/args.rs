@@ -9,37 +9,38 @@ use crate::format::Format;
 /// `holdfast load …`
 #[derive(Debug, Args)]
 pub struct LoadArgs {
-    /// The files, loaded one after another; `-` is standard input.
+    /// Files to load, in order; `-` is standard input.
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Continue where an interrupted load of the same files stopped.
+    /// Resume an interrupted load of the same files.
     #[arg(long)]
     pub resume: bool,
-    /// Text format [default: recognised for each line].
+    /// Input format [default: detected for each line].
     #[arg(long, value_enum)]
     pub format: Option<Format>,
-    /// The first line names columns or is a title: leave it out, and with a title also the names
-    /// of columns below it.
+    /// Skip the first line. If it is a title, also skip the column names below it.
     #[arg(long, conflicts_with = "no_header")]
     pub header: bool,
-    /// The first line is a record, even if it looks like names of columns.
+    /// Load the first line as a record, even if it looks like column names.
     #[arg(long)]
     pub no_header: bool,
-    /// Lines end in CR LF, as in files from Windows: the CR is not part of a value. This is the
-    /// default if all lines end so.
+    /// Treat CR LF as the line ending, as in Windows files, and strip the CR from values. This is
+    /// the default if all lines end in CR LF.
     #[arg(long, conflicts_with = "no_crlf")]
     pub crlf: bool,
-    /// Lines end in LF alone: a CR before it belongs to the value, as in dumps of earlier releases.
+    /// Treat only LF as the line ending, and keep a preceding CR in the value. Dumps from older
+    /// versions may need this.
     #[arg(long)]
     pub no_crlf: bool,
-    /// Remove the double quotes that a spreadsheet has put around cells. TABs and line feeds
-    /// between them belong to the cell.
+    /// Remove the double quotes that a spreadsheet added around cells. Tabs and line feeds inside
+    /// the quotes are part of the cell.
     #[arg(long, conflicts_with = "no_quoted")]
     pub quoted: bool,
-    /// Quotes belong to keys and values, even if they look like those of a spreadsheet.
+    /// Keep all quotes in keys and values, even if they look like spreadsheet quoting.
     #[arg(long)]
     pub no_quoted: bool,
-    /// Also load records that belonged to a lease; they stay until they are deleted.
+    /// Also load records that were attached to a lease. They are loaded without the lease and stay
+    /// until they are deleted.
     #[arg(long)]
     pub with_leased: bool,
 }
@@ -47,11 +48,11 @@ pub struct LoadArgs {
 /// `holdfast dump …`
 #[derive(Debug, Args)]
 pub struct DumpArgs {
-    /// Only keys that start with this.
+    /// Dump only the keys that start with this prefix.
     #[arg(default_value = "")]
     pub prefix: String,
-    /// One text format for all records [default: TSV, and JSON for records that TSV cannot hold].
-    /// With `tsv` such records are left out, and the exit code is 2.
+    /// Write all records in this format [default: TSV, with JSON for records that TSV cannot hold].
+    /// With `tsv`, such records are skipped and the command exits with code 2.
     #[arg(long, value_enum)]
     pub format: Option<Format>,
 }

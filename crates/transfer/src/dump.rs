@@ -35,21 +35,23 @@ impl Tally {
         let ending = self.ending;
         if format == Some(Format::Tsv) && leased + ending > 0 {
             output::note(&format!(
-                "records with a TTL or a lease: {}; TSV does not store these, so the records \
-                 would never expire after `load`. To keep both, use --format jsonl or no --format",
+                "records with a TTL or a lease: {}; TSV stores neither, so these records would \
+                 never expire after `load`; to keep TTLs and leases, use --format jsonl or omit \
+                 --format",
                 leased + ending
             ));
         } else if leased > 0 {
             output::note(&format!(
-                "records that belong to leases: {leased}; `load` skips them without --with-leased"
+                "records attached to leases: {leased}; `load` skips them unless you pass \
+                 --with-leased"
             ));
         }
         if self.left_out == 0 {
             return Exit::Done;
         }
         output::note(&format!(
-            "records skipped because TSV cannot hold them: {}; to write them too, use \
-             --format jsonl or no --format",
+            "records skipped because TSV cannot hold them: {}; to include them, use --format \
+             jsonl or omit --format",
             self.left_out
         ));
         Exit::Usage

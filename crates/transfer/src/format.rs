@@ -20,13 +20,13 @@ use serde_json::value::RawValue;
 use crate::quotes::is_ambiguous;
 
 /// Message about JSON that is not UTF-8, whose real encoding cannot be known.
-pub const OTHER_JSON: &str = "is JSON, which has to be UTF-8, and is not: convert the file first, \
-                              as by `iconv -f WINDOWS-1252 -t UTF-8 FILE | holdfast load -`";
+pub const OTHER_JSON: &str = "is JSON but not valid UTF-8; convert the file first, for example \
+                              with `iconv -f WINDOWS-1252 -t UTF-8 FILE | holdfast load -`";
 
 /// A text format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Key TAB value LF.
+    /// One record per line: the key, a tab, and the value.
     Tsv,
     /// One JSON object per line.
     Jsonl,
@@ -173,7 +173,7 @@ fn check(what: &str, given: usize, limit: usize) -> Result<(), String> {
     if given <= limit {
         return Ok(());
     }
-    Err(format!("{what}: at most {limit} bytes, given {given}"))
+    Err(format!("{what} of {given} bytes exceeds the limit of {limit} bytes"))
 }
 
 fn parse_tsv(line: &[u8]) -> Result<Record, String> {
@@ -193,7 +193,7 @@ pub fn is_other_json(format: Option<Format>, line: &[u8]) -> bool {
 fn parse_json(line: &[u8]) -> Result<Record, String> {
     let line = std::str::from_utf8(line).map_err(|_| OTHER_JSON.to_owned())?;
     let line: Line<'_> =
-        serde_json::from_str(line).map_err(|e| format!("not the JSON asked for: {e}"))?;
+        serde_json::from_str(line).map_err(|e| format!("invalid JSON record: {e}"))?;
     Ok(Record {
         key: field("key", line.key, line.key_base64)?,
         value: field("value", line.value, line.value_base64)?,
@@ -205,11 +205,14 @@ fn parse_json(line: &[u8]) -> Result<Record, String> {
 fn field(name: &str, text: Option<&RawValue>, base64: Option<String>) -> Result<Bytes, String> {
     match (text, base64) {
         (Some(text), None) => plain(name, text.get()),
-        (None, Some(code)) => {
-            BASE64.decode(code).map(Bytes::from).map_err(|e| format!("{name}_base64: {e}"))
+        (None, Some(code)) => BASE64
+            .decode(code)
+            .map(Bytes::from)
+            .map_err(|e| format!("{name}_base64 is not valid Base64: {e}")),
+        (None, None) => Err(format!("the record has neither {name} nor {name}_base64")),
+        (Some(_), Some(_)) => {
+            Err(format!("the record has both {name} and {name}_base64; use only one"))
         }
-        (None, None) => Err(format!("neither {name} nor {name}_base64")),
-        (Some(_), Some(_)) => Err(format!("both {name} and {name}_base64")),
     }
 }
 
@@ -217,10 +220,13 @@ fn field(name: &str, text: Option<&RawValue>, base64: Option<String>) -> Result<
 fn plain(name: &str, json: &str) -> Result<Bytes, String> {
     match json.as_bytes().first() {
         Some(b'"') => {
-            let text: String = serde_json::from_str(json).map_err(|e| format!("{name}: {e}"))?;
+            let text: String = serde_json::from_str(json)
+                .map_err(|e| format!("{name} is not a valid JSON string: {e}"))?;
             Ok(text.into())
         }
-        Some(b'{' | b'[') => Err(format!("{name} is JSON itself: write it as text, in quotes")),
+        Some(b'{' | b'[') => {
+            Err(format!("{name} is a JSON object or array; encode it as a string"))
+        }
         _ => Ok(Bytes::copy_from_slice(json.as_bytes())),
     }
 }
@@ -243,7 +249,9 @@ pub fn write(format: Option<Format>, record: &Record, out: &mut Vec<u8>) -> Resu
         || value.ends_with(b"\r")
     {
         let key = String::from_utf8_lossy(key);
-        return Err(format!("key {key:?} or its value has a TAB, LF or CR that TSV cannot hold"));
+        return Err(format!(
+            "key {key:?} or its value contains a TAB, LF or CR that TSV cannot hold"
+        ));
     } else {
         out.extend_from_slice(key);
         out.push(b'\t');
@@ -400,7 +408,7 @@ mod tests {
             (None, b"{\"key\":\"a\tb\",\"value\":\"\"}", "JSON"),
             (None, b"{\"key\":\"a\"}", "value"),
             (None, b"{\"key\":\"a\",\"value\":null}", "value"),
-            (None, b"{\"key\":\"a\",\"value\":{\"b\":1}}", "quotes"),
+            (None, b"{\"key\":\"a\",\"value\":{\"b\":1}}", "encode it as a string"),
             (None, b"{\"key\":\"a\",\"key_base64\":\"YQ==\",\"value\":\"\"}", "both"),
             (None, b"{\"key\":\"a\",\"value_base64\":\"?\"}", "base64"),
             (None, b"{\"key\":\"a\",\"value\":\"\",\"extra\":1}", "JSON"),
@@ -409,6 +417,9 @@ mod tests {
             assert!(clause_found.contains(clause), "{clause_found} / {clause}");
         }
         let long = [vec![b'k'; KEY_BYTES_MAX + 1], b"\tv".to_vec()].concat();
-        assert_eq!(parse(None, &long).unwrap_err(), "key: at most 4096 bytes, given 4097");
+        assert_eq!(
+            parse(None, &long).unwrap_err(),
+            "key of 4097 bytes exceeds the limit of 4096 bytes"
+        );
     }
 }

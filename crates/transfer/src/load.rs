@@ -73,7 +73,7 @@ impl Tally {
             output::note(&format!("{}line {line} rejected: {why}", self.file));
             self.rejections.push(json!({"file": self.path, "line": line, "reason": why}));
         } else if self.rejected == REPORTED_MAX + 1 {
-            output::note("more rejected lines are counted, not listed");
+            output::note("further rejected lines are counted but not listed");
         }
     }
 
@@ -130,14 +130,14 @@ fn read(mut lines: Lines, file: String, skip: u64) -> mpsc::Receiver<LineChunk> 
                 Ok(LineRead::End) => Some(LineContent::End),
                 Ok(LineRead::Blank) => None,
                 Ok(_) if lines.number <= skip => None,
-                Ok(LineRead::TooLong) => {
-                    Some(LineContent::Rejected("the line is longer than any record".to_owned()))
-                }
+                Ok(LineRead::TooLong) => Some(LineContent::Rejected(
+                    "the line exceeds the maximum size of a record".to_owned(),
+                )),
                 Ok(LineRead::Refused(why)) => Some(LineContent::Rejected(why)),
                 Ok(LineRead::Line(line)) => {
                     Some(lines.parse(&line).map_or_else(LineContent::Rejected, LineContent::Record))
                 }
-                Err(error) => Some(LineContent::Failed(format!("reading the file: {error}"))),
+                Err(error) => Some(LineContent::Failed(format!("cannot read the file: {error}"))),
             };
             lines.notes.drain(..).for_each(|note| output::note(&format!("{file}{note}")));
             let is_last = matches!(found, Some(LineContent::Failed(_) | LineContent::End));
@@ -284,7 +284,7 @@ impl<'w> Loading<'w> {
                 chunk = found.recv(), if may_read => match chunk {
                     Some(chunk) => is_read = self.take_chunk(chunk),
                     // The reading thread has died before the end of the file.
-                    None => return Err(refused("reading the file ended too early".to_owned())),
+                    None => return Err(refused("reading stopped before end of file".to_owned())),
                 },
                 // After an error, the first batch of the range tries again, and reports it.
                 Some(_) = opening.next(), if !opening.is_empty() => {}
@@ -414,8 +414,8 @@ fn explain(tally: &Tally) {
     }
     if tally.leased > 0 {
         output::note(&format!(
-            "records skipped because they belonged to leases: {}; \
-             --with-leased loads them without a lease",
+            "records skipped because they were attached to leases: {}; --with-leased loads them \
+             without a lease",
             tally.leased
         ));
     }

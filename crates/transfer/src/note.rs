@@ -40,7 +40,7 @@ impl Note {
         match text.trim().split_once(' ') {
             Some((lines, content)) if content == self.content => lines.parse().unwrap_or(0),
             _ => {
-                output::note("the file has changed since it was loaded: starting at line 1");
+                output::note("the file has changed since the previous load; starting at line 1");
                 0
             }
         }

@@ -22,23 +22,22 @@ use crate::format::{
 };
 
 /// The reason to refuse a line with a [`Finding::Row`].
-pub const QUESTION: &str = "has a cell in quotes, as spreadsheets save it: --quoted removes the \
-                            quotes that a spreadsheet has added, --no-quoted loads all quotes as \
-                            they are";
+pub const QUESTION: &str = "has a cell in spreadsheet-style quotes; pass --quoted to remove the \
+                            quotes, or --no-quoted to load them unchanged";
 
 /// Returns the remark on a line with quotes around `what`, which are loaded.
 pub fn remark(line: u64, what: &str) -> String {
     format!(
-        "line {line} has quotes around {what}: they are loaded as a part of it; if a spreadsheet \
-         has added them, --quoted removes them"
+        "line {line} has quotes around {what}: the quotes are loaded as data; if a spreadsheet \
+         added them, --quoted removes them"
     )
 }
 
 /// Returns the reason to refuse a row that begins in line `first`.
 pub fn unmatched(first: u64) -> String {
     format!(
-        "has quotes that do not match, counted from line {first}: those inside of a cell have to \
-         be doubled; --no-quoted loads all quotes as they are"
+        "has unbalanced quotes in the row that starts at line {first}; double each quote inside \
+         a cell, or pass --no-quoted to load all quotes unchanged"
     )
 }
 

@@ -164,7 +164,9 @@ impl Sending {
     /// Gives up a line.
     fn fail(&mut self, line: u64, error: Error) {
         let error = match self.in_doubt.contains(&line) && !error.is_unknown() {
-            true => Error::Unknown(format!("no answer, and the repeat has failed: {error}")),
+            true => {
+                Error::Unknown(format!("the write got no response, and its retry failed: {error}"))
+            }
             false => error,
         };
         self.failures.push((line, error));

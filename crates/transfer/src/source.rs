@@ -84,43 +84,48 @@ impl Asked {
 const UNITS_LOOKED_AT: usize = 64;
 
 /// Advice for archives of tar, also compressed ones.
-const UNPACK: &str = "`tar -xOf FILE | holdfast load -`";
+const UNPACK: &str = "use `tar -xOf FILE | holdfast load -`";
 /// Advice for UTF-32.
-const CONVERT: &str = "`iconv -f UTF-32 -t UTF-8 FILE | holdfast load -`";
+const CONVERT: &str = "use `iconv -f UTF-32 -t UTF-8 FILE | holdfast load -`";
 
 /// Advice for the files of databases. Most of them hold bytes that look like TABs and line feeds.
-const EXPORT: &str = "export its keys as lines KEY TAB VALUE";
+const EXPORT: &str = "export its data as KEY TAB VALUE lines";
 
 /// Files that cannot be read: the position of their mark, the mark, their kind, advice.
 const FOREIGN: [(usize, &[u8], &str, &str); 15] = [
-    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "`zstd -dc FILE | holdfast load -`"),
-    (0, b"\xfd7zXZ\0", "compressed with xz", "`xz -dc FILE | holdfast load -`"),
-    (0, b"BZh91AY&SY", "compressed with bzip2", "`bzip2 -dc FILE | holdfast load -`"),
-    (0, b"\x04\x22\x4d\x18", "compressed with lz4", "`lz4 -dc FILE | holdfast load -`"),
-    (0, b"\x1f\x9d\x90", "compressed with compress", "`gzip -dc FILE | holdfast load -`"),
-    (0, b"7z\xbc\xaf\x27\x1c", "a 7z archive", "`7z x -so FILE | holdfast load -`"),
-    (0, b"PK\x03\x04", "a zip archive or a spreadsheet", "unpack it, or save it as text with TABs"),
-    (0, b"\xd0\xcf\x11\xe0", "a spreadsheet", "save it as text with TABs"),
+    (0, b"\x28\xb5\x2f\xfd", "compressed with zstd", "use `zstd -dc FILE | holdfast load -`"),
+    (0, b"\xfd7zXZ\0", "compressed with xz", "use `xz -dc FILE | holdfast load -`"),
+    (0, b"BZh91AY&SY", "compressed with bzip2", "use `bzip2 -dc FILE | holdfast load -`"),
+    (0, b"\x04\x22\x4d\x18", "compressed with lz4", "use `lz4 -dc FILE | holdfast load -`"),
+    (0, b"\x1f\x9d\x90", "compressed with compress", "use `gzip -dc FILE | holdfast load -`"),
+    (0, b"7z\xbc\xaf\x27\x1c", "a 7z archive", "use `7z x -so FILE | holdfast load -`"),
+    (
+        0,
+        b"PK\x03\x04",
+        "a zip archive or a spreadsheet",
+        "unpack it, or save it as tab-separated text",
+    ),
+    (0, b"\xd0\xcf\x11\xe0", "a spreadsheet", "save it as tab-separated text"),
     (257, b"ustar\0", "a tar archive", UNPACK),
     (257, b"ustar  \0", "a tar archive", UNPACK),
-    (9, b"\xfa\x09redis-ver", "a snapshot of Redis", EXPORT),
-    (16, b"\xed\xda\x0c\xed", "a snapshot of etcd", EXPORT),
-    (0, b"SQLite format 3\0", "a database of SQLite", EXPORT),
-    (0, b"\xff\xfe\0\0", "text in UTF-32", CONVERT),
-    (0, b"\0\0\xfe\xff", "text in UTF-32", CONVERT),
+    (9, b"\xfa\x09redis-ver", "a Redis snapshot", EXPORT),
+    (16, b"\xed\xda\x0c\xed", "an etcd snapshot", EXPORT),
+    (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
+    (0, b"\xff\xfe\0\0", "UTF-32 text", CONVERT),
+    (0, b"\0\0\xfe\xff", "UTF-32 text", CONVERT),
 ];
 
 /// Message about the first line that is not UTF-8.
-const NO_TEXT: &str = "is not UTF-8. Lines of TSV are loaded byte for byte all the same; if they \
-                       are text of a code page, convert the file first, as by \
-                       `iconv -f WINDOWS-1252 -t UTF-8`";
+const NO_TEXT: &str = "is not UTF-8 and is loaded byte for byte; if the file uses another text \
+                       encoding, convert it first, for example with `iconv -f WINDOWS-1252 -t \
+                       UTF-8`";
 /// Advice for files whose lines end in CR alone, as on old Macs.
-const CR_ALONE: &str = "`tr '\\r' '\\n' <FILE | holdfast load -`; --no-crlf loads one record with \
-                        these CRs in its value";
+const CR_ALONE: &str = "use `tr '\\r' '\\n' <FILE | holdfast load -`, or pass --no-crlf to load \
+                        a single record with the CRs in its value";
 
 /// Advice for files that end too early, or are damaged.
-const CUT: &str =
-    "if it is cut off, fetch it again; `cat FILE | holdfast load -` loads what is left";
+const CUT: &str = "if the file is truncated, fetch it again, or load the readable part with \
+                   `cat FILE | holdfast load -`";
 
 /// Opens a file (`-` is standard input), and decompresses and decodes it if necessary. Unless it is
 /// a pipe, it is first read to its end.
@@ -128,9 +133,9 @@ const CUT: &str =
 /// # Errors
 /// The file cannot be read or loaded: the text says what to do.
 pub fn open(path: &Path, asked: Asked) -> Result<Lines, String> {
-    let failed = |error: io::Error| format!("reading the file: {error}");
+    let failed = |error: io::Error| format!("cannot read the file: {error}");
     if path.is_dir() {
-        return Err("is a folder; name the files in it".to_owned());
+        return Err("is a directory; pass the files in it instead".to_owned());
     }
     let mut file = open_unread(path).map_err(|e| e.to_string())?;
     let lines = if file.metadata().map_err(failed)?.is_file() {
@@ -153,8 +158,8 @@ pub fn open(path: &Path, asked: Asked) -> Result<Lines, String> {
     };
     if lines.shape.is_doubtful {
         output::note(
-            "lines end in CR LF: the CR is taken for a part of their end; --no-crlf loads it as a \
-             part of the values",
+            "lines end in CR LF: the CR is treated as part of the line ending; --no-crlf keeps \
+             it in the values",
         );
     }
     Ok(lines)
@@ -189,7 +194,7 @@ fn check(lines: &mut Lines) -> Result<(), String> {
 /// Returns the first bytes of a file as text, a reader that begins with them, and whether the file
 /// has a byte order mark.
 fn decode(file: File) -> Result<(Vec<u8>, Reader, bool), String> {
-    let failed = |error: io::Error| format!("reading the file: {error}");
+    let failed = |error: io::Error| format!("cannot read the file: {error}");
     let raw: Reader = Box::new(BufReader::with_capacity(HEAD_BYTES, file));
     let (mut head, mut reader) = look(raw).map_err(failed)?;
     if head.starts_with(b"\x1f\x8b") {
@@ -199,7 +204,7 @@ fn decode(file: File) -> Result<(Vec<u8>, Reader, bool), String> {
     let has_mark =
         |at: usize, mark: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(mark));
     if let Some((.., what, way_out)) = FOREIGN.iter().find(|(at, mark, ..)| has_mark(*at, mark)) {
-        return Err(format!("is {what}: {way_out}"));
+        return Err(format!("is {what}; {way_out}"));
     }
     let mut is_marked = false;
     if let Some((is_big_endian, mark)) = utf16(&head) {
@@ -279,7 +284,7 @@ impl Shape {
             None => (head, true),
         };
         if rest && head.len() < HEAD_BYTES && asked.ends_in_cr(head) {
-            return Err(format!("has lines that end in CR alone: {CR_ALONE}"));
+            return Err(format!("has lines that end in CR alone; {CR_ALONE}"));
         }
         // A single line may be longer than the bytes that were checked.
         let is_cut = rest && head.len() >= HEAD_BYTES;
@@ -356,20 +361,21 @@ fn begins_document(line: &[u8]) -> bool {
 fn cause(lines: &[&[u8]], format: Option<Format>) -> String {
     let first = lines.first().copied().unwrap_or_default().trim_ascii();
     let have = |byte: u8| lines.iter().all(|line| line.contains(&byte));
-    let wanted = "a record is KEY TAB VALUE, or a line {\"key\": …, \"value\": …}";
+    let wanted = "each line must be KEY TAB VALUE or {\"key\": …, \"value\": …}";
     if first.starts_with(b"[") {
-        return "is a JSON array, not JSON Lines: `jq -c '.[]' FILE | holdfast load -`".to_owned();
+        return "is a JSON array, not JSON Lines; use `jq -c '.[]' FILE | holdfast load -`"
+            .to_owned();
     }
     if first == b"{" {
-        return "has JSON over several lines: `jq -c . FILE | holdfast load -`".to_owned();
+        return "contains multi-line JSON; use `jq -c . FILE | holdfast load -`".to_owned();
     }
     let why = parse(format, first).err().unwrap_or_default();
     let separator = [(b';', "semicolons"), (b',', "commas")].into_iter().find(|(b, _)| have(*b));
     match separator {
         Some((_, name)) if !begins_json(first) => {
-            format!("is separated by {name}: save it as text with TABs; {wanted}")
+            format!("is separated by {name}; save it as tab-separated text; {wanted}")
         }
-        _ => format!("holds no record in its first lines ({why}); {wanted}"),
+        _ => format!("contains no record in its first lines ({why}); {wanted}"),
     }
 }
 
@@ -477,7 +483,7 @@ impl Lines {
         match self.search.as_mut().and_then(|search| search.take(number, &line)) {
             Some(Finding::Row) => return Ok(LineRead::Refused(QUESTION.to_owned())),
             Some(Finding::Record) => {
-                self.notes.push(quotes::remark(number, "a cell, as spreadsheets save it"));
+                self.notes.push(quotes::remark(number, "a cell"));
             }
             None => {}
         }
@@ -500,11 +506,11 @@ impl Lines {
         let has_cr = *self.shape.has_cr.get_or_insert(ends_in_cr);
         if has_cr != ends_in_cr && std::mem::take(&mut self.remarks.on_end) {
             let rest = if has_cr {
-                "ends in LF alone, unlike others: a CR before an LF is left out; --no-crlf loads \
-                 it as a part of the value"
+                "ends in LF alone, unlike earlier lines: the CR of each CR LF is stripped; \
+                 --no-crlf keeps it in the value"
             } else {
-                "ends in CR LF, unlike others: the CR is loaded as a part of the value; --crlf \
-                 leaves it out"
+                "ends in CR LF, unlike earlier lines: the CR is loaded as part of the value; \
+                 --crlf strips it"
             };
             self.notes.push(format!("line {} {rest}", self.number));
         }
@@ -519,15 +525,15 @@ impl Lines {
         };
         // The whole file is one line, and longer than what was checked.
         if self.number == 1 && !self.has_end && self.asked.ends_in_cr(&row) {
-            return Ok(LineRead::Refused(format!("ends in CR alone: {CR_ALONE}")));
+            return Ok(LineRead::Refused(format!("ends in CR alone; {CR_ALONE}")));
         }
         // Files that were joined keep their marks. TSV that is asked for is loaded byte for byte.
         if row.starts_with(MARK) && self.asked.format != Some(Format::Tsv) {
             row.drain(..MARK.len());
             if std::mem::take(&mut self.remarks.on_mark) {
                 self.notes.push(format!(
-                    "line {} begins with a byte order mark, which is left out; --format tsv loads \
-                     it as a part of the key",
+                    "line {} begins with a byte order mark, which is stripped; --format tsv \
+                     keeps it in the key",
                     self.number
                 ));
             }
@@ -830,7 +836,7 @@ mod tests {
             let left = records.iter().filter(|record| **record == "a=1");
             assert_eq!(load(Some(true)), left.copied().collect::<Vec<_>>());
             let notes = notes(file);
-            let start = format!("line {names} may name columns");
+            let start = format!("line {names} looks like column names");
             let found = notes.iter().filter(|note| note.starts_with(&start)).count();
             assert!(notes.len() == 1 && found == 1, "{notes:?}");
         }
@@ -891,12 +897,12 @@ mod tests {
             (b"\x04\x22\x4d\x18a\t1\n", "lz4 -dc"),
             (b"7z\xbc\xaf\x27\x1ca\t1\n", "7z x"),
             (b"\x1f\x9d\x90a\t1\n", "gzip -dc"),
-            (b"REDIS0011\xfa\tredis-ver\x057.2.4\n", "snapshot of Redis"),
-            (&snapshot[..], "snapshot of etcd"),
+            (b"REDIS0011\xfa\tredis-ver\x057.2.4\n", "Redis snapshot"),
+            (&snapshot[..], "etcd snapshot"),
             (b"\x28\xb5\x2f\xfdabc", "zstd -dc"),
             (b"a 1\nb 2\n", "KEY TAB VALUE"),
             (b"\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"\n", "--quoted"),
-            (b"\x1f\x8b\x08 broken", "reading the file"),
+            (b"\x1f\x8b\x08 broken", "cannot read the file"),
         ] {
             let refused = load(bytes, Asked::default()).unwrap_err();
             assert!(refused.contains(clause), "{refused} / {clause}");

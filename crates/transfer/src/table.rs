@@ -9,8 +9,8 @@ use crate::format::{Format, begins_json, is_header};
 use crate::quotes::Row;
 
 /// Remark about a line that looks like names of columns.
-pub const NAMES: &str = "may name columns: it is loaded as a record; --header leaves it out, with \
-                         all lines above it";
+pub const NAMES: &str =
+    "looks like column names but is loaded as a record; --header skips it and all lines above it";
 
 /// The role of a line in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,14 +105,15 @@ impl Table {
     pub fn doubts(self) -> impl Iterator<Item = String> {
         let title = self.title.filter(|_| !self.is_above).map(|line| {
             format!(
-                "line {line} may be a title: it is loaded as a key without a value; --header \
-                 leaves out the first line"
+                "line {line} looks like a title but is loaded as a key with an empty value; \
+                 --header skips the first line"
             )
         });
         let columns = self.columns.filter(|(records, _)| *records > 1).map(|(_, tabs)| {
             format!(
-                "all records have {} columns: those after the first are loaded as one value, with \
-                 the TABs between them; delete columns that do not belong to it",
+                "all records have {} columns: everything after the first TAB is loaded as one \
+                 value, including further TABs; delete any columns that are not part of the \
+                 value",
                 tabs + 1
             )
         });
@@ -156,8 +157,8 @@ mod tests {
     #[test]
     fn what_looks_like_a_title_or_a_further_column_is_remarked_upon() {
         for (text, clause) in [
-            ("Rates\t\n\t\na\t1\n", "line 1 may be a title"),
-            ("Rates\t\t\nof May\t\t\n\na\t1\t\nb\t2\t\n", "line 2 may be a title"),
+            ("Rates\t\n\t\na\t1\n", "line 1 looks like a title"),
+            ("Rates\t\t\nof May\t\t\n\na\t1\t\nb\t2\t\n", "line 2 looks like a title"),
             ("a\t1\t\nb\t2\t\n", "3 columns"),
             ("a\t1\tx\ty\nb\t2\t\tz\n", "4 columns"),
         ] {

@@ -42,7 +42,7 @@ impl<R: BufRead> Utf16<R> {
         }
         self.inner.consume(length);
         if is_end && self.half.is_some() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "UTF-16 that ends in half"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "UTF-16 text is truncated"));
         }
         for character in char::decode_utf16(units) {
             let character =
