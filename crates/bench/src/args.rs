@@ -7,36 +7,36 @@ use clap::{Args, ValueEnum};
 /// `holdfast bench …`
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// Workload to measure; `suite` starts its own nodes and prints the whole table.
+    /// Workload to run; `suite` starts its own nodes and runs a full set of benchmarks.
     #[arg(value_enum, default_value_t = Workload::Put)]
     pub workload: Workload,
-    /// Concurrent clients, each with one operation under way.
+    /// Number of concurrent clients, each with one operation in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub clients: u32,
-    /// Duration of each measurement.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub seconds: u64,
-    /// Bytes of a key (16 … 4096).
+    /// Key size in bytes (16 to 4096).
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(16..=4096))]
     pub key_bytes: u32,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 200)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_485_760))]
     pub value_bytes: u32,
-    /// Number of different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
-    /// Also write the result as a page.
+    /// Also write the results to this file as an HTML page.
     #[arg(long, value_name = "OUT.html")]
     pub report: Option<PathBuf>,
-    /// Duration of each idle measurement of the suite [default: 1.5 times --seconds].
+    /// Duration of each idle measurement in the suite, in seconds [default: 1.5 times --seconds].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub idle_seconds: Option<u64>,
-    /// Measure only these parts of the suite, comma-separated.
+    /// Run only these parts of the suite (comma-separated).
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
     pub only: Vec<SuitePart>,
-    /// Internal: serve the echo the suite compares with.
+    /// Internal: run the echo server that the suite uses as its baseline.
     #[arg(long, hide = true, value_name = "ADDRESS")]
     pub serve_echo: Option<String>,
 }
@@ -64,29 +64,30 @@ pub enum Workload {
     Mixed,
     /// Compare-and-swap by revision, one key per client.
     Cas,
-    /// All of these on nodes of its own, compared with a gRPC echo; the cost of many ranges and of
-    /// idle ones.
+    /// Start a separate cluster, compare the workloads above with a gRPC echo server, and measure
+    /// the cost of many ranges and of idle ranges.
     Suite,
-    /// On nodes of its own: time from SIGKILL to full service, with `--keys` records on three
-    /// replicas.
+    /// Start a separate cluster with `--keys` records on three replicas, and measure the time from
+    /// SIGKILL to full service.
     Restart,
-    /// On nodes of its own: `--keys` keys that expire within one second, while other clients work.
+    /// Start a separate cluster, and let `--keys` keys expire within one second while other clients
+    /// keep working.
     Expiry,
 }
 
 /// The parts of `bench suite`, in the order in which they are measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SuitePart {
-    /// Processor time and memory of idle nodes, and the first answers of idle ranges.
+    /// CPU time and memory of idle nodes, and the latency of the first request to an idle range.
     Idle,
-    /// Every workload on 1, 8 and 64 ranges, compared with a gRPC echo.
+    /// Every workload on 1, 8 and 64 ranges, compared with a gRPC echo server.
     Workloads,
     /// The REST API, compared with the SDK.
     Rest,
-    /// Encrypted connections, compared with those that are not.
+    /// TLS connections, compared with plaintext connections.
     Encryption,
     /// Puts and `load` on 8, 64 and 256 ranges, compared with one range.
     Ranges,
-    /// The first answers of 1,024 idle ranges, and their new leaders after a node is killed.
+    /// First-request latency of 1,024 idle ranges, and their failover time after a node is killed.
     Many,
 }

@@ -56,7 +56,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let second = |i: u64| Duration::from_millis(i.wrapping_mul(7_919) % 1_000);
     plan.fill_in_bulk(|i| Some(due.duration_since(Instant::now()) + second(i))).await?;
     if Instant::now() + SETTLE + quiet_time >= due {
-        bail!("the keys were not written in time: {filling:?} for {} keys", arguments.keys);
+        bail!("setup was too slow: it took {filling:?} to write {} keys", arguments.keys);
     }
     let beside = Steady::new(plan.client().clone(), arguments.value_bytes, RATE);
     beside.fill().await?;
@@ -70,7 +70,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
     let gone = beside.changes_of_others().await? - before;
     let removed = due.elapsed();
     if gone != arguments.keys {
-        bail!("{gone} keys were removed {removed:?} after they were due");
+        bail!("{gone} keys had been removed {removed:?} after their expiry time");
     }
     let (left, reclaimed) = reclaimed(&nodes, held_bytes).await;
     let mut findings = findings(&quiet, &storm);
@@ -82,7 +82,7 @@ pub async fn run(arguments: &BenchArgs) -> Result<Report> {
         told("from the last removed to that", reclaimed.as_secs_f64(), "s"),
     ]);
     let setting = format!(
-        "{} keys of {} B expire within 1 s, {RATE} operations a second beside them, history {} s",
+        "{} keys of {} B expire within 1 s, {RATE} other operations per second, history {} s",
         arguments.keys,
         arguments.value_bytes,
         HISTORY.as_secs()

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 /// Columns of the table of figures.
-pub const HEADS: [&str; 7] = ["figure", "ranges", "measured", "unit", "ratio", "spread", "aim"];
+pub const HEADS: [&str; 7] = ["figure", "ranges", "measured", "unit", "ratio", "spread", "target"];
 
 /// The lowest, the middle and the highest of several measurements.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -198,7 +198,7 @@ fn keys(map: &ClusterMap, keyspace: &str, ranges: u32) -> Result<Vec<String>> {
         let range = map.lookup(keyspace, position(key.as_bytes()))?;
         keys.entry(range.id).or_insert(key);
     }
-    ensure!(keys.len() == ranges as usize, "{} of {ranges} ranges have a key", keys.len());
+    ensure!(keys.len() == ranges as usize, "only {} of {ranges} ranges have a key", keys.len());
     Ok(keys.into_values().collect())
 }
 

@@ -72,7 +72,7 @@ fn check(arguments: &BenchArgs) -> Result<()> {
     if arguments.only.is_empty() || arguments.workload == Workload::Suite {
         return Ok(());
     }
-    Err(refused("--only selects parts of the suite: `holdfast bench suite --only …`"))
+    Err(refused("--only applies only to the suite; use `holdfast bench suite --only …`"))
 }
 
 /// Runs one measurement against the cluster of the command line.

@@ -69,7 +69,9 @@ pub async fn measure(nodes: &Nodes, report: &mut Report) -> Result<()> {
 }
 
 async fn measure_all(nodes: &Nodes, seen: &mut Seen) -> Result<()> {
-    output::note(&format!("{RANGES} idle ranges: first answers, then a node is killed"));
+    output::note(&format!(
+        "{RANGES} idle ranges: measuring first-request latency, then killing a node"
+    ));
     let endpoints = nodes.endpoints();
     for keyspace in KEYSPACES {
         workload::create_keyspace(&endpoints, keyspace, RANGES_EACH, History::default()).await?;
@@ -106,7 +108,10 @@ async fn led_again(
     let mut times_ms = Vec::new();
     while !orphans.is_empty() {
         if killed_at.elapsed() >= LED_LIMIT {
-            bail!("{} ranges have no leader {LED_LIMIT:?} after the kill", orphans.len());
+            bail!(
+                "{} ranges still have no leader {LED_LIMIT:?} after the node was killed",
+                orphans.len()
+            );
         }
         tokio::time::sleep(ASK_EVERY).await;
         for survivor in SURVIVORS {

@@ -242,9 +242,9 @@ async fn load(endpoints: &[String], keyspace: &str, file: &Path) -> Result<f64> 
     command.env("XDG_STATE_HOME", file.with_extension("state"));
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(LOAD_LIMIT, command.output()).await;
-    let output = output.map_err(|_| anyhow!("`load` has not ended after {LOAD_LIMIT:?}"))??;
+    let output = output.map_err(|_| anyhow!("`load` did not finish within {LOAD_LIMIT:?}"))??;
     let reason = || String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    ensure!(output.status.success(), "`load` has failed: {}", reason());
+    ensure!(output.status.success(), "`load` failed: {}", reason());
     rate(&output.stdout)
 }
 
@@ -253,9 +253,10 @@ async fn load(endpoints: &[String], keyspace: &str, file: &Path) -> Result<f64> 
 /// # Errors
 /// Some of the records are missing.
 fn rate(answer: &[u8]) -> Result<f64> {
-    let answer: Loaded = serde_json::from_slice(answer).context("answer of `load`")?;
+    let answer: Loaded =
+        serde_json::from_slice(answer).context("cannot parse the output of `load`")?;
     let loaded = answer.loaded;
-    ensure!(loaded == RECORDS, "`load` has written {loaded} of {RECORDS} records");
+    ensure!(loaded == RECORDS, "`load` wrote only {loaded} of {RECORDS} records");
     Ok(loaded as f64 / answer.seconds.max(1e-3))
 }
 

@@ -92,7 +92,7 @@ const HEADS: [&str; 11] = [
     "p999 ms",
     "cpu us/op",
     "x echo",
-    "aim",
+    "target",
     "rss MiB",
     "errors",
 ];
@@ -152,8 +152,8 @@ impl Finding {
         let spread = self.spread.map(|(low, high)| format!(", {low:.2} to {high:.2}"));
         let spread = spread.unwrap_or_default();
         let aim = match (self.most, self.keeps_aim()) {
-            (Some(most), Some(true)) => format!(" (aim ≤ {most}: met)"),
-            (Some(most), _) => format!(" (aim ≤ {most}: missed)"),
+            (Some(most), Some(true)) => format!(" (target ≤ {most}: met)"),
+            (Some(most), _) => format!(" (target ≤ {most}: missed)"),
             (None, _) => String::new(),
         };
         format!("{what}: {value:.2} {unit}{spread}{aim}")
@@ -190,7 +190,8 @@ impl Idle {
         let percent: Vec<String> = self.percent.iter().map(|p| format!("{p:.1} %")).collect();
         let verdict = if self.keeps_aim() { "met" } else { "missed" };
         format!(
-            "idle for {} s, {} more ranges: {} of one core per node (aim ≤ {} %: {verdict})",
+            "idle for {} s, {} additional ranges: {} of one core per node (target ≤ {} %: \
+             {verdict})",
             self.seconds,
             self.ranges,
             percent.join(", "),
@@ -232,7 +233,7 @@ impl Report {
     pub fn summary(&self) -> String {
         let (met, total) = self.aims();
         let errors: u64 = self.rows.iter().map(|row| row.errors).sum();
-        format!("bench: {met} of {total} aims met, {errors} errors; {}", self.setting)
+        format!("bench: {met} of {total} targets met, {errors} errors; {}", self.setting)
     }
 
     /// Returns the report for the terminal; its last line is the summary if there are targets.
@@ -316,12 +317,14 @@ const STYLE: &str = ":root{color-scheme:light dark}body{font:15px system-ui,sans
     .bar i{display:inline-block;height:.7em;background:#48c}";
 
 /// Explanation of the columns.
-const LEGEND: &str = "<p>Closed loop: every client has one operation under way. \
-    <b>cpu us/op</b>: processor time of all server processes together, per operation. \
-    <b>x echo</b>: the same as a multiple of a gRPC server that answers with messages of the same \
-    sizes and does nothing else, measured in the same run. <b>rss</b>: the largest server \
-    process. <b>ratio</b>: to the same with one range, measured in turns with it, median of all \
-    rounds. <b>spread</b>: the lowest and the highest of all rounds, nodes or ranges.</p>";
+const LEGEND: &str = "<p>Closed loop: each client has one operation in flight. <b>cpu us/op</b>: \
+                      total CPU time of all server processes per operation. <b>x echo</b>: that \
+                      CPU time as a multiple of the CPU time of a gRPC echo server, which \
+                      exchanges messages of the same sizes and is measured in the same run. \
+                      <b>rss</b>: resident memory of the largest server process. <b>ratio</b>: \
+                      the result relative to one range, measured in alternating rounds; the \
+                      median of all rounds is shown. <b>spread</b>: the minimum and maximum over \
+                      all rounds, nodes or ranges.</p>";
 
 /// Returns a table of the page; nothing if it has no rows.
 fn table_html<'a>(heads: impl Iterator<Item = &'a &'a str>, rows: &str) -> String {
@@ -352,7 +355,7 @@ pub fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
-    let model = model.map_or("unknown processor", |(_, model)| model);
+    let model = model.map_or("unknown CPU", |(_, model)| model);
     format!("{cores} cores, {model}; clients and servers on the same machine")
 }
 
@@ -407,7 +410,7 @@ mod tests {
     fn a_missed_aim_is_said_and_counted() {
         let good = report(row(), 2.0);
         assert!(good.text().contains("4.5 met") && good.text().contains("%: met"));
-        assert!(good.text().ends_with("bench: 3 of 3 aims met, 0 errors; s\n"));
+        assert!(good.text().ends_with("bench: 3 of 3 targets met, 0 errors; s\n"));
         let slow = report(Row { times_echo: Some(5.0), ..row() }, 9.0);
         assert!(slow.text().contains("4.5 missed") && slow.text().contains("%: missed"));
         assert_eq!(slow.aims(), (1, 3));
@@ -417,9 +420,9 @@ mod tests {
     #[test]
     fn a_finding_above_its_bound_is_missed_and_one_without_is_only_told() {
         let finding = bound("w", 3.5, "s", 3.0);
-        assert_eq!(finding.sentence(), "w: 3.50 s (aim ≤ 3: missed)");
+        assert_eq!(finding.sentence(), "w: 3.50 s (target ≤ 3: missed)");
         let of_rounds = Finding { spread: Some((2.0, 4.25)), ..finding.clone() };
-        assert_eq!(of_rounds.sentence(), "w: 3.50 s, 2.00 to 4.25 (aim ≤ 3: missed)");
+        assert_eq!(of_rounds.sentence(), "w: 3.50 s, 2.00 to 4.25 (target ≤ 3: missed)");
         let told = Finding { most: None, ..finding };
         assert_eq!((told.keeps_aim(), told.sentence().as_str()), (None, "w: 3.50 s"));
     }
@@ -463,7 +466,7 @@ mod tests {
         assert_eq!(
             lines[..3],
             [
-                "figure       ranges  measured  unit  ratio        spread  aim",
+                "figure       ranges  measured  unit  ratio        spread  target",
                 "CPU per put       8       236  us     1.97  1.92 to 2.02  ≤ 1.3 missed",
                 "CPU per put       8       236  us        -             -  ≤ 1.3 missed",
             ]

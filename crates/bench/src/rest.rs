@@ -39,11 +39,11 @@ impl Connection {
         self.0.get_mut().write_all(request).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;
-        ensure!(line.starts_with("HTTP/1.1 200 "), "the answer begins with {line:?}");
+        ensure!(line.starts_with("HTTP/1.1 200 "), "unexpected HTTP response: {line:?}");
         let mut length: usize = 0;
         while line != "\r\n" {
             line.clear();
-            ensure!(self.0.read_line(&mut line).await? > 0, "the answer was cut off");
+            ensure!(self.0.read_line(&mut line).await? > 0, "the HTTP response is truncated");
             let (name, value) = line.split_once(':').unwrap_or_default();
             if name.eq_ignore_ascii_case("content-length") {
                 length = value.trim().parse()?;

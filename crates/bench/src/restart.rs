@@ -104,7 +104,7 @@ async fn probe(plan: &Plan, limit: Duration) -> Result<()> {
     let keys: Vec<_> = (0..PROBES.min(plan.keys())).map(|i| plan.key(i * stride)).collect();
     for (key, answer) in keys.iter().zip(client.batch_get(keys.clone()).deadline(limit).await?) {
         if answer?.entry.is_none() {
-            bail!("{key:?} was acknowledged and is lost");
+            bail!("{key:?} was lost although its write was acknowledged");
         }
     }
     let mut batch = client.batch().deadline(limit);

@@ -52,7 +52,7 @@ impl Echo {
         let end = Instant::now() + Duration::from_secs(5);
         while tokio::net::TcpStream::connect(ECHO).await.is_err() {
             if Instant::now() >= end {
-                bail!("the echo server does not answer on {ECHO}");
+                bail!("the echo server does not respond on {ECHO}");
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -149,7 +149,7 @@ async fn measure_workloads(
 /// Adds the row of the echo, and the change of its cost; returns its processor time per operation,
 /// in microseconds.
 fn add_echo(name: &str, before: Measured, after: Measured, report: &mut Report) -> Result<f64> {
-    const MISSING: &str = "the echo was not measured";
+    const MISSING: &str = "the echo baseline was not measured";
     let change = ratio(after.cpu_us(), before.cpu_us()).context(MISSING)?;
     let what = format!("processor time of an {name} after all workloads");
     report.findings.push(told(&what, change, "times that before them"));

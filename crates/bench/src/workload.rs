@@ -88,7 +88,7 @@ pub async fn create_keyspace(
     ranges: u32,
     history: History,
 ) -> Result<()> {
-    let first = endpoints.first().ok_or_else(|| anyhow!("no endpoint"))?;
+    let first = endpoints.first().ok_or_else(|| anyhow!("no endpoint was given"))?;
     let mut client = admin::connect(first, CREATE_LIMIT).await?;
     let name = name.to_owned();
     let history = Some(history.into());
@@ -106,7 +106,7 @@ pub async fn create_keyspace(
 /// # Errors
 /// Those of the cluster.
 async fn drop_keyspace(endpoints: &[String], name: &str) -> Result<()> {
-    let first = endpoints.first().ok_or_else(|| anyhow!("no endpoint"))?;
+    let first = endpoints.first().ok_or_else(|| anyhow!("no endpoint was given"))?;
     let mut client = admin::connect(first, CREATE_LIMIT).await?;
     let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false };
     client
@@ -142,7 +142,8 @@ async fn healthy(endpoints: &[String], name: &str) -> Result<()> {
             return Ok(());
         }
         if std::time::Instant::now() >= end {
-            bail!("not healthy after a change of {name}: {}", health.problems.join("; "));
+            let problems = health.problems.join("; ");
+            bail!("the cluster is not healthy after changing keyspace {name}: {problems}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -292,7 +293,7 @@ impl Plan {
     /// Those of the cluster.
     pub async fn put(&self, number: u64) -> Result<()> {
         let answer = self.client.put(self.key(number), self.value(number)).send().await?;
-        if answer.applied { Ok(()) } else { bail!("a put without condition was not applied") }
+        if answer.applied { Ok(()) } else { bail!("an unconditional put was not applied") }
     }
 }
 
@@ -312,7 +313,7 @@ impl OwnKey {
         if !answer.applied {
             let current = answer.current.map_or(0, |entry| entry.revision.0);
             self.revision.store(current, Ordering::Relaxed);
-            bail!("a compare-and-swap of a key of its own lost");
+            bail!("a compare-and-swap failed on an uncontended key");
         }
         self.revision.store(answer.revision.0, Ordering::Relaxed);
         Ok(())
