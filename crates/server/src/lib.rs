@@ -46,29 +46,29 @@ use signals::Ends;
 /// Time that HTTP requests in progress get at the end.
 const HTTP_PATIENCE: Duration = Duration::from_millis(500);
 
-/// A node of a Holdfast cluster.
+/// Run a node of a Holdfast cluster.
 #[derive(Debug, Parser)]
 #[command(name = "holdfastd", version)]
 struct Arguments {
-    /// Configuration in TOML; config/reference.toml explains every key.
+    /// Read the configuration from this TOML file; config/reference.toml describes every key.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Overrides one key; may be repeated.
+    /// Override one configuration key; can be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     sets: Vec<String>,
-    /// Data directory; the same as --set node.data_dir=DIR.
+    /// Store data in this directory; same as --set node.data_dir=DIR.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Founds a cluster of this node alone if the data directory is empty.
+    /// Bootstrap a single-node cluster if the data directory is empty.
     #[arg(long)]
     single: bool,
-    /// Allows unencrypted connections beyond loopback; the same as --set listen.insecure=true.
+    /// Allow connections without TLS on non-loopback addresses; same as --set listen.insecure=true.
     #[arg(long)]
     insecure: bool,
-    /// Checks the configuration and the certificates, and ends.
+    /// Validate the configuration and the certificates, then exit.
     #[arg(long)]
     check_config: bool,
-    /// Prints the whole configuration as it would be used and ends.
+    /// Print the effective configuration, then exit.
     #[arg(long)]
     print_config: bool,
 }
@@ -101,7 +101,7 @@ pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     let (log, relog) = match log::start(&config.log.level) {
         Ok(started) => started,
         Err(error) => {
-            complain(&format!("cannot start the log: {error}"));
+            complain(&format!("cannot start logging: {error}"));
             return ExitCode::from(1);
         }
     };
@@ -129,7 +129,7 @@ fn print(answer: &str) -> ExitCode {
     match out.write_all(answer.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("standard output: {error}"));
+            complain(&format!("cannot write to standard output: {error}"));
             ExitCode::from(1)
         }
     }
@@ -147,7 +147,7 @@ fn settings(
     let ours = named.filter(|(name, _)| name.starts_with("HOLDFAST_") && name.contains("__"));
     let text = |(name, value): (String, OsString)| match value.into_string() {
         Ok(value) => Ok((name, value)),
-        Err(value) => anyhow::bail!("{name}: {value:?} is not UTF-8"),
+        Err(value) => anyhow::bail!("{name}: value {value:?} is not UTF-8"),
     };
     ours.map(text).collect()
 }
@@ -273,7 +273,7 @@ async fn live(
     let arrival = Arc::new(Arrival::default());
     let tasks = Tasks::new();
     if !http.is_empty() {
-        let address = http.parse().context("listen.http")?;
+        let address = http.parse().context("listen.http is not a valid address")?;
         let connections_max = machine::http_connections_max();
         let demand_certificates = encryption.demands_certificates();
         let port = (address, Limits { connections_max, demand_certificates });
@@ -325,7 +325,7 @@ async fn stop(node: &Arc<Node>, tasks: &Tasks, patience: Duration, ends: &mut En
     tokio::select! {
         () = drained => return ExitCode::SUCCESS,
         () = holdfast_runtime::sleep(patience) => tracing::warn!("shutdown timed out; exiting"),
-        () = ends.wanted_again() => tracing::warn!("received a second signal; exiting at once"),
+        () = ends.wanted_again() => tracing::warn!("received a second signal; exiting immediately"),
     }
     ExitCode::from(3)
 }

@@ -92,7 +92,8 @@ impl Queue {
         let over: Vec<_> = self.repeats.extract_if(|_, repeats| is_over(repeats)).collect();
         for (_, repeats) in over.into_iter().filter(|(_, repeats)| repeats.left_out > 0) {
             let count = repeats.left_out;
-            self.push(format!("lines left out: {count}, the last one:\n").into_bytes());
+            let summary = format!("similar warnings suppressed: {count}; the last one was:\n");
+            self.push(summary.into_bytes());
             self.push(repeats.last);
         }
     }
@@ -469,7 +470,7 @@ mod tests {
         assert!(queue.lines.is_empty());
         queue.sum_up(now + WINDOW);
         let (text, _) = queue.take();
-        assert_eq!(text, b"lines left out: 3, the last one:\n22\n");
+        assert_eq!(text, b"similar warnings suppressed: 3; the last one was:\n22\n");
         queue.push_warning(Identifier(&PLACE), b"again\n".to_vec(), now + WINDOW);
         assert_eq!(queue.take().0, b"again\n");
     }

@@ -47,7 +47,7 @@ pub(crate) fn check_files() -> anyhow::Result<()> {
     let current = files();
     anyhow::ensure!(
         current >= FILES_NEEDED,
-        "only {current} open files are allowed, at least {FILES_NEEDED} are needed (ulimit -n)"
+        "open file limit of {current} is below the minimum of {FILES_NEEDED}; raise ulimit -n"
     );
     if current < FILES_WANTED {
         tracing::warn!(current, wanted = FILES_WANTED, "open file limit is low; raise ulimit -n");
@@ -139,7 +139,7 @@ pub(crate) fn tell(config: &Config) {
         files = files(),
         connections_max = config.listen.connections_max,
         table_files_max = config.engine.open_files_max,
-        "limits on open files"
+        "open file limits"
     );
     if let Some(mode) = open_mode(Path::new(&config.node.data_dir)) {
         tracing::warn!(
@@ -157,8 +157,8 @@ fn tell_ballast(copying: Option<&'static str>) {
         tracing::info!(
             file_system = name,
             ballast = BALLAST_BYTES >> 20,
-            "this file system reserves no space for overwritten data: the node keeps a ballast, \
-             and gives it up for its log when the disk is full"
+            "data directory is on a copy-on-write file system; the node keeps a ballast file and \
+             releases it to make space for the journal when the disk is full"
         );
     }
 }
@@ -253,7 +253,7 @@ mod tests {
         };
         assert_eq!(told(None), "");
         let text = told(Some("btrfs"));
-        assert!(text.contains("btrfs") && text.contains("reserves no space"), "{text}");
+        assert!(text.contains("btrfs") && text.contains("keeps a ballast"), "{text}");
     }
 
     #[test]

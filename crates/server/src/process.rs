@@ -31,15 +31,15 @@ impl Process {
         let files_max = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let figures = [
             ("cpu_seconds", "counter", "CPU time used", format!("{:.2}", own.cpu_seconds)),
-            ("resident_memory_bytes", "gauge", "Memory in use", own.resident_bytes.to_string()),
-            ("virtual_memory_bytes", "gauge", "Memory reserved", own.virtual_bytes.to_string()),
-            ("threads", "gauge", "Threads", own.threads.to_string()),
+            ("resident_memory_bytes", "gauge", "Resident memory", own.resident_bytes.to_string()),
+            ("virtual_memory_bytes", "gauge", "Virtual memory", own.virtual_bytes.to_string()),
+            ("threads", "gauge", "Number of threads", own.threads.to_string()),
             ("open_fds", "gauge", "Open file descriptors", files.to_string()),
-            ("max_fds", "gauge", "Most open file descriptors", files_max.to_string()),
+            ("max_fds", "gauge", "Limit on open file descriptors", files_max.to_string()),
             (
                 "start_time_seconds",
                 "gauge",
-                "Start, in seconds since 1970",
+                "Process start time in seconds since the Unix epoch",
                 format!("{:.2}", self.started.as_secs_f64()),
             ),
         ];
