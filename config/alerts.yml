@@ -1,5 +1,5 @@
-# Alert rules for Prometheus. The job that scrapes the HTTP ports is called `holdfast`.
-# docs/reference/metrics.md explains every metric; a test holds the names used here against it.
+# Prometheus alert rules for Holdfast. They assume that the scrape job is named `holdfast`.
+# See docs/how-to/monitor.md for the setup, and docs/reference/metrics.md for the metrics.
 groups:
   - name: holdfast
     rules:
@@ -8,63 +8,63 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer; ranges it hosts have one copy less."
+          summary: "{{ $labels.instance }} is unreachable; each range that it hosts has one replica fewer available."
 
       - alert: HoldfastRangeWithoutLeader
-        # Longer than any election (2 s): a majority of its members cannot be reached.
+        # An election takes at most 2 s, so a majority of the replicas is unreachable.
         expr: holdfast_ranges_without_leader > 0
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} hear of no leader: their ranges refuse writes."
+          summary: "{{ $value }} replicas on {{ $labels.instance }} have no leader; their ranges reject writes."
 
       - alert: HoldfastReplicaFailed
         expr: holdfast_replica_failed == 1
         labels: { severity: critical }
         annotations:
-          summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} on {{ $labels.instance }} is out of service; `holdfast cluster status` says why."
+          summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} on {{ $labels.instance }} has failed; `holdfast cluster status` shows the reason."
 
       - alert: HoldfastReplicasDiffer
-        # It ends once the replicas are found equal, or the one that differs is replaced.
+        # Resolves when a check finds the replicas equal, or the divergent replica is replaced.
         expr: holdfast_divergent_ranges > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} ranges led by {{ $labels.instance }} have replicas with different data; `holdfast cluster status` says where and what happens."
+          summary: "{{ $value }} ranges led by {{ $labels.instance }} have replicas that have diverged; `holdfast cluster status` shows the details."
 
       - alert: HoldfastMembershipStuck
-        # Until it ends, the range needs majorities of the old and of the new voters.
+        # Until the change completes, the range needs a majority of both the old and the new voters.
         expr: holdfast_joint_membership_seconds > 10
         labels: { severity: critical }
         annotations:
-          summary: "A range led by {{ $labels.instance }} has had two sets of voters for {{ $value }} s; `holdfast cluster status` names it."
+          summary: "A membership change of a range led by {{ $labels.instance }} has been in progress for {{ $value }} s; `holdfast cluster status` shows the range."
 
       - alert: HoldfastUnderreplicated
-        # A silent node is replaced after 5 minutes, and then data has to be copied.
+        # Allows 5 minutes for an unreachable node to be declared lost, plus time to copy its data.
         expr: sum(holdfast_underreplicated_ranges) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} ranges have fewer replicas than they should have; `holdfast cluster status` says what they wait for."
+          summary: "{{ $value }} ranges are under-replicated; `holdfast cluster status` shows what they are waiting for."
 
       - alert: HoldfastMovesWait
         expr: sum(holdfast_moves{state="waiting"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} ranges have waited for other replicas for an hour; `holdfast cluster moves` says why."
+          summary: "{{ $value }} ranges have been waiting to move replicas for an hour; `holdfast cluster moves` shows the reason."
 
       - alert: HoldfastAuditLogIncomplete
         expr: increase(holdfast_audit_lost_records_total[10m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has served calls without a record: the disk of its audit log does not keep up."
+          summary: "{{ $labels.instance }} has dropped audit records because the disk of its audit log cannot keep up."
 
       - alert: HoldfastReplicasLeftOver
         expr: holdfast_unrecorded_replicas > 0
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} replicas that the cluster does not want; their space does not come back."
+          summary: "{{ $labels.instance }} has {{ $value }} replicas that the cluster no longer uses; their disk space is not being freed."
 
       - alert: HoldfastReplicaLags
         expr: max by (range, replica) (holdfast_replication_lag_entries) > 10000
@@ -74,7 +74,7 @@ groups:
           summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} is {{ $value }} entries behind."
 
       - alert: HoldfastReplicaLagsInBytes
-        # A log of large values is long in bytes while it is short in entries.
+        # With large values, a replica can be far behind in bytes but only a few entries behind.
         expr: max by (range, replica) (holdfast_replication_lag_bytes) > 64 * 2 ^ 20
         for: 5m
         labels: { severity: warning }
@@ -82,30 +82,30 @@ groups:
           summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} is {{ $value | humanize1024 }}B behind."
 
       - alert: HoldfastDiskFull
-        # Other nodes lead its ranges meanwhile; its replicas stand still once nothing is free.
+        # Other nodes lead its ranges in the meantime. Its replicas stall when no space is left.
         expr: holdfast_disk_full == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} refuses growth for want of disk space."
+          summary: "{{ $labels.instance }} is low on disk space and rejects writes that add data."
 
       - alert: HoldfastWritesRefused
-        # Longer than leaderships take to leave a node with a full disk. Where disks have room, a
-        # keyspace has used its quota up: `holdfast keyspace list`, `show`.
+        # Allows time to transfer leadership away from a node with a full disk. If no disk is full,
+        # a keyspace has reached its quota: see `holdfast keyspace list` and `keyspace show`.
         expr: holdfast_ranges_without_room > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} ranges led by {{ $labels.instance }} refuse writes for want of room."
+          summary: "{{ $value }} ranges led by {{ $labels.instance }} reject writes because a disk is full or a quota is reached."
 
       - alert: HoldfastDiskFillsUp
         expr: predict_linear(holdfast_disk_available_bytes[6h], 24 * 3600) < 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day."
+          summary: "The disk of {{ $labels.instance }} is predicted to be full within a day."
 
       - alert: HoldfastJournalFillsUp
-        # At 90 % client writes are refused until space is reclaimed.
+        # At 90 %, client writes are refused until space has been reclaimed.
         expr: holdfast_journal_usage_bytes / holdfast_journal_limit_bytes > 0.8
         for: 5m
         labels: { severity: warning }
@@ -113,20 +113,20 @@ groups:
           summary: "The journal of {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its limit."
 
       - alert: HoldfastCertificateEnds
-        # Certificates are replaced without a restart; the node reads changed files by itself.
+        # No restart is needed: the node reloads changed certificate files automatically.
         expr: holdfast_certificate_left_seconds < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ({{ $labels.section }}) ends in {{ $value | humanizeDuration }}; `holdfast cert node` makes another."
+          summary: "The certificate of {{ $labels.instance }} ({{ $labels.section }}) expires in {{ $value | humanizeDuration }}; issue a new one with `holdfast cert node`."
 
       - alert: HoldfastCertificateUnusable
         expr: increase(holdfast_certificate_reload_failures_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use the changed certificates; its log names the file."
+          summary: "{{ $labels.instance }} cannot reload its certificates; its log shows which file is invalid."
 
       - alert: HoldfastClockSkew
-        # The default of cluster.max_clock_offset_ms.
+        # The threshold is the default of cluster.max_clock_offset_ms.
         expr: abs(holdfast_clock_offset_seconds) > 0.5
         for: 2m
         labels: { severity: warning }
@@ -138,10 +138,10 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptors open."
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit."
 
       - alert: HoldfastSlowPoints
-        # The outer limits: 10 ms for gets, 50 ms for puts.
+        # The thresholds are 10 ms for gets and 50 ms for puts.
         expr: |
           histogram_quantile(0.99, sum by (le, instance, operation) (
             rate(holdfast_request_duration_seconds_bucket{operation=~"get|put"}[5m])
@@ -151,21 +151,21 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "p99 of {{ $labels.operation }} on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+          summary: "The p99 latency of {{ $labels.operation }} on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
 
       - alert: HoldfastRequestsFail
-        # Refused input is the client's affair.
+        # Errors that are caused by invalid requests are not counted.
         expr: |
           sum by (instance) (rate(holdfast_request_errors_total{code=~"Unavailable|Internal|Aborted|DeadlineExceeded|ResourceExhausted"}[5m]))
           / sum by (instance) (rate(holdfast_request_duration_seconds_count[5m])) > 0.01
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail."
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} are failing."
 
       - alert: HoldfastCompactionFallsBehind
         expr: holdfast_compaction_debt_bytes > 8 * 2 ^ 30 and deriv(holdfast_compaction_debt_bytes[30m]) > 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "Compaction on {{ $labels.instance }} is {{ $value | humanize1024 }}B behind, and more every minute."
+          summary: "The compaction debt of {{ $labels.instance }} is {{ $value | humanize1024 }}B and growing."
