@@ -13,7 +13,7 @@ RUNNING := sh crates/local/src/running.sh .cluster
 DELETE := sh crates/local/src/delete.sh .cluster
 # Stops targets that need the program if it is not there, with the remedy.
 BUILT = test -x $(HOLDFAST) || \
-	{ echo 'nothing is built yet: `make cluster` builds and starts three nodes' >&2; exit 2; }
+	{ echo 'nothing is built yet: run `make cluster` to build and start three nodes' >&2; exit 2; }
 # Only `make cluster TLS=1` encrypts: in the environment, the name may belong to another program.
 ENCRYPTED = $(if $(findstring command,$(origin TLS)),$(filter-out 0 no false,$(TLS)))
 # The targets print text, whatever other commands are to print.
@@ -50,40 +50,40 @@ help help-all:
 
 ##@ Build
 
-build: ## build target/release/{holdfast,holdfastd}
-	@test -x $(HOLDFAST) || echo "The first build takes some minutes."
+build: ## build holdfast and holdfastd in target/release
+	@test -x $(HOLDFAST) || echo "The first build takes several minutes."
 	@$(CARGO) build --release --workspace --bins
 	@test -x $(HOLDFAST) -a -x "$(BIN)/holdfastd"
 
-dist: ## build the fastest binaries, for production, in target/guided; slow
+dist: ## build profile-guided production binaries in target/guided (slow)
 	@CARGO="$(CARGO)" bench/profile/guided
 
 ##@ Local cluster
 
-cluster: build ## start three local nodes; keeps their data (NODES=5 TLS=1)
+cluster: build ## build and start three local nodes, keeping existing data (NODES=5 TLS=1)
 	@$(HOLDFAST) local start $(if $(NODES),--nodes $(NODES)) $(if $(ENCRYPTED),--tls)
 
-status: ## show the state of the nodes; exits with 0 only if all are healthy
+status: ## show the status of the nodes; fails unless all are healthy
 	@$(BUILT)
 	@$(HOLDFAST) local status
 
-logs: ## show the log of one node (NODE=1)
+logs: ## print the log of a node (NODE=1)
 	@$(BUILT)
 	@$(HOLDFAST) local logs $(NODE)
 
-stop: ## stop the nodes; keeps their data
+stop: ## stop the nodes and keep their data
 	@if [ -x $(HOLDFAST) ]; then $(HOLDFAST) local stop; else $(RUNNING); fi
 
 wipe: ## stop the nodes and delete their data
 	@if [ -x $(HOLDFAST) ]; then $(HOLDFAST) local wipe; else $(RUNNING) && $(DELETE); fi
 
 start: ## start one node (NODE=2)
-kill: ## kill one node (NODE=2)
-pause: ### pause one node (NODE=2)
+kill: ## kill one node with SIGKILL (NODE=2)
+pause: ### pause one node with SIGSTOP (NODE=2)
 resume: ### resume a paused node (NODE=2)
 restart: ### restart one node (NODE=2)
 start kill pause resume restart:
-	@test -n "$(NODE)" || { echo "say which node: make $@ NODE=1" >&2; exit 2; }
+	@test -n "$(NODE)" || { echo "specify a node: make $@ NODE=1" >&2; exit 2; }
 	@$(BUILT)
 	@$(HOLDFAST) local $@ $(NODE)
 
@@ -93,13 +93,13 @@ pids: ### print "NODE PID" for each running node
 
 ##@ Tests
 
-test: ## test every crate, the three APIs on a real cluster, and a short simulation
+test: ## run the tests of all crates, the three APIs on a real cluster, and a short simulation
 	@CARGO="$(CARGO)" tests/run short
 
 test-long: ## run the slower tests: faults, long simulations, examples, storage campaigns
 	@CARGO="$(CARGO)" tests/run long $(BESIDE)
 
-lint: ## check formatting, house style, clippy and documentation; changes no file
+lint: ## check formatting, style rules, clippy and documentation without changing files
 	@$(CARGO) fmt --all --check
 	@$(CARGO) test --profile quick --quiet -p holdfast-tidy --test all
 	@$(CARGO) clippy --profile quick --workspace --all-targets --quiet -- -D warnings
@@ -113,26 +113,26 @@ fix: ## format the code and apply clippy's suggestions
 	@$(CARGO) fmt --all
 
 ci: ## run test, test-long and lint, as CI does
-verify: ### the same as ci
+verify: ### same as ci
 ci verify:
 	@.ci/run
 
-conformance: ## compare the etcd API with etcd itself (SEEDS=10 ONLY=suite TLS=1)
+conformance: ## compare the etcd API with a real etcd server (SEEDS=10 ONLY=suite TLS=1)
 	@CARGO="$(CARGO)" tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \
 		$(if $(filter-out 0 no false,$(TLS)),-tls)
 
-upgrade-test: ## upgrade three nodes from a release, roll back, upgrade again (FROM=fcd813d4 SEED=)
+upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=commit SEED=)
 	@$(PROGRAMS)
 	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
 		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)
 
-test-rest: ### check generated requests against the REST API's description (EXAMPLES=100 each)
+test-rest: ### test the REST API against its OpenAPI description (EXAMPLES=100 per operation)
 	@CARGO="$(CARGO)" tests/rest/run --max-examples $(or $(EXAMPLES),100)
 
-test-console: ### test the console in headless Chromium (MOCK=1: mock data, no build)
+test-console: ### test the console in headless Chromium (MOCK=1 uses mock data and skips the build)
 	@CARGO="$(CARGO)" tests/console/run $(if $(MOCK),mock)
 
-test-patroni: ### run Patroni with two PostgreSQL servers while a node and a leader fail
+test-patroni: ### run Patroni with two PostgreSQL servers through node and leader failures
 	@CARGO="$(CARGO)" tests/patroni/run
 
 ##@ Campaigns
@@ -141,11 +141,11 @@ simulate: ## replay one seed of the simulation and print its trace (SEED=7)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate replay $(or $(SEED),1)
 
-campaign: ## simulate many seeds; keeps failures in target/simulate (RUNS= SEED=first SECONDS_EACH=)
+campaign: ## simulate many seeds, saving failures in target/simulate (RUNS= SEED=first SECONDS_EACH=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate campaign $(or $(RUNS),2000) $(or $(SEED),1000) $(SECONDS_EACH)
 
-torture: ## run real processes under every workload and fault (MINUTES=10 SEED= ONLY=kind,kind WITH=)
+torture: ## test real processes under every workload and fault (MINUTES=10 SEED= ONLY=kind,kind WITH=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture run --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) \
 		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH))
@@ -154,57 +154,57 @@ score: ## write the reliability scorecard to tests/score (PARTS="torture leases 
 	@$(PROGRAMS)
 	@$(PROGRAM)/score --seed $(or $(SEED),1) $(PARTS)
 
-leases: ### look for stale reads under wrong clocks, pauses, restarts (SCHEDULES= SEED=first)
+leases: ### check for stale reads under clock faults, pauses and restarts (SCHEDULES= SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate leases $(or $(SCHEDULES),5000) $(SEED)
 
-steps: ### kill driver, leader, source or target at each step of a move (RUNS=200 SEED=first)
+steps: ### kill the driver, leader, source or target at each step of a move (RUNS=200 SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate steps $(or $(RUNS),200) $(SEED)
 
-determinism: ### check that a seed gives the same trace in two processes (SEEDS= SEED=first)
+determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate same $(or $(SEEDS),4) $(SEED)
 
-availability: ### measure how long writes fail after a fault (EVENTS=30 of each, ONLY=kill,pause,…)
+availability: ### measure write downtime after each kind of fault (EVENTS=30 ONLY=kill,pause,…)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture availability --events $(or $(EVENTS),30) $(if $(ONLY),--only $(ONLY))
 
-lifetimes: ### look for leases that expire early or late on real processes (GRANTS=5000 SEED=)
+lifetimes: ### check that leases expire on time on real processes (GRANTS=5000 SEED=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture leases --grants $(or $(GRANTS),5000) --seed $(or $(SEED),1)
 
-trials: ### run large and long trials: drops, removals, stalls, logins, limits … (ONLY= SCALE=100)
+trials: ### run large-scale tests of drops, removals, stalls, logins and limits (ONLY= SCALE=100)
 	@$(PROGRAMS)
 	@$(PROGRAM)/trials --scale $(or $(SCALE),100) $(if $(ONLY),--only $(ONLY))
 
-abuse: ### measure the memory of overloaded nodes (FOR=60 seconds, SEED=)
+abuse: ### measure the memory use of overloaded nodes (FOR=60 seconds, SEED=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture abuse --seconds $(or $(FOR),60) --seed $(or $(SEED),1)
 
-storm-storage: ### crash and damage engine and journal (IMAGES= FAULTS= KILLS= SEED= REPLAY=)
+storm-storage: ### crash and corrupt the engine and journal (IMAGES= FAULTS= KILLS= SEED= REPLAY=)
 	@CARGO="$(CARGO)" IMAGES="$(IMAGES)" FAULTS="$(FAULTS)" KILLS="$(KILLS)" SEED="$(SEED)" \
 		tests/campaigns/storage/run $(REPLAY)
 
-fuzz: ### feed mutated inputs to the decoders of engine and journal (ROUNDS=20000 each)
+fuzz: ### fuzz the decoders of the engine and journal (ROUNDS=20000 per decoder)
 	@ROUNDS=$(or $(ROUNDS),20000) $(CARGO) test --release --quiet -p holdfast-lsm \
 		-p holdfast-journal --lib fuzz
 
-defects: ### check that tests, or SEEDS=1000 undirected seeds, find the seeded defects (BUDGET=180)
+defects: ### check that the tests, or SEEDS=1000 random seeds, catch injected bugs (BUDGET=180)
 	@CARGO="$(CARGO)" tests/campaigns/defects/run \
 		$(if $(SEEDS),--random $(or $(SEED),1000) $(SEEDS) $(or $(BUDGET),180)) $(NAMES)
 
-coverage: ### list the functions that random simulations never run (RUNS=200 SEED=first)
+coverage: ### list the functions that random simulations never reach (RUNS=200 SEED=first)
 	@CARGO="$(CARGO)" tests/coverage $(or $(RUNS),200) $(or $(SEED),1000)
 
 ##@ Benchmarks
 
-bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per cell, ONLY=)
+bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per measurement, ONLY=)
 	@test -n "$(HOLDFAST_BINARY)" || $(CARGO) build --profile dist --workspace --bins --quiet
 	@"$(or $(HOLDFAST_BINARY),$(TARGET)/dist/holdfast)" bench suite --seconds $(SECONDS) \
 		$(if $(ONLY),--only $(ONLY))
 
-bench-etcd: ## compare three nodes with three of etcd (SECONDS=10 ROUNDS=3 ONLY= ETCD_REPORT=)
+bench-etcd: ## compare Holdfast with etcd on three nodes (SECONDS=10 ROUNDS=3 ONLY= ETCD_REPORT=)
 	@CARGO="$(CARGO)" bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
 		$(if $(ONLY),-only "$(ONLY)")
@@ -212,7 +212,7 @@ bench-etcd: ## compare three nodes with three of etcd (SECONDS=10 ROUNDS=3 ONLY=
 bench-engine: ### compare the storage engine with RocksDB and fjall (ONLY= SCALE= ROUNDS= REPORT=)
 	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"
 
-bench-profile: ### profile a put, and count what an entry costs (SECONDS=10 ROUNDS=3)
+bench-profile: ### profile puts and measure the cost of a log entry (SECONDS=10 ROUNDS=3)
 	@CARGO="$(CARGO)" bench/profile/run $(SECONDS) $(or $(ROUNDS),3)
 	@echo
 	@CARGO="$(CARGO)" bench/profile/counts $(SECONDS)

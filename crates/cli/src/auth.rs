@@ -32,11 +32,15 @@ pub async fn run(cli: &Cli, command: &Auth) -> Result<Exit> {
         Auth::Login { user } => login(cli, user).await,
         Auth::Enable => {
             change(cli, Change::Enabled(true)).await?;
-            say(cli, "from now on, only users may call", &json!({ "enabled": true }))
+            say(cli, "authentication is enabled", &json!({ "enabled": true }))
         }
         Auth::Disable { .. } => {
             change(cli, Change::Enabled(false)).await?;
-            say(cli, "from now on, every caller may do everything", &json!({ "enabled": false }))
+            say(
+                cli,
+                "authentication is disabled: every client has full access",
+                &json!({ "enabled": false }),
+            )
         }
         Auth::Renew { now } => {
             let renew = v1::RenewTokenKey { end_tokens: *now };
@@ -49,7 +53,7 @@ pub async fn run(cli: &Cli, command: &Auth) -> Result<Exit> {
             let user = user.clone();
             let note = note.clone();
             let key = change(cli, Change::AddKey(v1::AddKey { user, note })).await?;
-            output::note("keep this key: it is not shown again");
+            output::note("save this key now: it cannot be shown again");
             say(cli, &key, &json!({ "key": key }))
         }
     }
@@ -138,16 +142,16 @@ async fn status(cli: &Cli) -> Result<Exit> {
         "administers": administers,
     });
     let rule = match enabled {
-        true => "only users may call",
-        false => "users are not enabled: every caller may do everything",
+        true => "authentication is enabled",
+        false => "authentication is disabled: every client has full access",
     };
     let who = match (user.as_str(), proof.as_str()) {
-        ("", _) => "you have shown no certificate, API key or token of a user".to_owned(),
+        ("", _) => "you have not presented a user's certificate, API key or token".to_owned(),
         (user, "") => format!("you are {user}"),
-        (user, proof) => format!("you are {user}, by a {proof}"),
+        (user, proof) => format!("you are {user} (authenticated by {proof})"),
     };
     let roles = match (administers && enabled, roles.is_empty()) {
-        (true, _) => ", and may administer the cluster".to_owned(),
+        (true, _) => ", a cluster administrator".to_owned(),
         (false, true) => String::new(),
         (false, false) => format!(", with the roles {}", roles.join(", ")),
     };
@@ -195,12 +199,12 @@ async fn list(cli: &Cli) -> Result<Exit> {
 
 /// Returns one table of users and roles: both have names, and users have what their roles allow.
 fn table(users: &[v1::User], roles: &[v1::Role]) -> Table {
-    let mut table = Table::new(["kind", "name", "what"]);
+    let mut table = Table::new(["kind", "name", "details"]);
     let mut row = |kind: &str, name: &str, what: String| {
         table.row(vec![kind.to_owned(), name.to_owned(), what]);
     };
     for user in users {
-        let password = user.has_password.then(|| "a password".to_owned());
+        let password = user.has_password.then(|| "password".to_owned());
         let keys = user.keys.iter().map(|key| match key.note.as_str() {
             "" => format!("API key {}", key.id),
             note => format!("API key {} ({})", key.id, output::escaped(note.as_bytes())),
@@ -219,7 +223,7 @@ fn table(users: &[v1::User], roles: &[v1::Role]) -> Table {
             row("role", &role.name, format!("{verbs} in {keyspace}{keys}"));
         }
         if role.permissions.is_empty() {
-            row("role", &role.name, "nothing yet".to_owned());
+            row("role", &role.name, "no permissions".to_owned());
         }
     }
     table
@@ -235,8 +239,8 @@ fn allowed(permission: &Permission) -> Vec<&'static str> {
 /// Reads a new password. People type it twice.
 fn new_password() -> Result<String> {
     let new = password("New password")?;
-    if io::stdin().is_terminal() && password("Once more")? != new {
-        return Err(refused("the two passwords are different"));
+    if io::stdin().is_terminal() && password("Repeat the password")? != new {
+        return Err(refused("the passwords do not match"));
     }
     Ok(new)
 }
@@ -246,7 +250,7 @@ fn password(wanted: &str) -> Result<String> {
     let input = io::stdin();
     let mut line = String::new();
     if input.is_terminal() {
-        output::note(&format!("{wanted} (it is not shown):"));
+        output::note(&format!("{wanted} (input is hidden):"));
         let before = tcgetattr(&input)?;
         let mut silent = before.clone();
         silent.local_modes.remove(LocalModes::ECHO);
@@ -258,7 +262,7 @@ fn password(wanted: &str) -> Result<String> {
         input.read_line(&mut line)?;
     }
     match of_line(&line) {
-        "" => Err(refused("the password, a line of standard input, is empty")),
+        "" => Err(refused("the password on standard input must not be empty")),
         password => Ok(password.to_owned()),
     }
 }
@@ -300,11 +304,11 @@ mod tests {
         let role = |name: &str, permissions| v1::Role { name: name.into(), permissions };
         let roles = [role("billing", vec![permission(""), permission("a/")]), role("new", vec![])];
         let expected = "\
-kind  name     what
-user  anna     role billing, a password, API key 7f (ci)
+kind  name     details
+user  anna     role billing, password, API key 7f (ci)
 role  billing  read,watch in shop
 role  billing  read,watch in shop, keys a/…
-role  new      nothing yet
+role  new      no permissions
 ";
         assert_eq!(table(&[user], &roles).render(), expected);
     }

@@ -124,7 +124,7 @@ fn chosen<'a>(
     };
     let ranges: Vec<_> = map.ranges.values().filter(is_chosen).collect();
     match (range, ranges.is_empty()) {
-        (Some(range), true) => Err(refused(format!("there is no such range: {range}"))),
+        (Some(range), true) => Err(refused(format!("range {range} does not exist"))),
         _ => Ok(ranges),
     }
 }
@@ -163,9 +163,9 @@ impl From<tonic::Status> for Refusal {
     fn from(status: tonic::Status) -> Self {
         match holdfast_wire::error_info(&status) {
             Some(info) if !info.retryable => Self::Final(failed(&status)),
-            None if status.code() == tonic::Code::Unimplemented => {
-                Self::Final(refused("the node that was asked runs an earlier release"))
-            }
+            None if status.code() == tonic::Code::Unimplemented => Self::Final(refused(
+                "the node runs an older version that does not support `holdfast check`",
+            )),
             _ => Self::Again(status.message().to_owned()),
         }
     }
@@ -190,7 +190,10 @@ async fn ask(
         let total = answer.total_bytes >> 20;
         bar.set_message(format!("range {}: {read} of {total} MiB", range.0));
     }
-    Err(Refusal::Again(format!("{} has ended its answer early", leader.address)))
+    Err(Refusal::Again(format!(
+        "{} closed the response stream before the check finished",
+        leader.address
+    )))
 }
 
 /// Returns the lines for people about a range: none if all of its replicas are equal.

@@ -47,7 +47,7 @@ pub fn failed(status: &Status) -> anyhow::Error {
         _ if is_refused => failure(name, Exit::Usage, status.message()),
         Some(_) => failure(name, Exit::Failed, status.message()),
         // Not a node's status: the connection broke or timed out after the request was sent.
-        None => Error::Unknown(format!("no answer: {}", status.message())).into(),
+        None => Error::Unknown(format!("no response: {}", status.message())).into(),
     }
 }
 
@@ -95,7 +95,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
                 .into_inner();
             let id: String = answer.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
             let nodes = answer.nodes.len();
-            let word = if answer.already { "was founded before" } else { "founded" };
+            let word = if answer.already { "was already bootstrapped" } else { "bootstrapped" };
             let document = json!({"cluster": id, "nodes": nodes, "already": answer.already});
             say(cli, &format!("cluster {id} {word}: {nodes} nodes"), &document)
         }
@@ -194,7 +194,7 @@ async fn status(cli: &Cli) -> Result<Exit> {
     for (node, answer) in &health.answers {
         documents.push(status_json(*node, answer, &health.problems));
         let Ok(status) = answer else {
-            let cells = [&node.0.to_string(), "no answer", "-", "-", "-", "-", "-"];
+            let cells = [&node.0.to_string(), "unreachable", "-", "-", "-", "-", "-"];
             table.row(cells.map(str::to_owned).into());
             continue;
         };
@@ -397,7 +397,7 @@ fn map_json(map: &ClusterMap) -> serde_json::Value {
 async fn transfer(cli: &Cli, range: u64, to: u64) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, cli.timeout()).await?;
     if !map.ranges.contains_key(&RangeId(range)) {
-        return Err(refused(format!("there is no range {range}")));
+        return Err(refused(format!("range {range} does not exist")));
     }
     let to = (to != 0).then_some(NodeId(to));
     let leader = changes(cli, cli.timeout()).await?.transfer_leader(RangeId(range), to).await?.0;
@@ -473,7 +473,7 @@ async fn show(cli: &Cli, name: &str) -> Result<Exit> {
     let replicas = statuses.flat_map(|status| &status.replicas);
     let held = Held::of(&keyspace.name, replicas);
     let is_whole = held.ranges.len() == map.ranges_of(name).map_or(0, |ranges| ranges.len());
-    let more = ["live MiB", "keys", "data MiB", "kind", "tables"];
+    let more = ["live MiB", "keys", "data MiB", "kind", "compaction"];
     let mut table = Table::of(&CELLS.into_iter().chain(more).collect::<Vec<_>>());
     let kind = kind_text(keyspace.kind);
     let compaction = compaction_text(keyspace.compaction);
@@ -492,7 +492,7 @@ async fn show(cli: &Cli, name: &str) -> Result<Exit> {
     document["live_keys"] = held.live.map(|[_, keys]| keys).into();
     let shown = print(cli, &table, || document)?;
     if !is_whole {
-        output::note("some leaders do not answer: the keyspace holds more than is shown");
+        output::note("some leaders are unreachable, so the keyspace holds more data than shown");
     }
     Ok(shown)
 }
@@ -527,7 +527,7 @@ fn has_limits(keyspace: &KeyspaceDescriptor, asked: LimitArgs) -> bool {
 fn note_unless(is_set: bool, setting: &str) {
     if !is_set {
         output::note(&format!(
-            "the {setting} was not set: the node that was asked runs an earlier release"
+            "the {setting} was not set: the node that handled the request runs an older version"
         ));
     }
 }
@@ -540,7 +540,7 @@ async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
     let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
     if upgrade::allows_moves(&health.answers) {
         output::note(&format!(
-            "{wanted} replicas wanted, {possible} possible with the present nodes"
+            "{wanted} replicas requested, but the current nodes allow only {possible}"
         ));
     } else {
         note_unless(false, "replication factor");

@@ -86,7 +86,7 @@ fn may_be_escaped(key: &str, is_escaped: bool) -> bool {
 /// Returns the sentence for a key that does not exist.
 pub fn missing(key: &str, is_escaped: bool) -> String {
     let advice = match may_be_escaped(key, is_escaped) {
-        true => "; if `scan` has printed it like this, add --escaped",
+        true => "; if you copied the key from the output of `scan`, add --escaped",
         false => "",
     };
     format!("{key}: no such key{advice}")
@@ -145,8 +145,8 @@ pub async fn run(cli: &Cli, client: &Client) -> Result<Exit> {
             let prefix = prefix.as_ref().map(|text| output::given(text, *escaped)).transpose()?;
             match prefix_of(prefix, *all)? {
                 Some(_) if cli.keyspace.is_empty() => Err(refused(
-                    "the name of the keyspace is empty, as that of a variable that is not set: \
-                     name it, even if it is `default`",
+                    "the keyspace name is empty, perhaps because a shell variable is unset; \
+                     specify the keyspace, even if it is `default`",
                 )),
                 Some(prefix) => deleted(cli, delete_prefix(client, prefix).await?),
                 None => {
@@ -186,9 +186,12 @@ pub fn input(what: &str, bytes_max: usize) -> Result<Vec<u8>> {
     std::io::stdin()
         .take(bytes_max as u64 + 1)
         .read_to_end(&mut bytes)
-        .context("standard input")?;
+        .context("cannot read standard input")?;
     match bytes.len() > bytes_max {
-        true => Err(refused(format!("{what}: at most {bytes_max} bytes, standard input has more"))),
+        true => {
+            let mib = bytes_max >> 20;
+            Err(refused(format!("{what} on standard input exceeds the limit of {mib} MiB")))
+        }
         false => Ok(bytes),
     }
 }
@@ -218,7 +221,7 @@ fn written(cli: &Cli, answer: &PutAnswer) -> Result<Exit> {
 
 /// Returns the maximum age of a follower's answer, as a sentence.
 pub fn staleness_note(staleness: &Staleness) -> String {
-    let basis = if staleness.clock_based { " (by clocks)" } else { "" };
+    let basis = if staleness.clock_based { " (based on clocks)" } else { "" };
     format!("at most {} ms old{basis}", staleness.bound.as_millis())
 }
 
@@ -279,7 +282,7 @@ fn prefix_of(prefix: Option<Bytes>, all: bool) -> Result<Option<Bytes>> {
             Err(refused("the prefix is empty and matches every key; use --all to delete them"))
         }
         Some(prefix) if !prefix.is_empty() && all => {
-            Err(refused("--all and --prefix exclude each other; give one of them"))
+            Err(refused("cannot combine --all with --prefix"))
         }
         None if all => Ok(Some(Bytes::new())),
         prefix => Ok(prefix),

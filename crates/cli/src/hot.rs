@@ -38,19 +38,19 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
     let silent = silent(&answers);
     if silent.len() == answers.len() {
         let reasons: Vec<_> = silent.into_values().collect();
-        return Err(unavailable(format!("no node answers: {}", reasons.join("; "))));
+        return Err(unavailable(format!("no node is reachable: {}", reasons.join("; "))));
     }
     let found = HotKeys::of(&answers, keyspace.map(|keyspace| keyspace.name.as_str()), most);
     match cli.output {
         Output::Json => output::line(&found.document(&silent).to_string())?,
-        _ if found.keys.is_empty() => output::line("no key is hot")?,
+        _ if found.keys.is_empty() => output::line("no hot keys")?,
         _ => output::emit(found.table().render().as_bytes())?,
     }
     for (node, reason) in &silent {
-        output::note(&format!("the calls at node {node} are missing: {reason}"));
+        output::note(&format!("requests to node {node} are not included: {reason}"));
     }
     for keyspace in &found.withheld {
-        output::note(&format!("keyspace {keyspace} shows its keys to its administrators alone"));
+        output::note(&format!("only administrators of keyspace {keyspace} can see its keys"));
     }
     Ok(Exit::Done)
 }
@@ -58,7 +58,7 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
 /// Returns the answer of `node`, unless another node has taken its address and is asked twice.
 fn of_itself(node: NodeId, answer: HotKeysResponse) -> Result<HotKeysResponse> {
     let answers = answer.node_id;
-    ensure!(answers == node.0, "node {answers} answers at its address");
+    ensure!(answers == node.0, "its address is in use by node {answers}");
     Ok(answer)
 }
 

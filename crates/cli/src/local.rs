@@ -30,7 +30,9 @@ fn layout(arguments: &LocalArgs) -> Result<Layout> {
         (Some(asked), 0) => asked,
         (Some(asked), there) if asked < there => {
             let dir = arguments.dir.display();
-            return Err(refused(format!("{dir} holds {there} nodes, not {asked}")));
+            return Err(refused(format!(
+                "{dir} already has {there} nodes; --nodes cannot reduce them to {asked}"
+            )));
         }
         (None, 0) => NODES_DEFAULT,
         (_, there) => there,
@@ -88,13 +90,13 @@ fn check_start(layout: &Layout, arguments: &LocalArgs) -> Result<()> {
     if let Some(i) = layout.numbers().find(|i| layout.is_taken(*i)) {
         let folder = layout.folder(i);
         let folder = folder.display();
-        return Err(refused(format!("{folder} is not a node's folder; choose another --dir")));
+        return Err(refused(format!("{folder} is not a node directory; choose another --dir")));
     }
     if !layout.is_cluster() {
         return Ok(());
     }
     if arguments.tls && arguments.node.is_some() && layout.any_accepts_plain() {
-        return Err(refused("all nodes are encrypted together; omit the node number"));
+        return Err(refused("--tls applies to all nodes; omit the node number"));
     }
     let client = layout.client(1);
     let (address, port) = client.rsplit_once(':').unwrap_or_default();
@@ -114,7 +116,7 @@ fn chosen(layout: &Layout, arguments: &LocalArgs) -> Result<Vec<u16>> {
         None => Ok(layout.numbers().collect()),
         Some(node) if layout.numbers().any(|i| i == node) => Ok(vec![node]),
         Some(node) => {
-            Err(refused(format!("there is no node {node}; nodes are {}", listed(layout))))
+            Err(refused(format!("node {node} does not exist; the nodes are {}", listed(layout))))
         }
     }
 }
@@ -122,7 +124,7 @@ fn chosen(layout: &Layout, arguments: &LocalArgs) -> Result<Vec<u16>> {
 fn one(layout: &Layout, arguments: &LocalArgs) -> Result<u16> {
     match arguments.node {
         Some(_) => Ok(chosen(layout, arguments)?.first().copied().unwrap_or(1)),
-        None => Err(refused(format!("say which node: {}", listed(layout)))),
+        None => Err(refused(format!("specify a node: {}", listed(layout)))),
     }
 }
 
@@ -233,11 +235,13 @@ fn wipe(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     }
     let layout = layout(arguments)?;
     if !layout.is_cluster() {
-        return Err(refused(format!("{dir} holds no local cluster; nothing was deleted")));
+        return Err(refused(format!("{dir} contains no local cluster; nothing was deleted")));
     }
     lifecycle::stop_all(&layout);
     if !layout.delete().with_context(|| dir.to_string())? {
-        output::note(&format!("the cluster is deleted; {dir} is kept, it has other files"));
+        output::note(&format!(
+            "the cluster was deleted; {dir} was kept because it contains other files"
+        ));
     }
     tell(form, &json!({"deleted": true}))
 }
@@ -284,7 +288,7 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     launched.extend(lifecycle::launch_missing(&layout)?);
     lifecycle::found_and_wait(&layout).await?;
     if arguments.tls && layout.any_accepts_plain() {
-        output::note("the nodes are restarted one by one, twice, to encrypt their connections");
+        output::note("enabling TLS: restarting each node twice, one node at a time");
         lifecycle::encrypt(&mut layout).await?;
         launched = layout.numbers().collect();
     }
@@ -351,7 +355,7 @@ async fn check_growth(there: &Layout) -> Result<()> {
             }
             if Instant::now() >= end {
                 return Err(refused(
-                    "nodes can only join once the upgrade is finished: \
+                    "cannot add nodes until the upgrade is finalized; run \
                      `holdfast cluster upgrade --finalize`",
                 ));
             }
@@ -366,7 +370,8 @@ fn keep_settings(layout: &Layout, nodes: &[u16], launched: &[u16]) -> Result<()>
     launched.iter().try_for_each(|i| layout.keep_settings(*i))?;
     for i in nodes.iter().filter(|i| !layout.settings.is_empty() && !launched.contains(i)) {
         output::note(&format!(
-            "node {i} was already running: use `holdfast local restart {i} --set …`"
+            "node {i} was already running; to apply the settings, run \
+             `holdfast local restart {i} --set …`"
         ));
     }
     Ok(())
@@ -419,7 +424,8 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
             Some(pid) if is_paused => format!("{pid} paused"),
             Some(pid) => pid.to_string(),
         };
-        let cells = [i.to_string(), shown, state.to_owned()];
+        let shown_state = if told.is_some() { state } else { "unreachable" };
+        let cells = [i.to_string(), shown, shown_state.to_owned()];
         let address = client.clone();
         table.row(cells.into_iter().chain([count(leads), count(ranges), address]).collect());
         documents.push(json!({
@@ -429,7 +435,7 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
         answering.extend(told.map(|_| client));
     }
     let problems = match answering.is_empty() {
-        true => vec!["no node answers".to_owned()],
+        true => vec!["no node is reachable".to_owned()],
         false => health(&answering, ASK_TIMEOUT).await.problems,
     };
     documents.iter_mut().for_each(|document| document["cluster_problems"] = json!(problems));

@@ -71,7 +71,7 @@ fn main() -> ExitCode {
         cli.output = Output::Table;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = match runtime.context("no runtime") {
+    let runtime = match runtime.context("cannot start the async runtime") {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(cli.output, &error).code().into(),
     };
@@ -126,7 +126,9 @@ fn settle(cli: &mut Cli, names_endpoints: bool) -> Result<()> {
         cli.output = Output::Json;
     }
     if let Command::Decr { key, by } = &cli.command {
-        let by = by.checked_neg().ok_or_else(|| refused(format!("{by} cannot be subtracted")))?;
+        let by = by
+            .checked_neg()
+            .ok_or_else(|| refused(format!("cannot subtract {by}: the amount is out of range")))?;
         cli.command = Command::Incr { key: key.clone(), by };
     }
     Ok(())

@@ -20,8 +20,17 @@ use crate::output::{self, Table};
 use crate::session;
 
 /// The column heads of `cluster moves`.
-const HEADS: [&str; 9] =
-    ["range", "keyspace", "from", "to", "cause", "since s", "data MiB", "snapshot", "waits for"];
+const HEADS: [&str; 9] = [
+    "range",
+    "keyspace",
+    "from",
+    "to",
+    "cause",
+    "elapsed s",
+    "data MiB",
+    "snapshot",
+    "waiting for",
+];
 
 /// Returns why ranges wait for other replicas. Of several reasons for a range that of its leader
 /// counts, since the leader is closer to the obstacle than the node that plans for all ranges.
@@ -73,7 +82,7 @@ fn sent(snapshot: &SnapshotProgress) -> String {
 pub fn pace(left_bytes: u64, bytes_per_second: u64) -> String {
     match left_bytes.checked_div(bytes_per_second) {
         Some(seconds) if left_bytes > 0 => {
-            format!(", {}/s, {seconds} s to go", HumanBytes(bytes_per_second))
+            format!(", {}/s, {seconds} s remaining", HumanBytes(bytes_per_second))
         }
         _ => String::new(),
     }
@@ -86,8 +95,8 @@ fn lines(reasons: &BTreeMap<u64, String>) -> Vec<String> {
         ranges.entry(reason).or_default().push(*range);
     }
     let line = |(reason, ranges): (&str, Vec<u64>)| match ranges.as_slice() {
-        [range] => format!("range {range} waits: {reason}"),
-        ranges => format!("{} ranges wait: {reason} ({})", ranges.len(), named(ranges)),
+        [range] => format!("range {range} is waiting: {reason}"),
+        ranges => format!("{} ranges are waiting: {reason} ({})", ranges.len(), named(ranges)),
     };
     ranges.into_iter().map(line).collect()
 }
@@ -119,8 +128,8 @@ fn told(
         moves.nodes.iter().filter_map(|node| standing(node, now)).collect();
     match moves.moves.len() {
         0 => {}
-        1 => notes.push("1 range moves: see `holdfast cluster moves`".into()),
-        count => notes.push(format!("{count} ranges move: see `holdfast cluster moves`")),
+        1 => notes.push("1 range is moving: see `holdfast cluster moves`".into()),
+        count => notes.push(format!("{count} ranges are moving: see `holdfast cluster moves`")),
     }
     let moving = moves.moves.iter().map(|moved| moved.range.0);
     let unfinished: BTreeSet<u64> = moving.chain(reasons.keys().copied()).collect();
@@ -143,7 +152,7 @@ fn standing(node: &NodeStanding, now: Duration) -> Option<String> {
     match node.state.as_str() {
         "joining" => Some(format!("node {id} is joining")),
         "draining" if node.replicas == 0 => {
-            Some(format!("node {id} is drained: `holdfast cluster remove {id}` removes it"))
+            Some(format!("node {id} is drained: remove it with `holdfast cluster remove {id}`"))
         }
         "draining" => Some(format!("node {id} is being drained, replicas left: {}", node.replicas)),
         "active" if !maintained.is_zero() => {
@@ -215,7 +224,7 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
         return Ok(Exit::Done);
     }
     match moves.moves.is_empty() {
-        true => output::line("no range moves")?,
+        true => output::line("no moves in progress")?,
         false => output::emit(table.render().as_bytes())?,
     }
     lines(&reasons).iter().for_each(|line| output::note(line));
@@ -232,7 +241,7 @@ pub async fn start(cli: &Cli, range: u64, from: u64, to: u64) -> Result<Exit> {
     let planned = cluster.move_replica(RangeId(range), NodeId(from), to).await?;
     let to: Vec<u64> = planned.to.iter().map(|node| node.0).collect();
     let document = json!({"range": range, "from": from, "to": to});
-    let sentence = format!("range {range} moves from node {from} to node {}", nodes(&planned.to));
+    let sentence = format!("moving range {range} from node {from} to node {}", nodes(&planned.to));
     say(cli, &sentence, &document)
 }
 
@@ -272,8 +281,10 @@ mod tests {
     fn ranges_that_wait_for_the_same_share_a_line() {
         let reasons = (1..=40).map(|range| (range, "add a node".to_owned()));
         let reasons = reasons.chain([(50, "no room".to_owned())]).collect();
-        let expected =
-            ["40 ranges wait: add a node (1, 2, 3, 4, 5, 6, 7, 8, …)", "range 50 waits: no room"];
+        let expected = [
+            "40 ranges are waiting: add a node (1, 2, 3, 4, 5, 6, 7, 8, …)",
+            "range 50 is waiting: no room",
+        ];
         assert_eq!(lines(&reasons), expected);
     }
 
@@ -283,7 +294,7 @@ mod tests {
             sent(&SnapshotProgress { sent_bytes, total_bytes: 3 << 30, bytes_per_second })
         };
         assert_eq!(at(0, 0), "0 B of 3.00 GiB");
-        assert_eq!(at(1 << 30, 32 << 20), "1.00 GiB of 3.00 GiB, 32.00 MiB/s, 64 s to go");
+        assert_eq!(at(1 << 30, 32 << 20), "1.00 GiB of 3.00 GiB, 32.00 MiB/s, 64 s remaining");
         assert_eq!(at(3 << 30, 32 << 20), "3.00 GiB of 3.00 GiB");
     }
 
@@ -309,9 +320,9 @@ mod tests {
         let expected = [
             "node 2 is under maintenance for another 2 min",
             "node 4 is being drained, replicas left: 2",
-            "node 5 is drained: `holdfast cluster remove 5` removes it",
+            "node 5 is drained: remove it with `holdfast cluster remove 5`",
             "node 7 is joining",
-            "1 range moves: see `holdfast cluster moves`",
+            "1 range is moving: see `holdfast cluster moves`",
             "1 range still depends on one node",
         ];
         let now = Duration::from_secs(100);

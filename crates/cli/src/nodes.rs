@@ -48,7 +48,11 @@ pub async fn drain(cli: &Cli, node: u64, waits: bool) -> Result<Exit> {
 /// The refusal of the cluster.
 pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.cancel_drain(NodeId(node)).await?;
-    say(cli, &format!("node {node} takes replicas"), &json!({"node": node, "draining": false}))
+    say(
+        cli,
+        &format!("node {node} accepts replicas again"),
+        &json!({"node": node, "draining": false}),
+    )
 }
 
 /// Removes a drained node for good.
@@ -58,7 +62,7 @@ pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
 pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.remove_node(NodeId(node)).await?;
     let sentence = format!(
-        "node {node} is removed and ends by itself: disable its service, then delete its data \
+        "node {node} is removed and will shut down: disable its service, then delete its data \
          directory"
     );
     say(cli, &sentence, &json!({"node": node, "removed": true}))
@@ -71,8 +75,8 @@ pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
 pub async fn maintain(cli: &Cli, node: u64, time: Duration) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.maintain_node(NodeId(node), time).await?;
     let sentence = match time.is_zero() {
-        true => format!("the maintenance of node {node} is over"),
-        false => format!("node {node} is not replaced for {} s", time.as_secs()),
+        true => format!("node {node} is no longer under maintenance"),
+        false => format!("node {node} is under maintenance for {} s", time.as_secs()),
     };
     say(cli, &sentence, &json!({"node": node, "maintained_ms": time.as_millis() as u64}))
 }
@@ -129,7 +133,7 @@ async fn until_empty(cli: &Cli, node: NodeId) -> Result<Exit> {
             Ok(moves) => match drained(&moves, node, &mut mark) {
                 Drained::Completely => break,
                 Drained::Cancelled => {
-                    return Err(refused(format!("the draining of node {} was cancelled", node.0)));
+                    return Err(refused(format!("the drain of node {} was cancelled", node.0)));
                 }
                 Drained::Partly(replicas) => {
                     left = Some(replicas);
@@ -148,14 +152,14 @@ async fn until_empty(cli: &Cli, node: NodeId) -> Result<Exit> {
         if end.is_some_and(|end| Instant::now() >= end) {
             let left = left.map_or_else(|| "unknown".to_owned(), |n| n.to_string());
             return Err(unfinished(format!(
-                "node {} is not empty yet, replicas left: {left}; draining goes on",
+                "node {} is not empty yet, replicas left: {left}; the drain continues",
                 node.0
             )));
         }
         tokio::time::sleep(PAUSE).await;
     }
     progress.bar.finish_and_clear();
-    let sentence = format!("node {} is drained: nothing on it is needed any more", node.0);
+    let sentence = format!("node {} is drained and can be removed", node.0);
     say(cli, &sentence, &json!({"node": node.0, "drained": true}))
 }
 
@@ -199,7 +203,7 @@ impl Progress {
         self.bar.tick();
         for (range, reason) in obstacles(self.node, &leaving, answers) {
             if self.shown.insert(reason.clone()) {
-                self.bar.suspend(|| output::note(&format!("range {range} waits: {reason}")));
+                self.bar.suspend(|| output::note(&format!("range {range} is waiting: {reason}")));
             }
         }
     }
@@ -342,6 +346,6 @@ mod tests {
         let ten = Duration::from_secs(10);
         assert_eq!(rest(5 << 30, 5 << 30, ten), ", 5.00 GiB");
         assert_eq!(rest(5 << 30, 5 << 30, Duration::ZERO), ", 5.00 GiB");
-        assert_eq!(rest(5000 << 20, 4000 << 20, ten), ", 3.91 GiB, 100.00 MiB/s, 40 s to go");
+        assert_eq!(rest(5000 << 20, 4000 << 20, ten), ", 3.91 GiB, 100.00 MiB/s, 40 s remaining");
     }
 }

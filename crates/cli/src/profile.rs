@@ -63,7 +63,9 @@ impl Profile {
         if profile.token.is_some() && mode & 0o077 != 0 {
             let place = path.display();
             let name = word(path.display());
-            output::note(&format!("others can read the token in {place}: `chmod 600 {name}`"));
+            output::note(&format!(
+                "other users can read the token in {place}; run `chmod 600 {name}`"
+            ));
         }
         for file in [&mut profile.ca, &mut profile.cert, &mut profile.key].into_iter().flatten() {
             *file = path.with_file_name(&*file);
@@ -79,13 +81,14 @@ impl Profile {
             return Some(error.to_string());
         }
         let mistake = match &self.token {
-            Some(token) if !token.is_str() => "write the token in quotes",
-            _ if self.ca.is_none() && has_certificate => "names a certificate and no ca",
+            Some(token) if !token.is_str() => "`token` must be a string in quotes",
+            _ if self.ca.is_none() && has_certificate => "`cert` and `key` require `ca`",
             _ if self.ca.is_some() && self.endpoints.iter().any(is_plain) => {
-                "names a ca, and an endpoint with http://, which is not encrypted"
+                "cannot combine `ca` with an http:// endpoint, which does not use TLS"
             }
             token if self.endpoints.is_empty() && (self.ca.is_some() || token.is_some()) => {
-                "names no endpoints: certificates and token are shown to them alone"
+                "`endpoints` is missing; the certificates and token are used only for those \
+                 endpoints"
             }
             _ => return None,
         };
@@ -203,7 +206,7 @@ fn wants_tls(endpoints: &[String]) -> Result<Option<bool>> {
     let mut wanted = endpoints.iter().filter_map(|endpoint| wants_encryption(endpoint));
     let first = wanted.next();
     if wanted.any(|one| Some(one) != first) {
-        return Err(refused("some endpoints begin with https:// and others with http://"));
+        return Err(refused("cannot mix https:// and http:// endpoints"));
     }
     Ok(first)
 }
@@ -228,8 +231,8 @@ fn choose(given: Files, wants_tls: Option<bool>, others: Option<Files>) -> Resul
         return match given.ca {
             None => Ok(None),
             Some(_) => Err(refused(
-                "--ca or HOLDFAST_CA asks for encryption, and an endpoint with http:// for none: \
-                 leave one of them out",
+                "cannot combine --ca or HOLDFAST_CA with an http:// endpoint, \
+                 which does not use TLS",
             )),
         };
     }
@@ -242,8 +245,8 @@ fn choose(given: Files, wants_tls: Option<bool>, others: Option<Files>) -> Resul
             Ok(Some(Files { certificate: given.certificate, key: given.key, ..files }))
         }
         None if has_own || wants_tls.is_some() => Err(refused(
-            "encrypted connections need --ca FILE, or HOLDFAST_CA: ca.crt of the authority that \
-             signed the certificates of the nodes",
+            "TLS requires --ca FILE or HOLDFAST_CA: the certificate (ca.crt) of the CA that \
+             signed the node certificates",
         )),
         others => Ok(others),
     }
@@ -373,13 +376,13 @@ mod tests {
         assert_eq!(good.key, Some("/k".into()));
         for (text, words) in [
             ("\ncas = 1", "line 2: unknown field `cas`"),
-            ("token = \"secret\"", "no endpoints"),
+            ("token = \"secret\"", "`endpoints` is missing"),
             ("token = \"secret", "line 1: "),
             ("token = secret", "line 1: "),
             ("token = 5ec7e7", "line 1: "),
             ("endpoints = [\"a:1\"]\ntoken = 123454321", "quotes"),
             ("endpoints = [\"a\"]", "has no port"),
-            ("endpoints = [\"a:1\"]\ncert = \"c\"\nkey = \"k\"", "no ca"),
+            ("endpoints = [\"a:1\"]\ncert = \"c\"\nkey = \"k\"", "require `ca`"),
             ("endpoints = [\"http://a:1\"]\nca = \"ca.crt\"", "http://"),
         ] {
             let problem = read(text).err().unwrap().to_string();

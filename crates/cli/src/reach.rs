@@ -49,10 +49,8 @@ pub async fn obstacle(endpoints: &[String]) -> Option<Obstacle> {
     for (address, port) in endpoints.iter().zip(ports) {
         match port {
             Port::Clients => return None,
-            Port::Peers => {
-                wrong.push(wrong_port(address, "for connections between nodes", PEER_OFFSET))
-            }
-            Port::Http => wrong.push(wrong_port(address, "for HTTP", HTTP_OFFSET)),
+            Port::Peers => wrong.push(wrong_port(address, "a peer port", PEER_OFFSET)),
+            Port::Http => wrong.push(wrong_port(address, "an HTTP port", HTTP_OFFSET)),
             Port::Refusing(why) => wrong.push(why),
             Port::Silent(why) => silent.push(format!("{address} ({why})")),
         }
@@ -61,8 +59,8 @@ pub async fn obstacle(endpoints: &[String]) -> Option<Obstacle> {
         return Some(Obstacle::Refusal(wrong.join("; ")));
     }
     let mut text = format!(
-        "no node answers at {}; `holdfast local start` starts a cluster on this machine, \
-         --endpoints or HOLDFAST_ENDPOINTS selects another one",
+        "no node is reachable at {}; start a cluster on this machine with `holdfast local start`, \
+         or select another with --endpoints or HOLDFAST_ENDPOINTS",
         silent.join(", ")
     );
     for wrong in wrong {
@@ -75,9 +73,9 @@ pub async fn obstacle(endpoints: &[String]) -> Option<Obstacle> {
 fn wrong_port(address: &str, what: &str, offset: u16) -> String {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse::<u16>().ok().and_then(|port| port.checked_sub(offset));
-    let local = port.map(|port| format!(", in a local cluster {host}:{port}"));
+    let local = port.map(|port| format!(", which in a local cluster is {host}:{port}"));
     let local = local.unwrap_or_default();
-    format!("{address} is a port {what}; clients use that of listen.client{local}")
+    format!("{address} is {what}; use the client port (listen.client){local}")
 }
 
 async fn look(address: &str) -> Port {
@@ -102,18 +100,17 @@ async fn look(address: &str) -> Port {
     match first {
         Ok(Ok(answer)) if answer.starts_with(b"HTTP/1.1 200") => Port::Http,
         Ok(Ok(answer)) if is_refusal(&answer) => Port::Refusing(format!(
-            "{address} is encrypted: name the certificate of its authority, ca.crt, with --ca or \
-             HOLDFAST_CA"
+            "{address} requires TLS: pass the CA certificate (ca.crt) with --ca or HOLDFAST_CA"
         )),
         // The errors of TLS are of this kind.
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
             let text = error.to_string();
-            let advice = "; `holdfast cert check DIR` finds mistakes in a folder of certificates";
+            let advice = "; check the certificates with `holdfast cert check DIR`";
             let advice = if text.contains("`holdfast") { "" } else { advice };
             Port::Refusing(format!("{address}: {text}{advice}"))
         }
         Ok(Err(error)) => Port::Silent(reason(&error)),
-        Ok(Ok(_)) | Err(_) => Port::Silent("no answer".to_owned()),
+        Ok(Ok(_)) | Err(_) => Port::Silent("no response".to_owned()),
     }
 }
 

@@ -102,9 +102,11 @@ fn test(words: &[&str]) -> Result<Test, String> {
         ["!=", value] => Ok(Test::Value(false, (*value).to_owned())),
         ["revision", "=", n] => Ok(Test::Revision(number(n)?)),
         ["version", "=", n] => Ok(Test::Version(number(n)?)),
-        _ => Err("a compare is: KEY = VALUE, KEY != VALUE, KEY exists, KEY missing, \
-                  KEY revision = N, KEY version = N"
-            .into()),
+        _ => {
+            Err("invalid condition; expected KEY = VALUE, KEY != VALUE, KEY exists, KEY missing, \
+             KEY revision = N or KEY version = N"
+                .into())
+        }
     }
 }
 
@@ -115,7 +117,10 @@ fn step(words: &[&str]) -> Result<ScriptOperation, String> {
         ["get", key] => Ok(ScriptOperation::Get((*key).to_owned())),
         ["incr", key] => Ok(ScriptOperation::Increment((*key).to_owned(), 1)),
         ["incr", key, by] => Ok(ScriptOperation::Increment((*key).to_owned(), number(by)?)),
-        _ => Err("an operation is: put KEY VALUE, del KEY, get KEY, incr KEY [BY]".into()),
+        _ => {
+            Err("invalid operation; expected put KEY VALUE, del KEY, get KEY or incr KEY [BY]"
+                .into())
+        }
     }
 }
 
@@ -146,7 +151,7 @@ fn quoted(chars: &mut impl Iterator<Item = char>) -> Result<String, String> {
     let mut word = String::new();
     loop {
         match chars.next() {
-            None => return Err("a quotation is not closed".into()),
+            None => return Err("the closing quote is missing".into()),
             Some('"') => return Ok(word),
             Some('\\') => match chars.next() {
                 Some('n') => word.push('\n'),
@@ -198,10 +203,10 @@ mod tests {
     #[test]
     fn a_mistake_is_named_with_its_line() {
         for (text, clause) in [
-            ("put a", "line 1: an operation is"),
-            ("if a ~ b", "line 1: a compare is"),
-            ("then\nif a = b", "line 2: an operation is"),
-            ("put a \"b", "line 1: a quotation"),
+            ("put a", "line 1: invalid operation"),
+            ("if a ~ b", "line 1: invalid condition"),
+            ("then\nif a = b", "line 2: invalid operation"),
+            ("put a \"b", "line 1: the closing quote"),
             ("incr a x", "line 1: \"x\" is not a number"),
         ] {
             let error = parse(text).unwrap_err();

@@ -30,7 +30,7 @@ pub fn level(read: &ReadArgs) -> Result<ReadLevel> {
     match read.read {
         Read::Follower => Ok(ReadLevel::Follower),
         _ if read.max_staleness.is_some() => {
-            Err(refused("--max-staleness is about follower reads: add --read follower"))
+            Err(refused("--max-staleness applies only to follower reads; add --read follower"))
         }
         Read::Linearizable => Ok(ReadLevel::Linearizable),
         Read::Lease => Ok(ReadLevel::Lease),

@@ -23,7 +23,7 @@ const BATCH_KEYS_MAX: usize = holdfast_model::limits::BATCH_OPERATIONS_MAX;
 /// Refuses more keys than fit into one batch, because the SDK would split them into several.
 fn check_count(keys: usize) -> Result<()> {
     match keys > BATCH_KEYS_MAX {
-        true => Err(refused(format!("keys of a batch: at most {BATCH_KEYS_MAX}, given {keys}"))),
+        true => Err(refused(format!("batch of {keys} keys exceeds the limit of {BATCH_KEYS_MAX}"))),
         false => Ok(()),
     }
 }
@@ -172,7 +172,7 @@ pub async fn set(cli: &Cli, client: &Client, pairs: &[String]) -> Result<Exit> {
             }
             None => {
                 // The pair that has failed decides on the exit code.
-                let why = "not sent, because an earlier value has failed".to_owned();
+                let why = "not sent, because an earlier write to this key failed".to_owned();
                 fail(cli, key, key.as_bytes(), &Error::FailedPrecondition(why));
             }
         }
@@ -247,7 +247,7 @@ fn print(cli: &Cli, answer: &TxnAnswer) -> Result<()> {
             ))?;
         }
     }
-    let word = if answer.succeeded { "succeeded" } else { "compares failed" };
+    let word = if answer.succeeded { "succeeded" } else { "condition failed" };
     output::note(&format!("{word}, revision {}", answer.revision.0));
     Ok(())
 }

@@ -66,13 +66,13 @@ pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     if finalize {
         return self::finalize(cli, &health.answers, newest, without).await;
     }
-    let mut table = Table::new(["node", "program", "is at", "supports up to"]);
+    let mut table = Table::new(["node", "server", "cluster version", "supports up to"]);
     let mut nodes = Vec::new();
     for (node, answer) in &health.answers {
         let told = answer.as_ref().ok().map(|status| (status.version.clone(), versions(status)));
         let (program, at, speaks) = match &told {
             Some((program, (at, speaks))) => (program.as_str(), at.to_string(), speaks.to_string()),
-            None => ("no answer", "-".to_owned(), "-".to_owned()),
+            None => ("unreachable", "-".to_owned(), "-".to_owned()),
         };
         table.row(vec![node.0.to_string(), program.to_owned(), at, speaks]);
         let (at, speaks) = told.as_ref().map(|(_, told)| *told).unzip();
@@ -128,7 +128,7 @@ async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) ->
         let Some((node, _)) = waited_for.find(|(_, answer)| !has_followed(answer)) else { break };
         if Instant::now() >= end {
             return Err(exit::unfinished(format!(
-                "the cluster is at version {version}; node {} has not followed yet",
+                "the cluster is at version {version}, but node {} has not switched to it yet",
                 node.0
             )));
         }

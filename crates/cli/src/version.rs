@@ -17,17 +17,19 @@ const SHORT: &str = env!("CARGO_PKG_VERSION");
 /// # Errors
 /// Standard output is closed.
 pub async fn run(cli: &Cli) -> Result<Exit> {
-    let mut table = Table::new(["what", "version", "data format"]);
+    let mut table = Table::new(["component", "version", "data format"]);
     table.row(vec!["holdfast".into(), SHORT.into(), "-".into()]);
     let mut servers = Vec::new();
     let asked = cli.endpoints.iter().map(|address| admin::status(address, cli.timeout()));
     for (address, answer) in cli.endpoints.iter().zip(join_all(asked).await) {
+        let is_reachable = answer.is_ok();
         let (version, format) = match answer {
             Ok(status) => (status.version, status.format_version.to_string()),
             Err(_) => ("no answer".into(), "-".into()),
         };
         servers.push(json!({"endpoint": address, "version": version, "format": format}));
-        table.row(vec![format!("server {address}"), version, format]);
+        let shown = if is_reachable { version } else { "unreachable".to_owned() };
+        table.row(vec![format!("server {address}"), shown, format]);
     }
     match cli.output {
         Output::Json => output::line(&json!({"client": SHORT, "servers": servers}).to_string())?,

@@ -7,15 +7,15 @@ use clap::{Args, ValueEnum};
 /// The kind of file or directory to inspect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum InspectWhat {
-    /// A table file, `….tbl`.
+    /// A table file (`*.tbl`).
     Table,
-    /// A manifest, `MANIFEST`.
+    /// A manifest file (`MANIFEST`).
     Manifest,
-    /// A blob file, `….blob`.
+    /// A blob file (`*.blob`).
     Blob,
-    /// A journal's directory, or one segment of it, `….journal`.
+    /// A journal directory, or one of its segments (`*.journal`).
     Journal,
-    /// A node's data directory, or one of an engine or a journal in it.
+    /// A node's data directory, or an engine or journal directory inside it.
     Dir,
 }
 
@@ -25,22 +25,22 @@ pub struct InspectArgs {
     /// Kind of file or directory.
     #[arg(value_enum)]
     pub what: InspectWhat,
-    /// Its path.
+    /// Path of the file or directory.
     pub path: PathBuf,
-    /// Read everything and compare it with every checksum.
+    /// Read all data and verify every checksum.
     #[arg(long)]
     pub verify: bool,
-    /// Show records, escaped and shortened.
+    /// Also print the records, escaped and truncated.
     #[arg(long)]
     pub dump: bool,
-    /// Maximum number of rows to show of each table, and of records.
+    /// Maximum number of records, and of rows in each table of the output.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub limit: usize,
-    /// Look although a running node holds the directory; excludes `--verify`, because what a node
-    /// is just writing looks damaged.
+    /// Inspect the files even if the node is running. Cannot be combined with `--verify`, because
+    /// data that is being written looks corrupt.
     #[arg(long)]
     pub live: bool,
-    /// One JSON document, like `--output json`.
+    /// Print one JSON document; same as `--output json`.
     #[arg(long)]
     pub json: bool,
 }

@@ -28,7 +28,7 @@ pub fn journal(
     let found = match inspect_directory(disk, path) {
         Ok(found) => found,
         Err(Error::Corrupt { path, offset, what }) => {
-            document.problem(&path, offset, &format!("{what} was expected"));
+            document.problem(&path, offset, &format!("expected {what}"));
             return Ok(());
         }
         Err(error) => return Err(error.into()),
@@ -65,10 +65,10 @@ pub fn journal(
     }
     document.list(groups);
     for (path, offset) in &found.recovery.damage {
-        document.problem(path, *offset, "durable batches are damaged or missing here");
+        document.problem(path, *offset, "durable batches are corrupt or missing here");
     }
     for group in &found.recovery.retired {
-        document.problem(path, 0, &format!("the log of {group} is not whole"));
+        document.problem(path, 0, &format!("the log of {group} is incomplete"));
     }
     if options.dump {
         for found in found.segments {
@@ -93,7 +93,7 @@ fn segment(
     let inspector = match SegmentInspector::open(disk, path) {
         Ok(inspector) => inspector,
         Err(Error::Corrupt { path, offset, what }) => {
-            document.problem(&path, offset, &format!("{what} was expected"));
+            document.problem(&path, offset, &format!("expected {what}"));
             return Ok(());
         }
         Err(error) => return Err(error.into()),
@@ -132,7 +132,7 @@ fn segment(
             document.problem(path, offset, "durable batches before this one are missing");
         }
         if !whole {
-            document.problem(path, offset, "a durable batch is damaged");
+            document.problem(path, offset, "a durable batch is corrupt");
         }
         expected = number + 1;
     }

@@ -45,7 +45,7 @@ struct OutputOptions {
 /// Runs the command; the exit code is 1 if something is damaged.
 pub fn run(form: Output, arguments: &InspectArgs) -> Result<Exit> {
     if arguments.live && arguments.verify {
-        return Err(refused("--live and --verify exclude each other: stop the node first"));
+        return Err(refused("cannot combine --live with --verify; stop the node first"));
     }
     let disk = RealDisk;
     let path = arguments.path.as_path();
@@ -82,7 +82,7 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Option<Box<dyn FileLock>>> {
         return match disk.lock(&lock) {
             Ok(held) => Ok(Some(held)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(refused(format!(
-                "a running node holds {}: stop it, or look with --live",
+                "a running node holds {}; stop the node or use --live",
                 lock.display()
             ))),
             Err(error) => Err(error).with_context(|| format!("cannot lock {}", lock.display())),
@@ -120,5 +120,5 @@ fn directory(
     if is_journal {
         return journal::journal(disk, path, options, document);
     }
-    bail!("{} is neither a data directory nor one of an engine or a journal", path.display())
+    bail!("{} is not a data, engine or journal directory", path.display())
 }

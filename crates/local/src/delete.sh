@@ -21,4 +21,4 @@ done
 # Folders stay if they contain other files.
 rmdir "$1"/certs/node[1-9] "$1"/certs/node[1-9][0-9] "$1/certs" 2>/dev/null
 rmdir "$1"/n[1-9] "$1"/n[1-9][0-9] "$1" 2>/dev/null
-[ ! -d "$1" ] || echo "the cluster is deleted; $1 is kept, it has other files" >&2
+[ ! -d "$1" ] || echo "the cluster was deleted; $1 was kept because it contains other files" >&2

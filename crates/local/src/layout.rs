@@ -269,7 +269,9 @@ impl Layout {
             Ok(record) if record.is_empty() || Recorded::parse(&record).is_some() => None,
             Ok(_) => {
                 let path = path.display();
-                Some(format!("{path} is damaged; stop node {i} if it runs, then delete it"))
+                Some(format!(
+                    "{path} is corrupt; stop node {i} if it is running, then delete the file"
+                ))
             }
             Err(problem) => Some(problem),
         }
@@ -353,7 +355,7 @@ impl Layout {
         let tls = match self.is_encrypted {
             false => String::new(),
             true => format!(
-                "\n# Browsers have no certificate, and are to see the console.\n\
+                "\n# Client certificates are optional so that browsers can open the console.\n\
                  [tls]\ndir = {:?}\nclient_certificates = {CLIENT_CERTIFICATES:?}\n",
                 std::path::absolute(self.node_certificates(i))?.display().to_string()
             ),

@@ -88,15 +88,20 @@ pub fn prepare_all(layout: &Layout) -> Result<()> {
 pub fn launch(layout: &Layout, i: u16) -> Result<()> {
     if !layout.server.exists() {
         let server = layout.server.display();
-        bail!("{server} is missing; it must be in the folder of this program (`make build`)");
+        bail!(
+            "{server} is missing; it must be in the same directory as `holdfast` \
+             (run `make build`)"
+        );
     }
     let mut arguments = vec!["--config".to_owned(), layout.config(i).display().to_string()];
     for setting in layout.settings_of(i) {
         arguments.extend(["--set".to_owned(), setting]);
     }
     let hidden = if layout.nodes > 1 { OF_ONE_NODE } else { &[] };
-    let process = spawn_detached(&layout.server, &arguments, hidden, &layout.log(i))
-        .with_context(|| format!("node {i}; its log is {}", layout.log(i).display()))?;
+    let process =
+        spawn_detached(&layout.server, &arguments, hidden, &layout.log(i)).with_context(|| {
+            format!("cannot start node {i}; see its log, {}", layout.log(i).display())
+        })?;
     layout.record(i, process)?;
     Ok(())
 }
@@ -125,10 +130,10 @@ pub async fn await_answer(layout: &Layout, i: u16) -> Result<()> {
             Ok(_) => return Ok(()),
             Err(error) => {
                 if layout.process(i).is_none() {
-                    bail!("node {i} has ended; the last lines of its log:\n{}", tail(layout, i));
+                    bail!("node {i} has exited; the last lines of its log:\n{}", tail(layout, i));
                 }
                 if Instant::now() >= end {
-                    return Err(error.context(format!("node {i} does not answer")));
+                    return Err(error.context(format!("node {i} is not responding")));
                 }
             }
         }
@@ -164,7 +169,10 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
             peer_addresses: layout.numbers().map(|i| layout.peer(i)).collect(),
             replication_factor: 0,
         };
-        client.init(admin::within(HEALTHY_LIMIT, request)).await.context("founding the cluster")?;
+        client
+            .init(admin::within(HEALTHY_LIMIT, request))
+            .await
+            .context("cannot bootstrap the cluster")?;
     }
     let endpoints: Vec<String> = layout.numbers().map(|i| layout.client(i)).collect();
     let end = Instant::now() + HEALTHY_LIMIT;

@@ -11,7 +11,7 @@ pub fn problem(address: &str) -> Option<String> {
             let port = address.rsplit(':').next().and_then(|p| p.parse().ok()).unwrap_or(0);
             let holder = match holder(port) {
                 Some((pid, name)) => format!("held by process {pid} ({name})"),
-                None => "held by a process this user cannot see".to_owned(),
+                None => "held by a process that is not visible to this user".to_owned(),
             };
             Some(format!("port {port}: {error}; {holder}"))
         }

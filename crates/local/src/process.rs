@@ -140,7 +140,7 @@ pub fn spawn_detached(
         .process_group(0)
         .spawn()?;
     let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
-    Recorded::of(pid).ok_or_else(|| io::Error::other("the process ended at once"))
+    Recorded::of(pid).ok_or_else(|| io::Error::other("the process exited immediately"))
 }
 
 /// Descriptors that this process inherited (a make jobserver, a test's pipe) must not reach a node

@@ -11,5 +11,5 @@ for file in "$1"/n*/pid; do
 	running="$running $pid"
 done
 [ -z "$running" ] && exit 0
-echo "nodes of $1 still run: \`kill$running\`, wait until they have ended, then try again" >&2
+echo "nodes of $1 are still running; run \`kill$running\`, wait for them to exit, then retry" >&2
 exit 2

@@ -13,12 +13,12 @@ use crate::exit::refused;
 /// The format in which answers are printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text and tables.
     Table,
-    /// For programs: one JSON document, or one a line for streams. Errors are documents too, on
-    /// standard error.
+    /// One JSON document, or one per line for streams. Errors are printed as JSON on standard
+    /// error.
     Json,
-    /// Exact bytes of values, nothing else.
+    /// The exact bytes of values and nothing else.
     Raw,
 }
 
@@ -126,7 +126,10 @@ pub fn given(text: &str, is_escaped: bool) -> Result<Bytes> {
         return Ok(Bytes::copy_from_slice(text.as_bytes()));
     }
     unescaped(text).map(Bytes::from).ok_or_else(|| {
-        refused(format!("{text}: after a backslash comes one of \\ n r t \" ' or x and two digits"))
+        refused(format!(
+            "{text}: invalid escape; a backslash must be followed by \\ n r t \" ' or by x and \
+             two hex digits"
+        ))
     })
 }
 

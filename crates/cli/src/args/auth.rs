@@ -8,42 +8,51 @@ use crate::args::values::{Verbs, verbs};
 /// `holdfast auth …`
 #[derive(Debug, Subcommand)]
 pub enum Auth {
-    /// Say who the cluster takes you for, and whether callers have to be users.
+    /// Show the current user and whether authentication is enabled.
     Status,
-    /// All users and roles.
+    /// List all users and roles.
     List,
-    /// Print a token for a user, whose password is read from standard input.
+    /// Log in with a password read from standard input, and print a token.
     ///
-    /// `export HOLDFAST_TOKEN=$(holdfast auth login anna)` shows it to the next commands. It ends
-    /// after 12 hours. For services, make an API key instead.
+    /// To use the token in later commands, run `export HOLDFAST_TOKEN=$(holdfast auth login USER)`.
+    /// The token expires after 12 hours. For a service, create an API key instead.
     Login {
         /// Name of the user.
         user: String,
     },
-    /// Refuse callers that are no users, within seconds, and end what they watch.
+    /// Enable authentication.
+    ///
+    /// Within seconds, the cluster rejects requests from unauthenticated clients and closes their
+    /// watches.
     Enable,
-    /// Allow all callers everything again. Users and roles stay.
+    /// Disable authentication, giving every client full access.
+    ///
+    /// Users and roles are kept.
     Disable {
-        /// Confirm that all clients that reach the cluster may read and change everything.
+        /// Confirm that any client that can reach the cluster may read and change everything.
         #[arg(long, required = true)]
         yes: bool,
     },
-    /// Seal tokens with another key from now on.
+    /// Rotate the key that signs tokens.
     ///
-    /// Users need not log in again: tokens that were made before are valid for the rest of their 12
-    /// hours. API keys stay.
+    /// Users do not need to log in again: existing tokens stay valid for the rest of their 12
+    /// hours. API keys are not affected.
     Renew {
-        /// End all tokens, because others may know the key: from a stolen disk, for example.
+        /// Also invalidate all existing tokens. Use this if the key may have leaked, for example
+        /// through a stolen disk.
         #[arg(long)]
         now: bool,
     },
-    /// Users. The certificate of a user has its name; `root` may do everything.
+    /// Manage users.
+    ///
+    /// A client certificate identifies the user whose name it carries. The user `root` has all
+    /// permissions.
     #[command(subcommand)]
     User(AuthUser),
-    /// Roles: what their users may do.
+    /// Manage roles and their permissions.
     #[command(subcommand)]
     Role(AuthRole),
-    /// API keys, by which services prove whose they are.
+    /// Manage the API keys that services authenticate with.
     #[command(subcommand)]
     Key(AuthKey),
 }
@@ -53,36 +62,39 @@ pub enum Auth {
 pub enum AuthUser {
     /// Add a user.
     Add {
-        /// Its name.
+        /// Name of the user.
         name: String,
-        /// A role that it gets; may be repeated.
+        /// Role to grant to the user; may be repeated.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
-        /// Read a password from standard input. Users with a certificate or an API key need none.
+        /// Read a password from standard input. A user who authenticates with a certificate or an
+        /// API key does not need one.
         #[arg(long)]
         password: bool,
     },
-    /// Delete a user with its API keys.
+    /// Delete a user and the user's API keys.
     Delete {
-        /// Its name.
+        /// Name of the user.
         name: String,
     },
-    /// Replace the password of a user by one from standard input. Its tokens end.
+    /// Change a user's password and invalidate the user's tokens.
+    ///
+    /// The new password is read from standard input.
     Password {
-        /// Its name.
+        /// Name of the user.
         name: String,
         /// Remove the password instead.
         #[arg(long)]
         remove: bool,
     },
-    /// Give a role to a user.
+    /// Grant a role to a user.
     Grant {
         /// Name of the user.
         name: String,
         /// Name of the role.
         role: String,
     },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     Revoke {
         /// Name of the user.
         name: String,
@@ -94,41 +106,42 @@ pub enum AuthUser {
 /// `holdfast auth role …`
 #[derive(Debug, Subcommand)]
 pub enum AuthRole {
-    /// Add a role, which allows nothing yet.
+    /// Add a role with no permissions.
     Add {
-        /// Its name.
+        /// Name of the role.
         name: String,
     },
-    /// Delete a role that no user has.
+    /// Delete a role that is not granted to any user.
     Delete {
-        /// Its name.
+        /// Name of the role.
         name: String,
     },
-    /// Allow something to the users of a role.
+    /// Grant permissions to a role.
     ///
-    /// `holdfast auth role grant billing read,write shop --prefix orders/`
+    /// Example: `holdfast auth role grant billing read,write shop --prefix orders/`
     Grant {
         /// Name of the role.
         name: String,
-        /// read, write, watch, lock, admin, with commas between several; `all` is the first four.
-        /// admin is for the keyspace itself, and with `*` for nodes and users as well.
+        /// Comma-separated permissions: read, write, watch, lock, admin. `all` stands for the first
+        /// four. `admin` allows managing the keyspace itself; on the keyspace `*` it also allows
+        /// managing nodes and users.
         #[arg(value_parser = verbs)]
         verbs: Verbs,
-        /// Name of a keyspace, or the beginning of names and `*`.
+        /// Name of a keyspace, or a name prefix followed by `*`.
         #[arg(value_name = "KEYSPACE")]
         pattern: String,
-        /// Only for keys, and names of locks, that start with this.
+        /// Restrict the permissions to keys and lock names with this prefix.
         #[arg(long, value_name = "P", value_parser = NonEmptyStringValueParser::new())]
         prefix: Option<String>,
     },
-    /// Take back what a role allows for a keyspace and a prefix.
+    /// Revoke a role's permissions on a keyspace and prefix.
     Revoke {
         /// Name of the role.
         name: String,
-        /// The keyspace, as it was granted.
+        /// Keyspace name or pattern, exactly as it was granted.
         #[arg(value_name = "KEYSPACE")]
         pattern: String,
-        /// The prefix, as it was granted.
+        /// Key prefix, exactly as it was granted.
         #[arg(long, value_name = "P", value_parser = NonEmptyStringValueParser::new())]
         prefix: Option<String>,
     },
@@ -137,17 +150,17 @@ pub enum AuthRole {
 /// `holdfast auth key …`
 #[derive(Debug, Subcommand)]
 pub enum AuthKey {
-    /// Print a new API key. It cannot be read again.
+    /// Create an API key and print it; it cannot be shown again.
     Add {
-        /// Name of the user whose key it is.
+        /// Name of the user who owns the key.
         user: String,
-        /// Note for people: which service has it.
+        /// Description of the key, such as the service that uses it.
         #[arg(long, default_value = "")]
         note: String,
     },
-    /// Delete an API key: its service is refused within seconds.
+    /// Delete an API key; requests that use it are rejected within seconds.
     Delete {
-        /// Its id, see `auth list`.
+        /// ID of the key, as shown by `holdfast auth list`.
         id: String,
     },
 }

@@ -9,95 +9,107 @@ use crate::args::values::duration;
 /// `holdfast cluster …`
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Found a cluster, once, on the first endpoint.
+    /// Bootstrap a new cluster.
+    ///
+    /// Run this once. The request is sent to the first endpoint.
     Init {
-        /// Peer addresses of all founding nodes, the asked one included.
+        /// Comma-separated peer addresses of all initial nodes, including the node that receives
+        /// the request.
         #[arg(long, value_delimiter = ',')]
         peers: Vec<String>,
-        /// Replicas of each range; 0 = 3, or fewer with fewer nodes.
+        /// Number of replicas per range; 0 means 3, or fewer if there are fewer nodes.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
     },
-    /// One line for every node.
+    /// Show the status of every node.
+    ///
+    /// Problems are listed on standard error. Exits with code 0 only if the cluster is healthy.
     Status,
-    /// Wait until the cluster is in order: every range led and fully replicated.
+    /// Wait until the cluster is healthy.
+    ///
+    /// The cluster is healthy when every range has a leader and is fully replicated.
     Wait {
-        /// Has no effect: the command always waits for this.
+        /// Has no effect: the command always waits for a healthy cluster.
         #[arg(long)]
         healthy: bool,
     },
-    /// Nodes with their addresses.
+    /// List the nodes and their addresses.
     Nodes,
-    /// Ranges with their leaders and replicas.
+    /// List the ranges with their leaders and replicas.
     Ranges,
-    /// The cluster map as JSON.
+    /// Print the cluster map (nodes, keyspaces and ranges) as JSON.
     Map,
-    /// Hand the leadership of a range over.
+    /// Transfer the leadership of a range to another node.
     Transfer {
-        /// The range.
+        /// ID of the range.
         range: u64,
-        /// To this node; default: any up-to-date one.
+        /// ID of the new leader's node; 0 means any node with an up-to-date replica.
         #[arg(long, default_value_t = 0)]
         to: u64,
     },
-    /// Ranges that get or lose replicas: since when, and why they have to wait.
+    /// List the replica moves in progress and what they are waiting for.
     Moves,
     /// Move a replica of a range to another node.
     Move {
-        /// The range.
+        /// ID of the range.
         range: u64,
-        /// The node that loses it.
+        /// ID of the node to move the replica from.
         #[arg(long, value_name = "NODE")]
         from: u64,
-        /// The node that gets it; default: the one that suits best.
+        /// ID of the node to move the replica to; 0 lets the cluster choose.
         #[arg(long, value_name = "NODE", default_value_t = 0)]
         to: u64,
     },
-    /// The keys that get the most calls, and what helps them.
+    /// List the keys that receive the most requests, with a remedy for each.
     ///
-    /// Shows the last seconds, of all keyspaces unless --keyspace is given. Rates are estimates,
-    /// since nodes count one call in 64. In a keyspace with users only its administrators see keys.
+    /// The list covers the last few seconds, and all keyspaces unless --keyspace is given. Rates
+    /// are estimates, because nodes sample one request in 64. If a keyspace requires
+    /// authentication, only its administrators can see its keys.
     Hot {
         /// Maximum number of keys to show.
         #[arg(long, value_name = "N", default_value_t = 10)]
         limit: usize,
     },
-    /// Have a node give all its replicas away, so that it can be removed.
+    /// Move all replicas off a node before removing it.
     ///
-    /// Refused, with the remedy, if some range has no other place to go.
+    /// If a range has no other node to move to, the command fails and suggests a remedy.
     Drain {
-        /// The node.
+        /// ID of the node.
         node: u64,
-        /// Wait until nothing of the cluster is left on it, forever unless --timeout is given.
+        /// Wait until the node is empty. There is no time limit unless --timeout is given.
         #[arg(long)]
         wait: bool,
-        /// Let it take replicas again. Those that have left return only to even out the load.
+        /// Cancel the drain, so that the node accepts replicas again. Replicas that have already
+        /// moved return only if that balances the load.
         #[arg(long, conflicts_with = "wait")]
         cancel: bool,
     },
-    /// Remove a drained node for good: the others refuse it from then on.
+    /// Remove a drained node permanently.
+    ///
+    /// The other nodes refuse its connections afterwards.
     Remove {
-        /// The node.
+        /// ID of the node.
         node: u64,
     },
-    /// Keep the replicas of a node from being replaced while it is away.
+    /// Put a node in maintenance mode, so that its replicas are not replaced while it is down.
     Maintain {
-        /// The node.
+        /// ID of the node.
         node: u64,
-        /// For this long from now on (1h30m); 0 ends the maintenance.
+        /// Duration of the maintenance from now, such as 1h30m; 0 turns maintenance mode off.
         #[arg(value_parser = duration)]
         time: Duration,
     },
-    /// The version that the cluster is at, and those that its nodes speak.
+    /// Show the cluster version, or finalize an upgrade.
     ///
-    /// Nodes of a newer release write as before until the upgrade is finalized, and until then the
-    /// older release can come back.
+    /// Lists the cluster version that each node uses and the newest one that it supports. Upgraded
+    /// nodes keep writing the old formats until the upgrade is finalized, so you can roll back
+    /// until then.
     Upgrade {
-        /// Raise the cluster to the newest version; refused while a node does not speak it. Older
-        /// releases do not start again afterwards.
+        /// Raise the cluster version to the newest one. Fails if a node does not support it. You
+        /// cannot roll back afterwards: older servers no longer start.
         #[arg(long)]
         finalize: bool,
-        /// Nodes that are lost for good, and need not answer.
+        /// Comma-separated IDs of permanently lost nodes; finalize without waiting for them.
         #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "finalize")]
         without: Vec<u64>,
     },

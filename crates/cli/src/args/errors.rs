@@ -152,7 +152,7 @@ mod tests {
             ("cluster hot --limit many", "many is not a whole number like 10"),
             ("lock a --permits -5 -- ls", "-5 is not in 1..=1000"),
             ("keyspace create a --quota -5GiB", "\"-5GiB\" is not a size like 2GiB"),
-            ("keyspace create a --history -5", "or say latest, manual, a number of revisions"),
+            ("keyspace create a --history -5", "also accepted: latest, manual or a number of"),
             ("scan --limit -5k", "-5k is not a whole number like 10"),
             ("put a b --ttl --if-absent", "a value is required for '--ttl <TTL>' but none was"),
             ("scan a --limit -o json", "a value is required for '--limit <N>' but none was"),

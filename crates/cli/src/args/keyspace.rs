@@ -7,32 +7,33 @@ use crate::args::values::{history, size};
 /// The compaction strategy of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Compaction {
-    /// Less obsolete data and faster reads, but more rewriting.
+    /// Faster reads and less obsolete data, but more write amplification.
     Leveled,
-    /// Less rewriting, but up to twice the space and slower reads.
+    /// Less write amplification, but slower reads and up to twice the disk space.
     Tiered,
 }
 
 /// The behaviour of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum KeyspaceKind {
-    /// Keys in any number of ranges.
+    /// Keys are sharded over any number of ranges.
     Native,
-    /// Like an etcd cluster: one range, dense revisions; no TTLs of keys and no native locks.
+    /// Behaves like an etcd cluster: one range and consecutive revisions; no per-key TTLs and no
+    /// native locks.
     Etcd,
 }
 
 /// Limits of a keyspace besides its quota in bytes.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LimitArgs {
-    /// Maximum number of keys that it may have before growth is refused; 0 = no bound.
+    /// Maximum number of keys; beyond it, writes that add data are rejected. 0 means no limit.
     #[arg(long, value_name = "N")]
     pub quota_keys: Option<u64>,
-    /// Maximum number of reads and writes of keys per second, all nodes together; 0 = no bound.
+    /// Maximum number of key reads and writes per second, across all nodes. 0 means no limit.
     #[arg(long, value_name = "N")]
     pub rate: Option<u64>,
-    /// Maximum size of the keys and values in them per second: 10MiB, 500KB, or bytes; 0 = no
-    /// bound.
+    /// Maximum size of the keys and values read and written per second, such as 10MiB, 500KB or a
+    /// number of bytes. 0 means no limit.
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub rate_bytes: Option<u64>,
 }
@@ -40,71 +41,76 @@ pub struct LimitArgs {
 /// `holdfast keyspace …`
 #[derive(Debug, Subcommand)]
 pub enum Keyspace {
-    /// Create a keyspace and wait until it serves.
+    /// Create a keyspace and wait until it is available.
     Create {
-        /// Its name.
+        /// Name of the keyspace.
         name: String,
-        /// Number of ranges: a power of two, 1 … 256; 0 = 8, or 1 if the kind is etcd.
+        /// Number of ranges, a power of two from 1 to 256; it cannot be changed later. 0 means 8,
+        /// or 1 for an etcd keyspace.
         #[arg(long, default_value_t = 0)]
         ranges: u32,
-        /// Replicas per range; 0 = the cluster's default.
+        /// Number of replicas per range; 0 means the cluster's default.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
-        /// latest, manual, a duration (10m), or a number of revisions; without it 10m, or manual
-        /// if the kind is etcd.
+        /// History to keep: a duration such as 10m, a number of revisions, `latest` (none)
+        /// or `manual` (until a client compacts it). The default is 10m, or `manual` for an etcd
+        /// keyspace.
         #[arg(long, value_parser = history)]
         history: Option<holdfast_model::History>,
-        /// Strategy for merging tables: tiered for data that is written much and read little.
+        /// LSM compaction strategy; `tiered` suits data that is written often and read rarely.
         #[arg(long, default_value = "leveled")]
         compaction: Compaction,
-        /// Whether it behaves like an etcd cluster.
+        /// Kind of keyspace.
         #[arg(long, default_value = "native")]
         kind: KeyspaceKind,
-        /// Maximum size of its data, without old versions: 2GiB, 500MB, or bytes; 0 = no bound.
-        /// Beyond it growth is refused.
+        /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of
+        /// bytes; beyond it, writes that add data are rejected. 0 means no limit.
         #[arg(long, value_name = "SIZE", default_value = "0", value_parser = size)]
         quota: u64,
         /// Its other limits.
         #[command(flatten)]
         limits: LimitArgs,
     },
-    /// All keyspaces.
+    /// List all keyspaces.
     List,
-    /// One keyspace, and what it holds.
+    /// Show the settings and size of a keyspace.
     Show {
-        /// Its name.
+        /// Name of the keyspace.
         name: String,
     },
-    /// Change a keyspace.
+    /// Change the settings of a keyspace.
     Alter {
-        /// Its name.
+        /// Name of the keyspace.
         name: String,
-        /// latest, manual, a duration (10m), or a number of revisions.
+        /// History to keep: a duration such as 10m, a number of revisions, `latest` (none)
+        /// or `manual` (until a client compacts it).
         #[arg(long, value_parser = history)]
         #[arg(required_unless_present_any = [
             "quota", "quota_keys", "rate", "rate_bytes", "replication_factor",
         ])]
         history: Option<holdfast_model::History>,
-        /// Maximum size of its data, without old versions: 2GiB, 500MB, or bytes; 0 = no bound.
-        /// Beyond it growth is refused.
+        /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of
+        /// bytes; beyond it, writes that add data are rejected. 0 means no limit.
         #[arg(long, value_name = "SIZE", value_parser = size)]
         quota: Option<u64>,
         /// Its other limits.
         #[command(flatten)]
         limits: LimitArgs,
-        /// Replicas per range: 1, 3 or more; they come and go in the background.
+        /// Number of replicas per range: 1, or 3 or more. Replicas are added and removed in the
+        /// background.
         #[arg(long, value_name = "N")]
         replication_factor: Option<u32>,
     },
-    /// Drop a keyspace with everything in it.
+    /// Delete a keyspace and all its data.
     Drop {
-        /// Its name.
+        /// Name of the keyspace.
         name: String,
-        /// Confirm that the keyspace and all its data are to be deleted.
+        /// Confirm that the keyspace and all its data should be deleted.
         #[arg(long, required = true)]
         yes: bool,
-        /// Free the name even if a range has lost its majority. Only for nodes that are permanently
-        /// lost: nodes that are merely cut off keep serving the old keyspace.
+        /// Drop the keyspace even if a range has lost its quorum. Use this only if the missing
+        /// nodes are permanently lost: nodes that are merely partitioned keep serving the old
+        /// keyspace.
         #[arg(long)]
         force: bool,
     },

@@ -7,52 +7,60 @@ use clap::{Args, Subcommand};
 /// `holdfast local …`
 #[derive(Debug, Subcommand)]
 pub enum Local {
-    /// Start the nodes that are down (all, or one), found the cluster if it is new.
+    /// Start all nodes or one node; bootstrap the cluster if it is new.
     Start(LocalArgs),
-    /// SIGTERM, 15 s, then SIGKILL; keeps data.
+    /// Stop all nodes or one node, keeping the data.
+    ///
+    /// Sends SIGTERM, and SIGKILL if a node is still running after 15 seconds.
     Stop(LocalArgs),
-    /// SIGKILL one node.
+    /// Kill one node with SIGKILL.
     Kill(LocalArgs),
-    /// SIGSTOP one node.
+    /// Pause one node with SIGSTOP.
     Pause(LocalArgs),
-    /// SIGCONT one node.
+    /// Resume a paused node with SIGCONT.
     Resume(LocalArgs),
-    /// Stop, then start one node (or all).
+    /// Restart one node, or all nodes one at a time.
     Restart(LocalArgs),
-    /// State of every node; exit 0 only if all are healthy.
+    /// Show the status of every node.
+    ///
+    /// Exits with code 0 only if all nodes are healthy.
     Status(LocalArgs),
-    /// Lines "NODE PID".
+    /// Print "NODE PID" for each running node.
     Pids(LocalArgs),
-    /// Print the log of a node.
+    /// Print the log of one node or of all nodes.
     Logs(LocalArgs),
-    /// Stop, then delete the nodes with their data, and nothing else.
+    /// Stop all nodes and delete their data.
+    ///
+    /// Other files in the cluster's directory are kept.
     Wipe(LocalArgs),
 }
 
 /// Selection and settings of local nodes.
 #[derive(Clone, Debug, Args)]
 pub struct LocalArgs {
-    /// One node, 1 …; default: all.
+    /// Node number, starting at 1; all nodes if omitted.
     pub node: Option<u16>,
-    /// Number of nodes (with `start`; default: as many as exist, else 3).
+    /// Number of nodes, for `start`. The default is the number of existing nodes, or 3 for a new
+    /// cluster.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: Option<u16>,
-    /// Folder of the cluster.
+    /// Directory of the cluster.
     #[arg(long, default_value = holdfast_local::FOLDER, value_name = "DIR")]
     pub dir: PathBuf,
     /// Loopback address of a new cluster [default: 127.0.0.1].
     #[arg(long)]
     pub address: Option<String>,
-    /// Ports of a new cluster; node i: clients on this + i, peers + 10 + i, HTTP + 20 + i
-    /// [default: 7400].
+    /// Base port of a new cluster. Node i uses base + i for clients, base + 10 + i for peers and
+    /// base + 20 + i for HTTP [default: 7400].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=65_500))]
     pub port_base: Option<u16>,
-    /// With `start`: encrypt all connections, with certificates in the folder `certs` of DIR. The
-    /// nodes of a cluster that is not encrypted are restarted one by one.
+    /// Enable TLS, for `start`. Certificates are created in `DIR/certs`. If the cluster exists
+    /// without TLS, its nodes are restarted one at a time.
     #[arg(long)]
     pub tls: bool,
-    /// A configuration value for the nodes, section.key=value. It stays until it is set again, or
-    /// its line deleted in the file `settings` of the node's folder.
+    /// Set a configuration value for the nodes, as section.key=value; may be repeated. The value
+    /// persists until you set it again or delete its line from the `settings` file in the node's
+    /// directory.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub settings: Vec<String>,
 }

@@ -8,6 +8,8 @@ mod cluster;
 pub mod errors;
 mod keyspace;
 mod local;
+#[cfg(test)]
+mod reference;
 mod values;
 
 use std::ffi::OsString;
@@ -32,25 +34,27 @@ pub use local::{Local, LocalArgs};
 pub use values::{SIZE_UNITS, Verbs};
 
 const EXAMPLES: &str = "Examples:
-  holdfast local start                     three nodes on this machine
-  holdfast put greeting hello
-  holdfast get greeting
-  holdfast put session/42 ann --ttl 30s    gone after 30 seconds
-  holdfast scan session/                   all keys that start so
-  holdfast watch config/                   changes as they happen
-  holdfast lock deploy -- ./deploy.sh      one at a time
-  holdfast cluster status";
+  holdfast local start                      Start three nodes on this machine
+  holdfast put greeting hello               Write a key
+  holdfast get greeting                     Read a key
+  holdfast put session/42 open --ttl 30s    Write a key that expires after 30 seconds
+  holdfast scan session/                    List the keys with a prefix
+  holdfast watch config/                    Print changes as they happen
+  holdfast lock deploy -- ./deploy.sh       Run a command while holding a lock
+  holdfast cluster status                   Show the status of every node";
 
-/// Holdfast: a strongly consistent key-value store.
+/// Command-line client for Holdfast, a strongly consistent key-value store.
 ///
-/// Exit codes: 0 done; 1 the answer is no (missing key, failed condition); 2 usage or refused
-/// input; 3 server or network error, nothing happened; 4 outcome unknown.
+/// Exit codes: 0 success; 1 negative result (missing key, failed condition); 2 usage error or
+/// invalid input; 3 server or network error (the failed request changed nothing); 4 outcome
+/// unknown.
 #[derive(Debug, Parser)]
 #[command(name = "holdfast", version, max_term_width = 100)]
 #[command(after_help = EXAMPLES)]
 pub struct Cli {
-    /// Addresses of the cluster, comma-separated; one reachable node is enough. Those in the
-    /// profile and of the local cluster in this folder go before the default.
+    /// Comma-separated client addresses of the cluster; one reachable node is enough. If unset, the
+    /// endpoints of the profile are used, then those of the local cluster in the current directory,
+    /// then the default.
     #[arg(
         long,
         global = true,
@@ -59,26 +63,25 @@ pub struct Cli {
         value_delimiter = ','
     )]
     pub endpoints: Vec<String>,
-    /// Keyspace to work on.
+    /// Keyspace to use.
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", default_value = "default")]
     pub keyspace: String,
     /// Whether `keyspace` was given, see [`is_given`].
     #[arg(skip)]
     pub names_keyspace: bool,
-    /// Token or API key to show: clusters and keyspaces with users ask for one. Better in
-    /// HOLDFAST_TOKEN, since every user of this machine can read arguments.
+    /// Token or API key to authenticate with. Prefer HOLDFAST_TOKEN, because other users of this
+    /// machine can read command-line arguments.
     #[arg(long, global = true, env = "HOLDFAST_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// Encrypt connections. The file has the certificates of the authorities that signed those of
-    /// the nodes.
+    /// Connect with TLS, and verify the nodes against the CA certificates in this file.
     #[arg(long = "ca", global = true, value_name = "FILE", env = "HOLDFAST_CA")]
     #[arg(value_hint = ValueHint::FilePath)]
     pub ca_file: Option<OsString>,
-    /// Certificate to show to the nodes; it says who you are.
+    /// Client certificate to authenticate with.
     #[arg(long = "cert", global = true, value_name = "FILE", env = "HOLDFAST_CERT")]
     #[arg(value_hint = ValueHint::FilePath)]
     pub certificate_file: Option<OsString>,
-    /// Key of that certificate.
+    /// Private key of the client certificate.
     #[arg(long = "key", global = true, value_name = "FILE", env = "HOLDFAST_KEY")]
     #[arg(value_hint = ValueHint::FilePath)]
     pub key_file: Option<OsString>,
@@ -88,16 +91,18 @@ pub struct Cli {
     /// Files for encrypted connections; `profile` completes them.
     #[arg(skip)]
     pub tls: Option<Files>,
-    /// Form in which answers are printed; `local` ignores the variable.
+    /// Output format. `holdfast local` ignores the environment variable.
     #[arg(short, long, global = true, env = "HOLDFAST_OUTPUT", value_enum)]
     #[arg(default_value_t = Output::Table)]
     pub output: Output,
-    /// Give up after this long. Only `lock`, `elect`, `cluster wait` and `cluster drain --wait`
-    /// take more than 60s [default: 5s; `lock` and `elect` wait forever, `cluster wait` a minute].
+    /// Time limit, 5s by default and at most 60s. Commands that wait accept longer limits: by
+    /// default `cluster wait` waits for 60s, and `lock`, `elect` and `cluster drain --wait` wait
+    /// indefinitely.
     #[arg(long = "timeout", value_name = "LIMIT", global = true, env = "HOLDFAST_TIMEOUT")]
     #[arg(value_parser = time_limit)]
     pub patience: Option<Duration>,
-    /// The first endpoint answers itself; nothing is routed to another node.
+    /// Have the first endpoint serve or reject the request itself, without forwarding it to another
+    /// node.
     #[arg(long, global = true)]
     pub direct: bool,
     /// The command to run.
@@ -116,21 +121,22 @@ impl Cli {
 /// The read level to use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Read {
-    /// Sees every write acknowledged before the read began.
+    /// Sees every write that was acknowledged before the read started.
     Linearizable,
-    /// The same while clock rates differ by less than 10 %, without a quorum round.
+    /// Like linearizable, but without a quorum round trip; assumes that clock rates differ by less
+    /// than 10%.
     Lease,
-    /// Any replica; the bound of its age is printed.
+    /// Served by any replica and possibly stale; `get` prints the maximum staleness.
     Follower,
 }
 
 /// Options of reads.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct ReadArgs {
-    /// Read level.
+    /// Read level, which trades consistency for latency.
     #[arg(long, value_enum, default_value_t = Read::Linearizable)]
     pub read: Read,
-    /// Follower reads only: refuse answers that may be older than this.
+    /// Reject a result that may be staler than this duration; requires `--read follower`.
     #[arg(long, value_parser = duration)]
     pub max_staleness: Option<Duration>,
 }
@@ -140,94 +146,96 @@ pub struct ReadArgs {
 pub enum Command {
     /// Write a key.
     ///
-    /// Prints the revision of the change. Each range counts its own revisions, so those of keys in
-    /// different ranges cannot be compared; keys with the same {tag} share a range.
+    /// Prints the revision of the change. Each range counts its own revisions, so revisions of keys
+    /// in different ranges cannot be compared. Keys with the same {tag} are in the same range.
     #[command(visible_alias = "set")]
     Put {
-        /// Its name.
+        /// Key to write.
         key: String,
-        /// Its value; `-` reads standard input.
+        /// Value to write; `-` reads it from standard input.
         value: String,
-        /// Let it expire after this long (1s … ten years).
+        /// Expire the key after this duration, from 1s to ten years.
         #[arg(long, value_parser = duration)]
         ttl: Option<Duration>,
-        /// Only if the key does not exist.
+        /// Write only if the key does not exist.
         #[arg(long, conflicts_with_all = ["if_revision", "if_value"])]
         if_absent: bool,
-        /// Only if the key's last change has this revision.
+        /// Write only if the key was last modified at this revision.
         #[arg(long, value_name = "N", conflicts_with = "if_value")]
         if_revision: Option<u64>,
-        /// Only if the key has this value.
+        /// Write only if the key has this value.
         #[arg(long, value_name = "V")]
         if_value: Option<String>,
     },
     /// Read a key.
     ///
-    /// A terminal shows the value on one line, a line feed as \n, a backslash as \\. Into a file or
-    /// a pipe go its exact bytes, without a line end, as with `-o raw`.
+    /// On a terminal, the value is printed on one line, with escapes such as `\n` for a newline and
+    /// `\\` for a backslash. A file or pipe receives the exact bytes without a trailing newline, as
+    /// with `-o raw`.
     Get {
-        /// Its name.
+        /// Key to read.
         key: String,
-        /// KEY is written as `scan --escaped` prints it: \xe9, \n, \\.
+        /// Interpret escapes in KEY (`\xe9`, `\n`, `\\`), as printed by `scan --escaped`.
         #[arg(long)]
         escaped: bool,
         /// Options of the read.
         #[command(flatten)]
         read: ReadArgs,
-        /// Read at this older revision of the key's range.
+        /// Read the key as of this revision of its range.
         #[arg(long, value_name = "N")]
         revision: Option<u64>,
     },
     /// Delete a key, or all keys with a prefix.
     #[command(visible_alias = "delete")]
     Del {
-        /// The key.
+        /// Key to delete.
         #[arg(required_unless_present_any = ["prefix", "all"], conflicts_with = "prefix")]
         key: Option<String>,
-        /// Delete every key that starts with this.
+        /// Delete all keys with this prefix.
         #[arg(long, value_name = "P")]
         prefix: Option<String>,
-        /// Delete every key of the keyspace.
+        /// Delete all keys in the keyspace.
         #[arg(long, conflicts_with_all = ["key", "if_revision"])]
         all: bool,
-        /// KEY or P is written as `scan --escaped` prints it: \xe9, \n, \\.
+        /// Interpret escapes in the key or prefix (`\xe9`, `\n`, `\\`), as printed by
+        /// `scan --escaped`.
         #[arg(long)]
         escaped: bool,
-        /// Only if the key's last change has this revision.
+        /// Delete only if the key was last modified at this revision.
         #[arg(long, value_name = "N", conflicts_with = "prefix")]
         if_revision: Option<u64>,
     },
-    /// Compare and swap: write NEW if the value is EXPECTED.
+    /// Compare and swap: write NEW if the current value is EXPECTED.
     Cas {
-        /// The key.
+        /// Key to write.
         key: String,
-        /// Value that the key must have.
+        /// Value that the key must currently have.
         expected: String,
-        /// Value to write.
+        /// Value to write; `-` reads it from standard input.
         new: String,
     },
-    /// Add to a decimal number.
+    /// Atomically increment an integer value.
     Incr {
-        /// The key; a missing one counts as 0.
+        /// Key to increment; a missing key counts as 0.
         key: String,
-        /// Number to add.
+        /// Amount to add.
         #[arg(default_value_t = 1)]
         by: i64,
     },
-    /// Subtract from a decimal number.
+    /// Atomically decrement an integer value.
     Decr {
-        /// The key; a missing one counts as 0.
+        /// Key to decrement; a missing key counts as 0.
         key: String,
-        /// Number to subtract.
+        /// Amount to subtract.
         #[arg(default_value_t = 1)]
         by: i64,
     },
     /// Read several keys.
     Mget {
-        /// The keys.
+        /// Keys to read.
         #[arg(required = true)]
         keys: Vec<String>,
-        /// Keys are written as `scan --escaped` prints them, and printed so.
+        /// Interpret escapes in the keys, as printed by `scan --escaped`, and escape the output.
         #[arg(long)]
         escaped: bool,
         /// Options of the read.
@@ -235,118 +243,143 @@ pub enum Command {
         read: ReadArgs,
     },
     /// Write several keys.
+    ///
+    /// Each key is written independently, not in a transaction. If a key is repeated, its last
+    /// value wins.
     Mset {
-        /// Pairs KEY=VALUE; the first `=` splits.
+        /// Keys and values; each pair is split at its first `=`.
         #[arg(required = true, value_name = "KEY=VALUE")]
         pairs: Vec<String>,
     },
-    /// List keys in order.
+    /// List keys and their values in key order.
     ///
-    /// Keys that are not UTF-8 are shown as `lat\xe9`. `get`, `mget` and `del` take what
-    /// `scan --escaped` prints: `holdfast get --escaped 'lat\xe9'`.
+    /// Bytes that are not valid UTF-8 are escaped, as in `lat\xe9`. To use such a key with `get`,
+    /// `mget` or `del`, list it with `scan --escaped` and pass --escaped to that command too:
+    /// `holdfast get --escaped 'lat\xe9'`.
     #[command(visible_alias = "ls")]
     Scan(ScanArgs),
-    /// Print changes as they happen.
+    /// Watch a key prefix and print changes as they happen.
     Watch {
-        /// Only keys that start with this; all if empty.
+        /// Key prefix to watch; an empty prefix watches all keys.
         prefix: String,
-        /// Begin with this revision; each range counts its own.
+        /// Start at this revision; each range counts its own revisions.
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// End after this many events; 0 = never.
+        /// Exit after this many events; 0 means no limit.
         #[arg(long, value_name = "N", default_value_t = 0)]
         limit: u64,
     },
     /// Run a transaction read from standard input.
     ///
-    /// One statement a line: `if KEY = VALUE | if KEY exists | if KEY missing | if KEY revision = N
-    /// | if KEY version = N`, then `then` and its operations, then `else` and its operations.
-    /// Operations: `put KEY VALUE`, `del KEY`, `get KEY`, `incr KEY BY`. Words are split at white
-    /// space; "…" keeps it, with \" \\ \n \t inside.
-    Txn,
-    /// Run a command while holding a lock, or one of several permits.
+    /// Write one statement per line: first the conditions, then the word `then` and the operations
+    /// to run if all conditions hold, then the word `else` and the operations to run otherwise. All
+    /// keys must be in the same range. Exits with code 1 if a condition does not hold.
     ///
-    /// The command gets HOLDFAST_FENCING_TOKEN, with --permits also HOLDFAST_SLOT (0 to N - 1), and
-    /// the signals that are sent to this program. Nothing that it starts outlives the lock: what it
-    /// leaves running is ended before the lock is given back, and everything is killed if the lock
-    /// is lost. The exit code is the command's; 1 if --timeout passed before the lock was free.
+    /// Conditions: `if KEY = VALUE`, `if KEY != VALUE`, `if KEY exists`, `if KEY missing`,
+    /// `if KEY revision = N`, `if KEY version = N`.
+    ///
+    /// Operations: `put KEY VALUE`, `del KEY`, `get KEY`, `incr KEY [BY]`.
+    ///
+    /// Words are separated by whitespace. Put a word in double quotes to include whitespace or the
+    /// escapes `\"`, `\\`, `\n` and `\t`.
+    Txn,
+    /// Run a command while holding a lock or a semaphore permit.
+    ///
+    /// The command receives the fencing token in HOLDFAST_FENCING_TOKEN and, with --permits, its
+    /// slot (0 to N - 1) in HOLDFAST_SLOT. Signals sent to `holdfast lock` are forwarded to it.
+    ///
+    /// Processes that the command leaves running are terminated before the lock is released. If the
+    /// lock is lost, the command and all its processes are killed.
+    ///
+    /// Exits with the command's exit code, or with code 1 if --timeout expires before the lock is
+    /// acquired.
     Lock {
         /// Name of the lock.
         name: String,
-        /// Number of holders that are allowed at once. This makes it a semaphore, which is not the
-        /// lock of that name; all its users must give the same number.
+        /// Use a semaphore that allows N holders at once. All its clients must pass the same N. A
+        /// semaphore is independent of the lock with the same name.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         permits: Option<u32>,
-        /// The lock is free again this long after its holder has died.
+        /// Time after which the lock is released if its holder dies.
         #[arg(long, value_parser = duration, default_value = "10s")]
         ttl: Duration,
-        /// The command.
+        /// Command to run, with its arguments.
         #[arg(last = true, required = true)]
         command: Vec<String>,
     },
-    /// Stand for election; prints the term's token, leads until interrupted.
+    /// Campaign in a leader election.
+    ///
+    /// Waits until elected, prints the fencing token, and remains the leader until interrupted.
     Elect {
         /// Name of the election.
         name: String,
-        /// Value to publish as leader.
+        /// Value to publish while this candidate is the leader.
         value: String,
-        /// The office is vacant this long after the leader has died.
+        /// Time after which the leadership is released if the leader dies.
         #[arg(long, value_parser = duration, default_value = "10s")]
         ttl: Duration,
     },
-    /// Load records from files: TSV or JSON Lines, also compressed with gzip.
+    /// Load records from TSV or JSON Lines files, optionally compressed with gzip.
     ///
-    /// A line is KEY TAB VALUE, or {"key": …, "value": …} with `key_base64` and `value_base64`
-    /// for other bytes: what `dump` and `scan -o json` print. The format is recognised by the
-    /// content of a file, not by its name; UTF-16, a byte order mark and lines that end in CR LF
-    /// are understood. Text of other code pages is loaded byte for byte from TSV, and refused in
-    /// JSON. If several lines have the same key, the last one wins. Records whose `expires_at_ms`,
-    /// in wall time, has passed are left out.
+    /// Each line is either a key and a value separated by a tab, or a JSON object
+    /// `{"key": …, "value": …}`, with `key_base64` and `value_base64` for binary data. `dump` and
+    /// `scan -o json` print these formats.
+    ///
+    /// The format is detected from the content of a file, not from its name. UTF-16, byte order
+    /// marks and CRLF line endings are supported. Text in other encodings is loaded byte for byte
+    /// from TSV, and rejected in JSON.
+    ///
+    /// If several lines have the same key, the last one wins. A record is skipped if its
+    /// `expires_at_ms`, a wall-clock time, has passed.
     Load(LoadArgs),
-    /// Write records to standard output, for `load`.
+    /// Write records to standard output in a format that `load` reads.
     ///
-    /// Each record is a line KEY TAB VALUE. If that cannot hold it (line feeds, bytes that are not
-    /// text, a TTL, a lease), it is a line {"key": …, "value": …}.
+    /// Each record is a line with the key and the value separated by a tab. A record that TSV
+    /// cannot represent (one with newlines, binary data, a TTL or a lease) is written as a JSON
+    /// object `{"key": …, "value": …}` instead.
     Dump(DumpArgs),
-    /// Look at and steer the cluster.
+    /// Inspect and manage the cluster.
     #[command(subcommand)]
     Cluster(Cluster),
     /// Create, list, change and drop keyspaces.
     #[command(subcommand)]
     Keyspace(Keyspace),
-    /// Compare the replicas of each range, while the ranges go on being written.
+    /// Check that the replicas of each range are identical.
     ///
-    /// Prints a line for each range whose replicas differ, or could not all be compared: which
-    /// replica, in which part of the range, and what happens now. Exit code 0 means that all are
-    /// equal. Without --keyspace, the ranges of all keyspaces are checked. The nodes read at the
-    /// rate of `engine.check_bytes_per_second`, whatever --timeout says.
+    /// Writes continue during the check. For each range whose replicas differ or could not all be
+    /// compared, the command prints which replica and which part of the range are affected, and
+    /// what the cluster does about it. Exits with code 0 only if all replicas are identical.
+    ///
+    /// All keyspaces are checked unless --keyspace is given. Nodes read at the rate set by
+    /// `engine.check_bytes_per_second`, and --timeout does not limit the duration of the check.
     Check {
-        /// Only this range.
+        /// Check only the range with this ID.
         #[arg(long, value_name = "ID")]
         range: Option<u64>,
     },
-    /// Say who may do what: users, their roles, passwords and API keys.
+    /// Manage authentication: users, roles, passwords and API keys.
     #[command(subcommand)]
     Auth(Auth),
-    /// Make and check the certificates of nodes and users.
+    /// Create and check TLS certificates for nodes and users.
     #[command(subcommand)]
     Cert(Cert),
-    /// Measure throughput, latency and CPU per operation.
+    /// Measure throughput, latency and CPU time per operation.
     Bench(BenchArgs),
-    /// A cluster on this machine.
+    /// Run a cluster on this machine for development and testing.
     #[command(subcommand)]
     Local(Local),
-    /// Look into files of a stopped node: layout, statistics, records; find damage.
+    /// Inspect the files of a stopped node and check them for corruption.
     ///
-    /// Never writes. The exit code is 1 if something is damaged; the file, the offset and the
-    /// problem are named. With `--verify`, everything is read and checked.
+    /// Prints the layout and statistics of the files, and never modifies them. With `--verify`, all
+    /// data is read and checked. If a file is corrupt, the command reports the file, the offset and
+    /// the problem, and exits with code 1.
     Inspect(InspectArgs),
-    /// Print a completion script.
+    /// Print a shell completion script.
     Completion {
-        /// For which shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Versions of client, servers and formats.
+    /// Show the versions of the client, the servers and their data formats.
     Version,
 }
 
@@ -365,20 +398,20 @@ impl Command {
 /// `holdfast scan …`
 #[derive(Debug, Args)]
 pub struct ScanArgs {
-    /// Only keys that start with this.
+    /// List only keys with this prefix.
     #[arg(default_value = "")]
     pub prefix: String,
-    /// Stop after this many keys.
+    /// Maximum number of keys to list; 0 means no limit.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub limit: u64,
-    /// Do not read the values.
+    /// List the keys without their values.
     #[arg(long)]
     pub keys_only: bool,
-    /// From the last key to the first.
+    /// List the keys in descending order.
     #[arg(long)]
     pub reverse: bool,
-    /// Print as on a terminal, so that all bytes can be told apart: \xe9, \n, \\. PREFIX is
-    /// written so too.
+    /// Escape the output as on a terminal (`\xe9`, `\n`, `\\`), so that it is unambiguous, and
+    /// interpret escapes in PREFIX.
     #[arg(long)]
     pub escaped: bool,
     /// Options of the read.
@@ -486,19 +519,6 @@ mod tests {
             let help: Vec<&str> = help.split_whitespace().collect();
             assert!(help.join(" ").to_lowercase().contains("each range counts its own"), "{name}");
         }
-    }
-
-    #[test]
-    fn the_commands_of_the_readme_are_understood() {
-        let readme = include_str!("../../../../README.md");
-        let lines = readme.lines().filter_map(|line| line.strip_prefix("hf "));
-        let lines: Vec<&str> = lines.map(|line| line.split('#').next().unwrap().trim()).collect();
-        for line in &lines {
-            let words = ["holdfast"].into_iter().chain(line.split(' '));
-            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
-        }
-        assert!(lines.contains(&"--keyspace etcd ls"), "what clients of etcd have put: {lines:?}");
-        assert!(readme.contains("<(hf completion bash)"));
     }
 
     #[test]

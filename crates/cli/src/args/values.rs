@@ -49,10 +49,13 @@ pub fn history(text: &str) -> Result<History, String> {
         "manual" => Ok(History::Manual),
         _ => match text.parse::<u64>() {
             Ok(revisions) if revisions > 0 => Ok(History::Revisions(revisions)),
-            Ok(_) => Err("0 revisions: say latest".into()),
-            Err(_) => duration(text)
-                .map(History::Duration)
-                .map_err(|wrong| format!("{wrong}; or say latest, manual, a number of revisions")),
+            Ok(_) => {
+                Err("the number of revisions must be at least 1; use `latest` to keep no history"
+                    .into())
+            }
+            Err(_) => duration(text).map(History::Duration).map_err(|wrong| {
+                format!("{wrong}; also accepted: latest, manual or a number of revisions")
+            }),
         },
     }
 }
@@ -85,7 +88,11 @@ pub fn verbs(text: &str) -> Result<Verbs, String> {
             "all" => {
                 verbs = Verbs { read: true, write: true, watch: true, lock: true, ..verbs };
             }
-            other => return Err(format!("{other:?} is none of read, write, watch, lock, admin")),
+            other => {
+                return Err(format!(
+                    "unknown permission {other:?}; expected read, write, watch, lock, admin or all"
+                ));
+            }
         }
     }
     Ok(verbs)

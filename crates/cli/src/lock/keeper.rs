@@ -125,7 +125,7 @@ fn last_arguments(line: &[u8], count: usize) -> io::Result<Vec<OsString>> {
     let arguments: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
     let first = arguments.len().checked_sub(count);
     let last = first.and_then(|first| arguments.get(first..));
-    let last = last.ok_or_else(|| io::Error::other("the arguments cannot be read"))?;
+    let last = last.ok_or_else(|| io::Error::other("cannot read the command's arguments"))?;
     Ok(last.iter().map(|argument| OsStr::from_bytes(argument).to_owned()).collect())
 }
 

@@ -158,7 +158,7 @@ async fn tell_holders(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
         documents.push(Value::Object(document));
     }
     if lines.is_empty() {
-        lines.push(format!("{} was held, and is free by now", args.name));
+        lines.push(format!("{} was held, but has since been released", args.name));
     }
     let document = json!({"acquired": false, "holders": documents});
     output::verdict(args.output, &document, &lines.join("\n"));
@@ -187,7 +187,9 @@ pub async fn run(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
             return tell_holders(client, args).await;
         }
         Err(Error::Unknown(why)) => {
-            let text = format!("{why}; the command was not run, a granted lock is released");
+            let text = format!(
+                "{why}; the command was not run, and the lock will be released if it was granted"
+            );
             return Ok(exit::report(args.output, &unavailable(text)));
         }
         Err(error) => return Err(error.into()),
@@ -197,7 +199,7 @@ pub async fn run(client: &Client, args: LockArgs<'_>) -> Result<Exit> {
         Err(error) => Err(error),
     };
     if matches!(ended, Ok(None)) {
-        let text = format!("the lock {} was lost; the command was ended", args.name);
+        let text = format!("the lock {} was lost; the command was killed", args.name);
         return Ok(lost(args.output, &text));
     }
     give_back(args.name, held.release().await);
@@ -336,7 +338,7 @@ pub async fn elect(
     let guard = match elected {
         Ok(guard) => guard,
         Err(Error::Deadline { last, .. }) if last.contains("held") => {
-            let text = format!("{name}: another candidate leads");
+            let text = format!("{name}: another candidate is the leader");
             output::verdict(output, &json!({"elected": false}), &text);
             return Ok(Exit::No);
         }

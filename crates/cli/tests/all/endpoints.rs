@@ -139,7 +139,7 @@ fn a_port_for_other_nodes_is_named_as_such() {
         let output = run(&mock.address, line);
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         let text = told(&output);
-        assert!(text.contains("connections between nodes") && text.contains("listen.client"));
+        assert!(text.contains("is a peer port") && text.contains("listen.client"));
     }
 }
 

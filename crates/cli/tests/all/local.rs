@@ -62,12 +62,12 @@ fn start_refuses_what_would_not_be_the_cluster_that_was_asked_for() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("n2")).unwrap();
     fs::write(dir.path().join("n2/thesis.txt"), "ten years").unwrap();
-    refused(&local(dir.path(), &["start"]), "not a node's folder");
+    refused(&local(dir.path(), &["start"]), "not a node directory");
     assert!(!dir.path().join("n1").exists());
     let dir = tempfile::tempdir().unwrap();
     node(dir.path(), 1, "127.0.0.1:7601");
     node(dir.path(), 2, "127.0.0.1:7602");
-    refused(&local(dir.path(), &["start", "--nodes", "1"]), "holds 2 nodes");
+    refused(&local(dir.path(), &["start", "--nodes", "1"]), "already has 2 nodes");
     refused(&local(dir.path(), &["start", "--port-base", "7400"]), "127.0.0.1:7601");
     assert!(!dir.path().join("n3").exists());
 }
@@ -246,7 +246,7 @@ fn make_cluster_says_that_the_first_build_takes_long_and_shows_its_progress() {
     let made = make.output().unwrap();
     assert!(made.status.success(), "{made:?}");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert_eq!(text(&made.stdout), "The first build takes some minutes.\nlocal start\n");
+    assert_eq!(text(&made.stdout), "The first build takes several minutes.\nlocal start\n");
     let progress = text(&made.stderr);
     assert!(progress.contains("Compiling by build") && !progress.contains("-q"), "{progress}");
     let planned = make.args(["-n", "TLS=1"]).output().unwrap();

@@ -27,7 +27,7 @@ fn a_drain_that_takes_longer_than_the_wait_for_it_is_not_said_to_have_changed_no
     let line = ["--timeout", "1s", "cluster", "drain", "2", "--wait"];
     let output = mock.holdfast(&line).output().unwrap();
     assert_eq!(output.status.code(), Some(4), "{output:?}");
-    assert!(texts(&output).1.contains("draining goes on"), "{output:?}");
+    assert!(texts(&output).1.contains("the drain continues"), "{output:?}");
 }
 
 #[test]
@@ -39,11 +39,11 @@ fn moves_are_listed_and_do_not_make_the_status_a_failure() {
     assert_eq!((&moved["from"][0], &moved["to"][0]), (&1.into(), &3.into()), "{document}");
     assert_eq!(moved["snapshot"]["sent_bytes"], 1 << 20, "{document}");
     let table = texts(&mock.holdfast(&["-o", "table", "cluster", "moves"]).output().unwrap()).0;
-    assert!(table.contains("1.00 MiB of 4.00 MiB, 1.00 MiB/s, 3 s to go"), "{table}");
+    assert!(table.contains("1.00 MiB of 4.00 MiB, 1.00 MiB/s, 3 s remaining"), "{table}");
     let status = mock.holdfast(&["cluster", "status"]).output().unwrap();
     assert!(status.status.success(), "{status:?}");
     let said = texts(&status).1;
-    assert!(said.contains("1 range moves") && said.contains("node 2 is drained"), "{said}");
+    assert!(said.contains("1 range is moving") && said.contains("node 2 is drained"), "{said}");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn more_replicas_than_nodes_are_allowed_and_not_a_setting_that_was_lost() {
     let altered = mock.holdfast(&alter).output().unwrap();
     assert!(altered.status.success(), "{altered:?}");
     let said = texts(&altered).1;
-    assert!(said.contains("3 replicas wanted, 1 possible"), "{said}");
+    assert!(said.contains("3 replicas requested, but the current nodes allow only 1"), "{said}");
 }
 
 #[test]

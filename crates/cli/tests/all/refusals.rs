@@ -51,7 +51,7 @@ fn an_empty_prefix_deletes_nothing_unless_all_is_said() {
 fn an_empty_name_of_a_keyspace_does_not_stand_for_the_default_one_where_many_keys_are_deleted() {
     for asked in [&["--all"][..], &["--prefix", "a/"]] {
         let said = refusal(&[&["--keyspace", "", "del"][..], asked].concat());
-        assert!(said.contains("name of the keyspace is empty"), "{said}");
+        assert!(said.contains("keyspace name is empty"), "{said}");
         let named = [&["--keyspace", "default", "del"][..], asked].concat();
         assert_eq!(holdfast(&named).status.code(), Some(3), "{named:?}");
     }
@@ -81,14 +81,16 @@ fn standard_input_beyond_its_limit_is_refused_and_not_cut_off() {
     let path = folder.path().join("input");
     // A line with a comment, and one with an operation.
     std::fs::write(&path, format!("#{}\nput a 1\n", " ".repeat(16 << 20))).unwrap();
-    for (line, limit) in [(&["txn"][..], "script: at most 16777216"), (&["put", "a", "-"], "value")]
-    {
+    for (line, limit) in [
+        (&["txn"][..], "script on standard input exceeds the limit of 16 MiB"),
+        (&["put", "a", "-"], "value on standard input exceeds the limit of 10 MiB"),
+    ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
         command.args(["--endpoints", "127.0.0.1:1", "--timeout", "1s"]).args(line);
         let output = command.stdin(File::open(&path).unwrap()).output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{said}");
-        assert!(said.contains(limit) && said.contains("has more"), "{said}");
+        assert!(said.contains(limit), "{said}");
     }
 }
 
