@@ -100,7 +100,9 @@ impl Arrivals {
                     arrival.add(data.len())?;
                     read.extend_from_slice(&data);
                 }
-                Some(Err(_)) => return Err(ApiError::Malformed("the request ended early".into())),
+                Some(Err(_)) => {
+                    return Err(ApiError::Malformed("the request body is incomplete".into()));
+                }
                 None => return Ok((read.freeze(), arrival)),
             }
         }
@@ -139,7 +141,7 @@ impl Arrival {
                 Ok(())
             }
             Err(taken) => Err(ApiError::Overloaded {
-                what: format!("{taken} bytes of requests are arriving"),
+                what: format!("the node is already receiving {taken} bytes of requests"),
                 retry_after: RETRY_AFTER,
             }),
         }

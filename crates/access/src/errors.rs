@@ -40,7 +40,7 @@ pub enum ApiError {
     #[error("{0}")]
     Invalid(String),
     /// A size or count is over its limit.
-    #[error("{what}: at most {limit}, given {given}")]
+    #[error("{what}: {given} exceeds the limit of {limit}")]
     TooLarge {
         /// The quantity that is too large, with its unit.
         what: String,
@@ -50,7 +50,7 @@ pub enum ApiError {
         given: u64,
     },
     /// A transaction writes a key more than once.
-    #[error("a transaction writes each key at most once")]
+    #[error("a transaction must not write the same key more than once")]
     DuplicateKey,
     /// No such keyspace.
     #[error("keyspace {0:?} does not exist")]
@@ -68,16 +68,18 @@ pub enum ApiError {
         oldest: u64,
     },
     /// The revision does not exist yet.
-    #[error("revision lies in the future: the newest revision is {newest}")]
+    #[error("revision is in the future: the newest revision is {newest}")]
     FutureRevision {
         /// Newest revision.
         newest: u64,
     },
     /// The session is gone; a new one needs a new client id.
-    #[error("the session has ended in this range; open a new one under a new client id")]
+    #[error("the session has expired in this range; open a new session with a new client id")]
     SessionExpired,
     /// The number is below the session's watermark; nothing was executed.
-    #[error("the number lies below the session's watermark {watermark}; nothing was executed")]
+    #[error(
+        "the sequence number is below the session's watermark {watermark}; nothing was executed"
+    )]
     SessionStale {
         /// The watermark.
         watermark: u64,
@@ -86,7 +88,7 @@ pub enum ApiError {
     #[error("the lease does not exist or has expired")]
     LeaseNotFound,
     /// The lock is not held by this owner under this token.
-    #[error("the lock is not held by this owner under this token")]
+    #[error("the lock is not held by this owner with this fencing token")]
     LockNotHeld,
     /// The value is not a decimal 64-bit number, or the result would overflow.
     #[error("{0}")]
@@ -102,7 +104,7 @@ pub enum ApiError {
     #[error(transparent)]
     Auth(AuthRefusal),
     /// Not offered by this version.
-    #[error("{0} is not offered by this version")]
+    #[error("{0} is not supported by this version")]
     Unimplemented(String),
 
     // ── The environment is at fault; most of these are temporary. ────────────────────────────
@@ -150,8 +152,8 @@ pub enum ApiError {
     #[error("{0}")]
     NotHere(String),
     /// A replica cannot prove the freshness that was asked for.
-    #[error("no replica can prove a staleness below {} ms, the best is {} ms", asked.as_millis(),
-        bound.as_millis())]
+    #[error("no replica can guarantee a staleness below {} ms; the lowest available is {} ms",
+        asked.as_millis(), bound.as_millis())]
     TooStale {
         /// The requested staleness.
         asked: Duration,
@@ -159,7 +161,7 @@ pub enum ApiError {
         bound: Duration,
     },
     /// The replica has not reached the point the caller has already seen.
-    #[error("the replica has not reached the requested point: it is at revision {revision}")]
+    #[error("the replica has not reached the requested read point: it is at revision {revision}")]
     Behind {
         /// The revision it has reached.
         revision: u64,
@@ -168,7 +170,7 @@ pub enum ApiError {
     #[error("{0}; nothing was proposed")]
     NotReady(String),
     /// The deadline passed before anything was proposed.
-    #[error("out of time: {0}; nothing was proposed")]
+    #[error("deadline exceeded: {0}; nothing was proposed")]
     Deadline(String),
     /// The mutation may have happened or may still happen.
     #[error("outcome unknown: {reason}")]
@@ -186,7 +188,7 @@ pub enum ApiError {
     // ── Something is broken here. ────────────────────────────────────────────────────────────
     /// An alarm says that the data of a replica are corrupt; nothing is served until an operator
     /// has examined it and clears the alarm.
-    #[error("an alarm says that the data of a replica are corrupt")]
+    #[error("a corruption alarm is active: the data of a replica is corrupt")]
     Corrupt,
     /// A defect or damaged data, met before anything was changed; never retried.
     #[error("internal error: {0}")]
@@ -213,7 +215,7 @@ impl ApiError {
         let mut names = answer.split(|c: char| !c.is_alphanumeric());
         // Wrappers say nothing about the answer.
         let kind = names.find(|name| !matches!(*name, "" | "Some" | "Ok")).unwrap_or_default();
-        Self::BadResult(format!("a {what} operation was answered with {kind}"))
+        Self::BadResult(format!("a {what} operation returned the unexpected result {kind}"))
     }
 
     /// Whether the same request may be sent again unchanged and might then succeed.

@@ -117,7 +117,9 @@ impl Limits {
         ];
         for (key, value, least, most) in rules {
             if value < least || value > most {
-                return Err(format!("limits.{key}: between {least} and {most}, given {value}"));
+                return Err(format!(
+                    "limits.{key}: must be between {least} and {most}, got {value}"
+                ));
             }
         }
         Ok(())
@@ -147,9 +149,9 @@ impl Limits {
     /// [`ApiError::Invalid`] for an empty key, [`ApiError::TooLarge`] for a long one.
     pub fn key(&self, key: &[u8]) -> Result<(), ApiError> {
         if key.is_empty() {
-            return Err(ApiError::Invalid("key: at least 1 byte, given 0".into()));
+            return Err(ApiError::Invalid("key must not be empty".into()));
         }
-        at_most("key bytes", self.existing_key_bytes_max(), key.len())
+        at_most("key size in bytes", self.existing_key_bytes_max(), key.len())
     }
 
     /// Checks a key prefix, which may be empty.
@@ -157,7 +159,7 @@ impl Limits {
     /// # Errors
     /// [`ApiError::TooLarge`].
     pub fn prefix(&self, prefix: &[u8]) -> Result<(), ApiError> {
-        at_most("prefix bytes", self.existing_key_bytes_max(), prefix.len())
+        at_most("prefix size in bytes", self.existing_key_bytes_max(), prefix.len())
     }
 
     /// Checks a bound of a key interval, which may be empty. It may be one byte longer than the
@@ -203,7 +205,7 @@ fn ttl_up_to(most: Duration, ttl_ms: u64) -> Result<(), ApiError> {
     let least = millis(ceiling::TTL_MIN);
     let most = millis(most);
     if ttl_ms < least {
-        return Err(ApiError::Invalid(format!("TTL: at least {least} ms, given {ttl_ms} ms")));
+        return Err(ApiError::Invalid(format!("TTL must be at least {least} ms, got {ttl_ms} ms")));
     }
     if ttl_ms > most {
         return Err(ApiError::TooLarge { what: "TTL in ms".into(), limit: most, given: ttl_ms });
@@ -256,9 +258,9 @@ mod tests {
     fn an_error_of_a_limit_says_what_limit_and_given() {
         let limits = Limits::default();
         let text = limits.key(&[0; 5000]).unwrap_err().to_string();
-        assert_eq!(text, "key bytes: at most 4096, given 5000");
-        assert!(limits.key(b"").unwrap_err().to_string().contains("at least 1 byte"));
-        assert_eq!(ttl(0).unwrap_err().to_string(), "TTL: at least 1000 ms, given 0 ms");
+        assert_eq!(text, "key size in bytes: 5000 exceeds the limit of 4096");
+        assert!(limits.key(b"").unwrap_err().to_string().contains("must not be empty"));
+        assert_eq!(ttl(0).unwrap_err().to_string(), "TTL must be at least 1000 ms, got 0 ms");
         assert!(ttl(1000).is_ok());
         let century = 100 * 365 * 24 * 3_600_000;
         assert!(ttl(century).is_err() && lease_ttl(century).is_ok());

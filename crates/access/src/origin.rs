@@ -27,13 +27,15 @@ const LOCAL_DOMAINS: [&str; 4] = [".localhost", ".local", ".internal", ".home.ar
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Foreign {
     /// It has the content type of a form, which no program needs here.
-    #[error("a form is not JSON")]
+    #[error("multipart/form-data is not supported; send JSON")]
     Form,
     /// A page of another server sent it.
-    #[error("web pages of other servers are not served")]
+    #[error("cross-origin requests from web pages are not allowed")]
     Page,
     /// It names this server in a way that a foreign page could.
-    #[error("served under an address or a configured name, not {0:?}: see listen.http_names")]
+    #[error(
+        "host name {0:?} is not allowed; use an IP address, or add the name to listen.http_names"
+    )]
     Name(String),
 }
 

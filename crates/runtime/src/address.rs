@@ -11,7 +11,8 @@ const NAME_BYTES_MAX: usize = 253;
 /// # Errors
 /// Returns the problem, for the error message of the setting.
 pub fn check_reachable(text: &str) -> Result<(), String> {
-    let refused = |problem: &str| format!("{problem}, like host:7411 or [::1]:7411, not {text:?}");
+    let refused =
+        |problem: &str| format!("must be {problem}, such as host:7411 or [::1]:7411, not {text:?}");
     let (host, port) = text.rsplit_once(':').ok_or_else(|| refused("an address with a port"))?;
     if !port.parse::<u16>().is_ok_and(|port| port > 0) {
         return Err(refused("an address with a port from 1 to 65535"));

@@ -28,7 +28,7 @@ pub(crate) enum Carrier {
 }
 
 fn no_handshake<T>() -> Poll<io::Result<T>> {
-    Poll::Ready(Err(io::Error::new(io::ErrorKind::NotConnected, "there was no handshake")))
+    Poll::Ready(Err(io::Error::new(io::ErrorKind::NotConnected, "the handshake has not completed")))
 }
 
 /// Calls a method of the stream of a carrier.

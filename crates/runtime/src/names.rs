@@ -89,7 +89,7 @@ impl Names {
         match (answer, known) {
             (Some(Ok(Ok(addresses))), _) | (_, Some(addresses)) => Ok(addresses),
             (Some(Ok(Err((kind, problem)))), None) => Err(io::Error::new(kind, problem)),
-            (_, None) => Err(io::Error::other("the name was not looked up")),
+            (_, None) => Err(io::Error::other("the DNS lookup did not complete")),
         }
     }
 
@@ -98,7 +98,7 @@ impl Names {
         if state.names.len() >= NAMES_MAX && !state.names.contains_key(name) {
             state.names.retain(|_, name| name.is_asked);
             if state.names.len() >= NAMES_MAX {
-                return Err(io::Error::other("too many names are being looked up"));
+                return Err(io::Error::other("too many DNS lookups are in progress"));
             }
         }
         let (sender, answer) = oneshot::channel();
@@ -137,9 +137,10 @@ impl Names {
             };
             drop(state);
             let found = match (self.look_up)(&name) {
-                Ok(addresses) if addresses.is_empty() => {
-                    Err((io::ErrorKind::NotFound, "the name has no address".to_owned()))
-                }
+                Ok(addresses) if addresses.is_empty() => Err((
+                    io::ErrorKind::NotFound,
+                    "the host name does not resolve to any address".to_owned(),
+                )),
                 Ok(addresses) => Ok(addresses),
                 Err(error) => Err((error.kind(), error.to_string())),
             };

@@ -24,10 +24,10 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PoolError {
     /// The queue is full; nothing was queued. Slow down, then retry.
-    #[error("the pool's queue is full")]
+    #[error("the thread pool's queue is full")]
     Full,
     /// The pool is stopping; the job was not and will not be run.
-    #[error("the pool is stopping")]
+    #[error("the thread pool is stopping")]
     Stopped,
     /// The job panicked; the pool goes on.
     #[error("the job panicked")]
@@ -132,7 +132,10 @@ impl Pool {
         threads: usize,
         queue_max: usize,
     ) -> io::Result<Self> {
-        assert!(threads > 0 && queue_max > 0, "a pool needs threads and room to wait");
+        assert!(
+            threads > 0 && queue_max > 0,
+            "a pool needs at least one thread and one queue slot"
+        );
         let shared = Shared::new(queue_max);
         let mut started = Vec::with_capacity(threads);
         for i in 0..threads {

@@ -44,7 +44,7 @@ impl Reactors {
     /// # Panics
     /// If `count` is 0.
     pub fn start(name: &str, count: usize) -> io::Result<Self> {
-        assert!(count > 0, "a set of reactors needs one");
+        assert!(count > 0, "at least one reactor is required");
         let (stop, _) = watch::channel(false);
         let (mut handles, mut threads) = (Vec::new(), Vec::new());
         for i in 0..count {
@@ -64,7 +64,7 @@ impl Reactors {
     /// # Panics
     /// If `count` is 0, or outside of a runtime.
     pub fn current(count: usize) -> Self {
-        assert!(count > 0, "a set of reactors needs one");
+        assert!(count > 0, "at least one reactor is required");
         let handles = vec![Handle::current(); count];
         let (stop, _) = watch::channel(false);
         Self { inner: Arc::new(Inner { handles, threads: Mutex::default(), stop }) }

@@ -70,12 +70,13 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
             has_role(record, role)?;
             let roles = &mut user(record, name)?.roles;
             insert(roles, role.clone(), |held| held.clone());
-            at_most("roles of a user", ITEMS_MAX, roles.len())?;
+            at_most("number of roles per user", ITEMS_MAX, roles.len())?;
         }
         Change::RevokeRole(v1::UserRole { user: name, role }) => {
             let roles = &mut user(record, name)?.roles;
             let place = roles.iter().position(|held| held == role);
-            let place = place.ok_or_else(|| refused(format!("{name:?} has no role {role:?}")))?;
+            let place = place
+                .ok_or_else(|| refused(format!("user {name:?} does not have the role {role:?}")))?;
             roles.remove(place);
         }
         Change::AddRole(name) => add_role(record, name)?,
@@ -84,32 +85,32 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
             let permission = checked(permission.clone().unwrap_or_default())?;
             let permissions = &mut self::role(record, role)?.permissions;
             insert(permissions, permission, place_of);
-            at_most("permissions of a role", ITEMS_MAX, permissions.len())?;
+            at_most("number of permissions per role", ITEMS_MAX, permissions.len())?;
         }
         Change::Revoke(v1::RolePermission { role, permission }) => {
             revoke(record, role, &permission.clone().unwrap_or_default())?;
         }
         Change::AddKey(v1::AddKey { user: name, note }) => {
-            at_most("bytes of a note", NAME_BYTES_MAX, note.len())?;
+            at_most("note size in bytes", NAME_BYTES_MAX, note.len())?;
             let id = drawn.key.id.clone();
             let note = note.clone();
             let key = Some(ApiKey { id, note, created_at_ms: drawn.now_ms });
             let keys = &mut user(record, name)?.keys;
             keys.push(AuthKey { key, secret_hash: drawn.key.secret_hash.clone() });
-            at_most("API keys of a user", ITEMS_MAX, keys.len())?;
+            at_most("number of API keys per user", ITEMS_MAX, keys.len())?;
         }
         Change::DeleteKey(id) => delete_key(record, id)?,
         Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, drawn),
     }
     record.revision = next;
-    at_most("users", USERS_MAX, record.users.len())?;
-    at_most("roles", ROLES_MAX, record.roles.len())?;
-    at_most("bytes of users and roles", RECORD_BYTES_MAX, record.encoded_len())?;
+    at_most("number of users", USERS_MAX, record.users.len())?;
+    at_most("number of roles", ROLES_MAX, record.roles.len())?;
+    at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, record.encoded_len())?;
     let is_reachable = drawn.is_always_administrator || has_administrator(record);
     match record.enabled && !is_reachable {
         true => Err(refused(
-            "users could no longer be changed: first give a user with the role root an API key \
-             or a password, or use the certificate of the user root",
+            "this change would lock out all administrators: first give a user with the role root \
+             an API key or a password, or use the certificate of the user root",
         )),
         false => Ok(()),
     }
@@ -145,7 +146,7 @@ fn add_user(record: &mut AuthRecord, add: &v1::AddUser, drawn: &Drawn) -> Result
         return Err(ApiError::AlreadyExists(format!("user {name:?}")));
     }
     // First, since each of them is looked for among all roles.
-    at_most("roles of a user", ITEMS_MAX, add.roles.len())?;
+    at_most("number of roles per user", ITEMS_MAX, add.roles.len())?;
     add.roles.iter().try_for_each(|role| has_role(record, role))?;
     let mut roles = add.roles.clone();
     if name == ROOT {
@@ -192,7 +193,9 @@ fn revoke(record: &mut AuthRecord, name: &str, permission: &Permission) -> Resul
     let place = place.ok_or_else(|| {
         let keyspace = &permission.keyspace;
         let prefix = permission.prefix.escape_ascii();
-        refused(format!("role {name:?} has no permission for {keyspace:?} and \"{prefix}\""))
+        refused(format!(
+            "role {name:?} has no permission for keyspace {keyspace:?} and prefix \"{prefix}\""
+        ))
     })?;
     permissions.remove(place);
     Ok(())
@@ -202,7 +205,7 @@ fn delete_key(record: &mut AuthRecord, given: &str) -> Result<(), ApiError> {
     let id = id_in(given);
     let is_it = |key: &AuthKey| key.key.as_ref().is_some_and(|key| key.id == id);
     let holder = record.users.iter_mut().find(|user| user.keys.iter().any(is_it));
-    let holder = holder.ok_or_else(|| refused(format!("there is no API key {id:?}")))?;
+    let holder = holder.ok_or_else(|| refused(format!("API key {id:?} does not exist")))?;
     holder.keys.retain(|key| !is_it(key));
     Ok(())
 }
@@ -211,8 +214,8 @@ fn name_of(what: &str, name: &str) -> Result<String, ApiError> {
     match is_user_name(name) {
         true => Ok(name.to_owned()),
         false => Err(ApiError::Invalid(format!(
-            "name of a {what}: 1 to {NAME_BYTES_MAX} bytes without control characters, given \
-             {name:?}"
+            "{what} name must be 1 to {NAME_BYTES_MAX} bytes long and contain no control \
+             characters, got {name:?}"
         ))),
     }
 }
@@ -232,7 +235,7 @@ fn place_of(permission: &Permission) -> (String, Bytes) {
 
 fn user<'a>(record: &'a mut AuthRecord, name: &str) -> Result<&'a mut AuthUser, ApiError> {
     let found = record.users.iter_mut().find(|user| user.name == name);
-    found.ok_or_else(|| refused(format!("there is no user {name:?}")))
+    found.ok_or_else(|| refused(format!("user {name:?} does not exist")))
 }
 
 fn role<'a>(record: &'a mut AuthRecord, name: &str) -> Result<&'a mut Role, ApiError> {
@@ -240,13 +243,13 @@ fn role<'a>(record: &'a mut AuthRecord, name: &str) -> Result<&'a mut Role, ApiE
         return Err(refused("the role root allows everything and cannot be changed"));
     }
     let found = record.roles.iter_mut().find(|role| role.name == name);
-    found.ok_or_else(|| refused(format!("there is no role {name:?}")))
+    found.ok_or_else(|| refused(format!("role {name:?} does not exist")))
 }
 
 fn has_role(record: &AuthRecord, name: &str) -> Result<(), ApiError> {
     match name == ROOT || record.roles.iter().any(|role| role.name == name) {
         true => Ok(()),
-        false => Err(refused(format!("there is no role {name:?}"))),
+        false => Err(refused(format!("role {name:?} does not exist"))),
     }
 }
 
@@ -257,17 +260,18 @@ fn checked(permission: Permission) -> Result<Permission, ApiError> {
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     if keyspace.is_empty() || !beginning.bytes().all(letter) {
         return Err(ApiError::Invalid(format!(
-            "keyspace of a permission: a name, or the beginning of one and `*`, given {keyspace:?}"
+            "the keyspace of a permission must be a name, or a name prefix followed by `*`, got \
+             {keyspace:?}"
         )));
     }
-    at_most("bytes of a keyspace's name", NAME_BYTES_MAX, beginning.len())?;
-    at_most("prefix bytes", KEY_BYTES_MAX, prefix.len())?;
+    at_most("keyspace name size in bytes", NAME_BYTES_MAX, beginning.len())?;
+    at_most("prefix size in bytes", KEY_BYTES_MAX, prefix.len())?;
     if !(*read || *write || *watch || *lock || *admin) {
-        let text = "a permission is for at least one of read, write, watch, lock and admin";
+        let text = "a permission must allow at least one of read, write, watch, lock and admin";
         return Err(ApiError::Invalid(text.into()));
     }
     if *admin && !prefix.is_empty() {
-        let text = "admin is about whole keyspaces: it needs a permission without a prefix";
+        let text = "admin applies to whole keyspaces; grant it without a prefix";
         return Err(ApiError::Invalid(text.into()));
     }
     Ok(permission)
@@ -445,8 +449,9 @@ mod tests {
         let mut record = AuthRecord { users, ..AuthRecord::default() };
         let large = Drawn { password_hash: vec![b'h'; 200_000].into(), ..drawn("") };
         let refused = make(&mut record, &add("anna", ""), &large).unwrap_err().to_string();
-        let text = format!("bytes of users and roles: at most {RECORD_BYTES_MAX}, given ");
-        assert!(refused.starts_with(&text), "{refused}");
+        assert!(refused.starts_with("total size of users and roles in bytes: "), "{refused}");
+        let limit = format!(" exceeds the limit of {RECORD_BYTES_MAX}");
+        assert!(refused.ends_with(&limit), "{refused}");
         make(&mut record, &add("anna", ""), &drawn("hash")).unwrap();
     }
 

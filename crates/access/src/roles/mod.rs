@@ -128,7 +128,10 @@ impl Roles {
     /// monotonic time.
     pub fn doubt(&self, map: &ClusterMap, now: impl FnOnce() -> Duration) -> Option<&'static str> {
         if self.staleness_max.is_some() && map.cluster.0 != 0 && self.is_stale(now()) {
-            return Some("this node has not confirmed the users and roles for too long");
+            return Some(
+                "this node has not confirmed the users and roles within \
+                 cluster.auth_max_staleness_ms",
+            );
         }
         let is_newer = || map.revision.0 > self.as_of.load(Ordering::Acquire);
         let is_in_doubt = map.has_users && !self.are_enabled() && is_newer();

@@ -20,7 +20,7 @@ use crate::interval::Interval;
 pub const ROOT: &str = "root";
 
 /// The error of a caller that has shown a key or token that proves nothing.
-const INVALID: &str = "the token or API key is not valid, or no longer";
+const INVALID: &str = "the token or API key is not valid; it may have expired or been revoked";
 
 /// All users and what they may do, as of one revision.
 #[derive(Default)]
@@ -184,7 +184,9 @@ impl Rules {
         if !self.is_proven(caller) {
             let text = match caller.token() {
                 Some(_) => INVALID,
-                None => "the cluster has users: show a certificate, an API key or a token",
+                None => {
+                    "the cluster has users: present a client certificate, an API key or a token"
+                }
             };
             return Err(ApiError::Unauthenticated(text.into()));
         }

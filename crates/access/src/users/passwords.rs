@@ -515,12 +515,14 @@ async fn work<T: Send + 'static>(
         drop(turn);
         done
     };
-    pool.answer(job).await.map_err(|error| ApiError::NotReady(format!("passwords: {error}")))
+    pool.answer(job)
+        .await
+        .map_err(|error| ApiError::NotReady(format!("cannot process the password: {error}")))
 }
 
 /// The error of a caller who has to come back later.
 fn crowded() -> ApiError {
-    let what = "passwords that are checked at the same time".to_owned();
+    let what = "too many password checks are in progress".to_owned();
     ApiError::Overloaded { what, retry_after: RETRY_AFTER }
 }
 
@@ -546,7 +548,7 @@ async fn permit(
     permits: &Arc<Semaphore>,
     deadline: Deadline,
 ) -> Result<OwnedSemaphorePermit, ApiError> {
-    let late = || ApiError::Deadline("too many passwords are checked".into());
+    let late = || ApiError::Deadline("too many password checks are in progress".into());
     let permit = deadline.limit(permits.clone().acquire_owned()).await;
     permit.map_err(|_| late())?.map_err(|_| late())
 }
@@ -867,7 +869,8 @@ mod tests {
             assert_eq!(passwords.check_hash(hash(most).as_bytes()), Ok(()), "{configured}");
             for cost in [most + 1, 31] {
                 let refused = passwords.check_hash(hash(cost).as_bytes()).unwrap_err();
-                let expected = format!("cost of the bcrypt hash: at most {most}, given {cost}");
+                let expected =
+                    format!("cost of the bcrypt hash: {cost} exceeds the limit of {most}");
                 assert_eq!(refused.to_string(), expected);
             }
             // No password is right for it, and finding that out costs nothing.

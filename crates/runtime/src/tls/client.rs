@@ -86,7 +86,9 @@ impl ClientTls {
         let (sender, done) = oneshot::channel();
         let look = move || {
             if let Err(problem) = shared.keyring.refresh_at_once() {
-                tracing::warn!("the former certificates stay in use: {problem}");
+                tracing::warn!(
+                    "cannot reload the certificates; the previous ones stay in use: {problem}"
+                );
             }
             if let Some(looked_at) = &shared.looked_at {
                 *looked_at.lock() = Some(now);
@@ -111,7 +113,7 @@ impl ClientTls {
     async fn encrypt(&self, address: &str, stream: Stream) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = server_name(host).ok_or_else(|| {
-            let problem = format!("{host:?} is neither a host name nor an address");
+            let problem = format!("{host:?} is neither a host name nor an IP address");
             io::Error::new(io::ErrorKind::InvalidInput, problem)
         })?;
         let (carrier, ends) = stream.into_parts();
@@ -121,7 +123,7 @@ impl ClientTls {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let proven = proven(Some(chain), &material.nodes);
         if self.0.servers.are_nodes && !proven.as_ref().is_some_and(|proven| proven.is_node) {
-            let problem = format!("is not that of a node: it lacks {}", material.nodes);
+            let problem = format!("is not a node certificate: it lacks {}", material.nodes);
             let problem = problems::refusal(problem);
             return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
         }

@@ -233,7 +233,7 @@ impl<T> Derived<T> {
 
 fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Material, Error> {
     let Some(ca) = &files.ca else {
-        return Err(Error("the certificate of the authority is missing (ca.crt)".to_owned()));
+        return Err(Error("the CA certificate (ca.crt) is missing".to_owned()));
     };
     let mut roots = RootCertStore::empty();
     for root in certificates(ca, "holdfast cert ca")? {
@@ -255,11 +255,14 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
             (Some(key), Some(not_after_s))
         }
         (None, None) if demands.are_of_server() => {
-            return Err(Error("a server needs a certificate and its key".to_owned()));
+            return Err(Error("a server needs a certificate and its private key".to_owned()));
         }
         (None, None) => (None, None),
         (Some(alone), None) | (None, Some(alone)) => {
-            return Err(bad(alone, "is useless alone: a certificate and its key belong together"));
+            return Err(bad(
+                alone,
+                "cannot be used alone: specify both the certificate and its private key",
+            ));
         }
     };
     Ok(Material { key, nodes: nodes.clone(), verifier, revoked, not_after_s })
@@ -276,16 +279,16 @@ fn own(
         false => "holdfast cert client USER",
     };
     let wrong =
-        |problem: &str| bad(certificate, &format!("{problem}; `{command}` makes a good one"));
+        |problem: &str| bad(certificate, &format!("{problem}; create a new one with `{command}`"));
     let chain = certificates(certificate, command)?;
     let facts: Option<Vec<Certificate>> = chain.iter().map(|der| Certificate::read(der)).collect();
-    let facts = facts.ok_or_else(|| wrong("is damaged"))?;
+    let facts = facts.ok_or_else(|| wrong("is corrupt"))?;
     let not_after_s = facts.iter().map(|one| one.not_after_s).min().unwrap_or_default();
     let secret = secret(key, command)?;
     let certified =
         CertifiedKey::from_der(chain, secret, &provider()).map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                bad(key, &format!("is not the key of {}", certificate.display()))
+                bad(key, &format!("does not match the certificate {}", certificate.display()))
             }
             error @ rustls::Error::InvalidCertificate(_) => {
                 wrong(&problems::of_certificate(&error))
@@ -298,12 +301,13 @@ fn own(
     }
     if let Some(early) = facts.iter().find(|one| one.not_before_s > now.as_secs()) {
         let begin = date(early.not_before_s);
-        return Err(wrong(&format!("is not valid before {begin}; compare the clocks")));
+        return Err(wrong(&format!("is not valid before {begin}; check the system clocks")));
     }
     let is_node = facts.first().is_some_and(|own| nodes.include(own));
     if demands.is_node && !is_node {
         let user = facts.first().map(|one| one.user.as_str()).unwrap_or_default();
-        let problem = format!("is that of {user:?} and not of a node: it lacks {nodes}");
+        let problem =
+            format!("belongs to {user:?} and is not a node certificate: it lacks {nodes}");
         return Err(wrong(&problem));
     }
     for host in &demands.hosts {
@@ -352,17 +356,18 @@ fn secret(path: &Path, command: &str) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(&text).map_err(|_| {
         let is_locked = text.windows(9).any(|word| word == b"ENCRYPTED");
         let problem = match is_locked {
-            true => "is encrypted; keys are stored without a password, for their owner alone",
-            false => "holds no key in PEM format",
+            true => "is encrypted, but password-protected keys are not supported",
+            false => "contains no private key in PEM format",
         };
-        bad(path, &format!("{problem}; `{command}` makes a good one"))
+        bad(path, &format!("{problem}; create a new one with `{command}`"))
     })
 }
 
 fn certificates(path: &Path, command: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let found = pem::sections(&read(path)?, "CERTIFICATE").map_err(|why| bad(path, &why))?;
     if found.is_empty() {
-        let problem = format!("holds no certificate in PEM format; `{command}` makes a good one");
+        let problem =
+            format!("contains no certificate in PEM format; create a new one with `{command}`");
         return Err(bad(path, &problem));
     }
     Ok(found)

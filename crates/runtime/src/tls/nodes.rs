@@ -27,11 +27,15 @@ impl NodeNames {
     /// Returns the problem, for the error message of the setting.
     pub fn new(names: &[String]) -> Result<Self, String> {
         if names.is_empty() {
-            return Err(format!("must have a name, like {NODE_URI}, or no node is admitted"));
+            return Err(format!(
+                "must contain at least one name, such as {NODE_URI}, or no node can connect"
+            ));
         }
         match names.iter().find(|name| !is_name(name)) {
             None => Ok(Self(names.to_vec())),
-            Some(bad) => Err(format!("URIs, and host names like *.db.example.org, not {bad:?}")),
+            Some(bad) => Err(format!(
+                "must contain only URIs and host names such as *.db.example.org, not {bad:?}"
+            )),
         }
     }
 
@@ -48,7 +52,7 @@ impl fmt::Display for NodeNames {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0.as_slice() {
             [only] if only == NODE_URI => write!(f, "the URI {only}"),
-            names => write!(f, "a name of peer_tls.allowed_names ({})", names.join(", ")),
+            names => write!(f, "a name from peer_tls.allowed_names ({})", names.join(", ")),
         }
     }
 }

@@ -61,7 +61,7 @@ impl Shown {
     /// The connection has to end.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.is_refused.load(Ordering::Acquire) {
-            let problem = "the certificate of the other end is no longer accepted";
+            let problem = "the remote certificate is no longer accepted";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, problem));
         }
         Ok(())
@@ -125,8 +125,8 @@ impl Open {
             let user = read.map(|own| own.user).unwrap_or_default();
             tracing::warn!(
                 count,
-                "closed connections whose certificates are no longer accepted, such as that of \
-                 {user:?}, which {problem}"
+                "closed connections whose certificates are no longer accepted; for example, the \
+                 certificate of {user:?} {problem}"
             );
         }
     }

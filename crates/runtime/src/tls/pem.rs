@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 /// contain a key.
 pub fn sections<T: PemObject>(text: &[u8], label: &str) -> Result<Vec<T>, String> {
     let found: Result<Vec<T>, _> = T::pem_slice_iter(text).collect();
-    let found = found.map_err(|_| "is not in PEM format, or cut off")?;
+    let found = found.map_err(|_| "is not in PEM format, or is truncated")?;
     if found.is_empty() {
         return Ok(found);
     }
@@ -25,7 +25,9 @@ pub fn sections<T: PemObject>(text: &[u8], label: &str) -> Result<Vec<T>, String
         let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
         let is_html = line.starts_with(b"<") && line.windows(2).any(|pair| pair == b"</");
         if is_html || line.iter().any(is_binary) {
-            return Err(format!("has HTML or binary data in line {number}, beside PEM sections"));
+            return Err(format!(
+                "contains HTML or binary data in line {number}, outside its PEM sections"
+            ));
         }
         if !line.starts_with(b"#") {
             for marker in wanted.iter().map(String::as_bytes) {
@@ -35,8 +37,8 @@ pub fn sections<T: PemObject>(text: &[u8], label: &str) -> Result<Vec<T>, String
     }
     if markers != 2 * found.len() {
         return Err(format!(
-            "has a section that cannot be read: each one begins with the line \
-             `-----BEGIN {label}-----`, with nothing before it"
+            "has a section that cannot be read: each section must start with \
+             `-----BEGIN {label}-----` at the beginning of a line"
         ));
     }
     Ok(found)

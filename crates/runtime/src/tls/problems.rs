@@ -12,33 +12,35 @@ const AUTHORITY: &str = "CaUsedAsEndEntity";
 
 /// Says what is wrong with a certificate; follows a name for it.
 pub(super) fn of_certificate(error: &Error) -> String {
-    let Error::InvalidCertificate(problem) = error else { return format!("is not used: {error}") };
+    let Error::InvalidCertificate(problem) = error else {
+        return format!("cannot be used: {error}");
+    };
     match problem {
         CertificateError::ExpiredContext { not_after, .. } => {
             format!("expired at {}", date(not_after.as_secs()))
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("is not valid before {}; compare the clocks", date(not_before.as_secs()))
+            format!("is not valid before {}; check the system clocks", date(not_before.as_secs()))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            format!("names {}, and not {}", names(presented), expected.to_str())
+            format!("is valid for {}, but not for {}", names(presented), expected.to_str())
         }
         // The second one: an authority of the same name, but with another key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is signed by an authority that is not trusted here".to_owned()
+            "is signed by a CA that is not trusted".to_owned()
         }
         CertificateError::Revoked => "is revoked".to_owned(),
         CertificateError::InvalidPurposeContext { required, .. } => {
             let purpose = match required {
                 ExtendedKeyPurpose::ClientAuth => "clients",
                 ExtendedKeyPurpose::ServerAuth => "servers",
-                _ => "this",
+                _ => "this purpose",
             };
-            format!("is not made for {purpose}")
+            format!("lacks the extended key usage for {purpose}")
         }
-        CertificateError::BadEncoding => "is damaged".to_owned(),
+        CertificateError::BadEncoding => "is corrupt".to_owned(),
         CertificateError::Other(other) if other.to_string() == AUTHORITY => {
-            "is that of an authority, which cannot be used as one's own".to_owned()
+            "is a CA certificate, which cannot identify a node or a user".to_owned()
         }
         CertificateError::Other(other) => other.to_string(),
         other => format!("is not accepted: {other}"),
@@ -64,20 +66,20 @@ fn names(printed: &[String]) -> String {
 fn of_refusal(alert: AlertDescription) -> String {
     let problem = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
-            "it demands a client certificate; `holdfast cert client USER` makes one"
+            "it requires a client certificate; create one with `holdfast cert client USER`"
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it does not trust the authority of our certificate"
+            "it does not trust the CA that signed our certificate"
         }
-        AlertDescription::CertificateExpired => "our certificate has expired, or begins later",
+        AlertDescription::CertificateExpired => "our certificate has expired or is not valid yet",
         AlertDescription::CertificateRevoked => "our certificate is revoked",
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateUnknown
-        | AlertDescription::AccessDenied => "it refuses our certificate; its log says why",
-        AlertDescription::NoApplicationProtocol => "it serves another protocol at this address",
-        AlertDescription::ProtocolVersion => "it supports only other versions of TLS",
-        other => return format!("it ended the connection with the alert {other:?}"),
+        | AlertDescription::AccessDenied => "it rejected our certificate; its log has the reason",
+        AlertDescription::NoApplicationProtocol => "it serves a different protocol at this address",
+        AlertDescription::ProtocolVersion => "it supports none of our TLS versions",
+        other => return format!("it sent the TLS alert {other:?}"),
     };
     problem.to_owned()
 }
@@ -105,7 +107,7 @@ pub(super) fn of_client(error: &io::Error) -> String {
         Some(problem @ Error::InvalidCertificate(_)) => {
             format!("its certificate {}", of_certificate(problem))
         }
-        Some(Error::NoCertificatesPresented) => "it has shown no certificate".to_owned(),
+        Some(Error::NoCertificatesPresented) => "it did not present a certificate".to_owned(),
         Some(Error::AlertReceived(alert)) => {
             format!("it does not accept the certificate of this node ({alert:?})")
         }
@@ -123,9 +125,9 @@ pub(super) fn of_server(address: &str, error: io::Error) -> io::Error {
             format!("{address} refused the connection: {}", of_refusal(*alert))
         }
         _ if is_plain(&error) => {
-            format!("{address} does not answer as an encrypted port does: {error}")
+            format!("{address} does not appear to use TLS: {error}")
         }
-        _ => format!("no encrypted connection to {address}: {error}"),
+        _ => format!("cannot establish a TLS connection to {address}: {error}"),
     };
     io::Error::new(error.kind(), text)
 }
@@ -139,7 +141,7 @@ pub(super) fn end_of_reading(error: io::Error) -> io::Result<()> {
     match cause(&error) {
         None if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         Some(Error::AlertReceived(alert)) => {
-            let text = format!("the other end closed the connection: {}", of_refusal(*alert));
+            let text = format!("the remote side closed the connection: {}", of_refusal(*alert));
             Err(io::Error::new(error.kind(), text))
         }
         _ => Err(error),
@@ -170,7 +172,7 @@ mod tests {
         let told = of_client(&met(early));
         assert_eq!(
             told,
-            "its certificate is not valid before 1970-01-03 00:00 UTC; compare the clocks"
+            "its certificate is not valid before 1970-01-03 00:00 UTC; check the system clocks"
         );
     }
 
@@ -179,6 +181,6 @@ mod tests {
         assert!(end_of_reading(io::ErrorKind::UnexpectedEof.into()).is_ok());
         assert!(end_of_reading(io::ErrorKind::ConnectionReset.into()).is_err());
         let refused = end_of_reading(met(Error::AlertReceived(AlertDescription::AccessDenied)));
-        assert!(refused.unwrap_err().to_string().contains("refuses our certificate"));
+        assert!(refused.unwrap_err().to_string().contains("rejected our certificate"));
     }
 }

@@ -65,7 +65,7 @@ struct Fields<'a> {
 pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, String> {
     let encoded = split(file)?;
     let all: Option<Vec<Fields<'_>>> = encoded.iter().map(|der| Fields::of(der)).collect();
-    let mut all = all.ok_or("contains something that is not a revocation list, or is damaged")?;
+    let mut all = all.ok_or("is corrupt, or contains something that is not a revocation list")?;
     all.sort_by_key(|list| Reverse(list.recency()));
     let mut seen = BTreeSet::new();
     let mut lists = Vec::new();
@@ -155,8 +155,9 @@ impl<'a> Fields<'a> {
         if keys.peek().is_none() {
             return Ok(self.extension(KEY_IDENTIFIER));
         }
-        let problem = "has a list with the name of a trusted CA but without its signature: replace \
-                       the list if it is damaged, or remove it if its CA is no longer trusted";
+        let problem = "has a list with the name of a trusted CA but without its signature: \
+                       replace the list if it is corrupt, or remove it if its CA is no longer \
+                       trusted";
         keys.find(|key| self.is_signed_with(key)).ok_or_else(|| problem.to_owned())
     }
 

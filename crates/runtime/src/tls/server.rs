@@ -89,7 +89,7 @@ impl ServerTls {
             Ok(Ok(made)) => return Ok(made),
             Ok(Err(refused)) => refused,
             Err(Elapsed) => {
-                let problem = "the handshake took too long";
+                let problem = "the TLS handshake timed out";
                 (io::Error::new(io::ErrorKind::TimedOut, problem), None)
             }
         };
@@ -120,7 +120,7 @@ impl ServerTls {
                 return Ok((Carrier::Other(Box::new(ahead)), ends));
             }
             plain::refuse(&mut ahead).await.map_err(|error| (error, None))?;
-            let problem = "it is not encrypted; clients need --ca, or https://";
+            let problem = "it is not encrypted; the client must use --ca or https://";
             let problem = io::Error::new(io::ErrorKind::InvalidData, problem);
             return Err((problem, Some(ahead.into_carrier())));
         }
@@ -139,7 +139,7 @@ impl ServerTls {
 /// Logs that a client began a handshake on a port without encryption, if `first` says so.
 pub(crate) fn note_stray(from: SocketAddr, first: u8) {
     if first == HANDSHAKE {
-        let problem = "it is encrypted, and this port is not: set tls.dir, or connect without TLS";
+        let problem = "it uses TLS, but this port does not: set tls.dir, or connect without TLS";
         complaints::refused(from, problem);
     }
 }
@@ -198,7 +198,7 @@ impl ClientCertVerifier for Judge {
             return Ok(verified);
         }
         Err(problems::refusal(format!(
-            "is that of {:?}; only nodes connect here, whose certificates have {}",
+            "belongs to {:?}, but only nodes may connect to this port; a node certificate has {}",
             read.user, self.nodes
         )))
     }

@@ -158,9 +158,9 @@ async fn a_port_for_nodes_refuses_users_before_their_first_message() {
     let world = World::new();
     let keyring = world.open(1, rules(ClientAuth::Nodes)).await;
     let told = refusal(&world.client(Some(&ANNA)), "db-1:1").await;
-    assert!(told.contains("refuses our certificate"), "{told}");
+    assert!(told.contains("rejected our certificate"), "{told}");
     let told = refusal(&world.client(None), "db-1:1").await;
-    assert!(told.contains("demands a client certificate"), "{told}");
+    assert!(told.contains("requires a client certificate"), "{told}");
     assert_eq!(keyring.refused(), 2);
     assert_eq!(call(&world.client(Some(&NODE)), "db-1:1").await.unwrap(), "node-1 true true");
 }
@@ -199,7 +199,7 @@ async fn nodes_can_have_other_names_and_connect_to_nothing_else() {
     let net = ClientNet::new(world.net.clone(), ClientTls::new(&node, servers));
     assert_eq!(call(&net, "n1.db.example.org:1").await.unwrap(), "node-1 true true");
     let told = refusal(&net, "web.example.org:2").await;
-    assert!(told.contains("web.example.org:2 is not that of a node"), "{told}");
+    assert!(told.contains("web.example.org:2 is not a node certificate"), "{told}");
 }
 
 #[tokio::test]
@@ -207,10 +207,10 @@ async fn strangers_are_refused_at_both_ends() {
     let world = World::new();
     world.open(1, rules(ClientAuth::Required)).await;
     let told = refusal(&world.client(Some(&ANNA)), "db-2:1").await;
-    assert!(told.contains("names db-1, 127.0.0.1, and not db-2"), "{told}");
+    assert!(told.contains("is valid for db-1, 127.0.0.1, but not for db-2"), "{told}");
     let other = World { net: world.net.clone(), ..World::new() };
     let told = refusal(&other.client(Some(&ANNA)), "db-1:1").await;
-    assert!(told.contains("signed by an authority that is not trusted here"), "{told}");
+    assert!(told.contains("signed by a CA that is not trusted"), "{told}");
     // A client that trusts the server, and shows the certificate of another authority.
     let files = Files {
         ca: Some(world.path("node-1/ca.crt")),
@@ -218,7 +218,7 @@ async fn strangers_are_refused_at_both_ends() {
     };
     let stranger = ClientNet::new(world.net.clone(), ClientTls::load(&files).unwrap());
     let told = refusal(&stranger, "127.0.0.1:1").await;
-    assert!(told.contains("does not trust the authority of our certificate"), "{told}");
+    assert!(told.contains("does not trust the CA that signed our certificate"), "{told}");
 }
 
 /// Opens `port` with a certificate that has ended; a node would not start with it.
@@ -292,7 +292,7 @@ async fn both_kinds_of_connections_are_served_and_opened_during_a_change() {
     world.open(1, PortRules { accepts_plain: true, ..rules(ClientAuth::Nodes) }).await;
     open_plain(&world, 2).await;
     let told = refusal(&world.client(Some(&NODE)), "db-1:2").await;
-    assert!(told.contains("does not answer as an encrypted port does"), "{told}");
+    assert!(told.contains("does not appear to use TLS"), "{told}");
     let keyring = world.keyring(&NODE);
     let changing = Servers { are_nodes: true, may_be_plain: true };
     let changing = ClientNet::new(world.net.clone(), ClientTls::new(&keyring, changing));
@@ -306,7 +306,7 @@ async fn both_kinds_of_connections_are_served_and_opened_during_a_change() {
     }
     // Only a lack of encryption is overlooked, not a certificate of another host.
     let told = refusal(&changing, "db-2:1").await;
-    assert!(told.contains("and not db-2"), "{told}");
+    assert!(told.contains("but not for db-2"), "{told}");
 }
 
 async fn serial(net: &dyn Net) -> String {
@@ -370,7 +370,7 @@ async fn changed_files_that_are_bad_leave_the_former_ones_in_use() {
     write(&world.path("node-1/node.key"), &other_key);
     assert_eq!(keyring.refresh(), Ok(false));
     let problem = keyring.refresh().unwrap_err().to_string();
-    assert!(problem.contains("node.key is not the key of "), "{problem}");
+    assert!(problem.contains("node.key does not match the certificate "), "{problem}");
     assert_eq!((keyring.refresh(), keyring.bad_files()), (Ok(false), 1), "once");
     assert_eq!(call(&world.client(Some(&ANNA)), "db-1:1").await.unwrap(), "anna false true");
 }
@@ -576,17 +576,20 @@ fn files_that_cannot_be_used_are_named_with_their_problem_and_the_way_to_good_on
     let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAA==\n-----END ENCRYPTED PRIVATE KEY-----";
     let cases: [(Change<'_>, &str); 11] = [
         (&|folder| fs::remove_file(folder.join("ca.crt")).unwrap(), "ca.crt cannot be read"),
-        (&|folder| replace(folder, "ca.crt", "junk"), "ca.crt holds no certificate"),
+        (&|folder| replace(folder, "ca.crt", "junk"), "ca.crt contains no certificate"),
         (&|folder| replace(folder, "node.crt", ""), "`holdfast cert node NAME ADDRESS…`"),
-        (&|folder| replace(folder, "node.key", "junk"), "node.key holds no key"),
+        (&|folder| replace(folder, "node.key", "junk"), "node.key contains no private key"),
         (&|folder| replace(folder, "node.key", locked), "node.key is encrypted"),
         (&|folder| sign(folder, &Subject { not_after_s: 86_400, ..NODE }), "1970-01-02 00:00 UTC"),
         (&|folder| sign(folder, &Subject { is_node: false, ..NODE }), "lacks the URI holdfast://"),
-        (&|folder| sign(folder, &Subject { hosts: &["db-9"], ..NODE }), "names db-9, and not db-1"),
-        (&|folder| replace(folder, "ca.crt", &stranger.certificate), "is not trusted here"),
+        (
+            &|folder| sign(folder, &Subject { hosts: &["db-9"], ..NODE }),
+            "is valid for db-9, but not for db-1",
+        ),
+        (&|folder| replace(folder, "ca.crt", &stranger.certificate), "a CA that is not trusted"),
         (
             &|folder| fs::copy(folder.join("ca.crt"), folder.join("node.crt")).map(drop).unwrap(),
-            "is not the key of ",
+            "does not match the certificate ",
         ),
         (
             &|folder| {
@@ -596,7 +599,7 @@ fn files_that_cannot_be_used_are_named_with_their_problem_and_the_way_to_good_on
                     "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----",
                 )
             },
-            "node.crt is damaged",
+            "node.crt is corrupt",
         ),
     ];
     for (change, expected) in cases {
@@ -608,7 +611,7 @@ fn files_that_cannot_be_used_are_named_with_their_problem_and_the_way_to_good_on
     fs::write(ca.as_ref().unwrap(), &world.authority.certificate).unwrap();
     let half = Files { key: Some(world.path("node/node.key")), ca, ..Files::default() };
     let problem = ClientTls::load(&half).unwrap_err().to_string();
-    assert!(problem.contains("node.key is useless alone"), "{problem}");
+    assert!(problem.contains("node.key cannot be used alone"), "{problem}");
 }
 
 #[test]
@@ -627,7 +630,7 @@ fn a_certificate_that_others_would_refuse_is_not_used() {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     });
     let problem = for_servers.unwrap_err().to_string();
-    assert!(problem.contains("is not made for clients"), "{problem}");
+    assert!(problem.contains("lacks the extended key usage for clients"), "{problem}");
     let problem = load(|params| params.not_before = date_time_ymd(4000, 1, 1));
     let problem = problem.unwrap_err().to_string();
     assert!(problem.contains("is not valid before 4000-01-01 00:00 UTC"), "{problem}");
