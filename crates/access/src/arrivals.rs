@@ -86,7 +86,7 @@ impl Arrivals {
         B: Body<Data = Bytes> + Unpin,
     {
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        at_most("request bytes", bytes_max, announced)?;
+        at_most("request size in bytes", bytes_max, announced)?;
         let deadline = Deadline::after(REQUEST_DEADLINE_MAX);
         let mut arrival = self.begin(bytes_max);
         let mut read = BytesMut::new();
@@ -96,7 +96,7 @@ impl Arrivals {
             match deadline.limit(frame).await.map_err(late)? {
                 Some(Ok(frame)) => {
                     let data = frame.into_data().unwrap_or_default();
-                    at_most("request bytes", bytes_max, read.len() + data.len())?;
+                    at_most("request size in bytes", bytes_max, read.len() + data.len())?;
                     arrival.add(data.len())?;
                     read.extend_from_slice(&data);
                 }
@@ -213,7 +213,7 @@ mod tests {
     async fn a_request_without_an_end_is_refused_once_it_is_too_long_or_late() {
         let arrivals = Arrivals::new(1 << 20);
         let long = arrivals.read(Endless::new(), 50).await;
-        assert_eq!(long.err(), Some(ApiError::too_large("request bytes", 50, 60)));
+        assert_eq!(long.err(), Some(ApiError::too_large("request size in bytes", 50, 60)));
         let late = arrivals.read(Endless::new(), 1 << 20).await;
         assert!(matches!(late, Err(ApiError::Deadline(_))), "{late:?}");
         assert_eq!(arrivals.0.bytes.load(Ordering::Relaxed), 0);
@@ -222,7 +222,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_that_announces_too_much_is_refused_unread() {
         let refused = Arrivals::new(100).read(Unread(51), 50).await;
-        assert_eq!(refused.err(), Some(ApiError::too_large("request bytes", 50, 51)));
+        assert_eq!(refused.err(), Some(ApiError::too_large("request size in bytes", 50, 51)));
     }
 
     #[test]
