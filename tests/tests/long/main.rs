@@ -22,6 +22,7 @@ mod json;
 mod late_maps;
 mod local;
 mod logs;
+mod manual;
 mod metrics;
 mod minority;
 mod one_way;
