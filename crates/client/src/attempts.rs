@@ -57,7 +57,7 @@ pub(crate) enum Verdict {
     Again,
     /// It may have been executed.
     Unknown,
-    /// It is refused for good; `by_outcome`: the refusal is the operation's own result.
+    /// It is refused permanently; `by_outcome`: the refusal is the operation's own result.
     Refused { by_outcome: bool },
     /// It was not executed, because the range does not know the session, or no longer does.
     Expired,
@@ -413,7 +413,7 @@ impl Attempts {
             Failure::NotSent(why) => Error::Unavailable(why.clone()),
             Failure::Broken(why) => unknown_unless_read(Error::Unavailable(why.clone())),
             Failure::TimedOut => {
-                let last = "no answer in time".to_owned();
+                let last = "no response in time".to_owned();
                 unknown_unless_read(Error::Deadline { deadline, last })
             }
             Failure::Status(status) => match holdfast_wire::error_info(status) {
@@ -454,7 +454,7 @@ fn is_cut_off_by(info: &ErrorInfo) -> bool {
 pub(crate) fn as_unknown(error: &Error) -> Error {
     match error {
         Error::Unknown(_) => error.clone(),
-        other => Error::Unknown(format!("after an attempt without an answer: {other}")),
+        other => Error::Unknown(format!("an earlier attempt got no response: {other}")),
     }
 }
 
@@ -558,7 +558,7 @@ mod tests {
             ..ErrorInfo::default()
         }));
         let silent = Failure::NotSent("refused".to_owned());
-        let nobody = || Error::Unavailable("no node answers".to_owned());
+        let nobody = || Error::Unavailable("no node is reachable".to_owned());
         let after = |failures: &[(&Failure, &Arc<Connection>)]| {
             let mut write = attempts(Prefer::Leader, Kind::Once);
             for (failure, asked) in failures {

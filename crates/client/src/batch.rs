@@ -28,8 +28,10 @@ use crate::types::{Condition, Entry, Staleness};
 const LONG_AT_ONCE_MIN: usize = 2;
 
 impl Client {
-    /// Reads many keys, of any ranges, in parallel. The answer has one result per key, in the order
-    /// of the keys; a key that cannot be read does not delay the others.
+    /// Reads many keys in parallel. The keys may be in different ranges.
+    ///
+    /// The response has one result per key, in the order of the keys. A key that cannot be read
+    /// does not delay the others.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -47,7 +49,9 @@ impl Client {
         BatchGet { client: self.clone(), keys, read: self.read_options() }
     }
 
-    /// Starts a batch of independent writes to many keys, of any ranges, which run in parallel.
+    /// Starts building a batch of independent writes, which run in parallel.
+    ///
+    /// The keys may be in different ranges. Unlike a transaction, a batch is not atomic.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -63,7 +67,7 @@ impl Client {
     }
 }
 
-/// Options of a batch get. Made by [`Client::batch_get`].
+/// A request that reads many keys. Created by [`Client::batch_get`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct BatchGet {
@@ -75,9 +79,9 @@ pub struct BatchGet {
 /// The result for one key of a batch get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchGetAnswer {
-    /// The entry; `None` if the key does not exist.
+    /// The entry, or `None` if the key does not exist.
     pub entry: Option<Entry>,
-    /// For follower reads: how old the answer can be at most.
+    /// For a follower read, the bound on its staleness.
     pub staleness: Option<Staleness>,
 }
 
@@ -88,7 +92,8 @@ impl BatchGet {
     /// Sends the reads.
     ///
     /// # Errors
-    /// Only if the request itself is invalid; any other error is the result of its key.
+    /// Fails only if the request as a whole is invalid. Any other error is returned as the result
+    /// of the affected key.
     pub async fn send(self) -> Result<Vec<Result<BatchGetAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
         let limit = self.client.limit();
@@ -284,12 +289,12 @@ pub(crate) fn refusal(status: Option<&v1::ItemStatus>) -> Option<v1::ErrorInfo> 
     let status = status.filter(|status| status.grpc_code != 0)?;
     Some(status.error.clone().unwrap_or_else(|| v1::ErrorInfo {
         code: ErrorCode::Internal.into(),
-        message: format!("gRPC code {} without a reason", status.grpc_code),
+        message: format!("gRPC code {} without error details", status.grpc_code),
         ..Default::default()
     }))
 }
 
-/// A batch of writes under construction. Made by [`Client::batch`].
+/// A builder for a batch of writes. Created by [`Client::batch`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Batch {
@@ -300,20 +305,20 @@ pub struct Batch {
 /// The result of one item of a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchAnswer {
-    /// Whether it was written; `false` if its condition did not hold.
+    /// Whether the write was applied. If `false`, its condition failed.
     pub applied: bool,
-    /// If it was not applied, the current entry; `None` if the key does not exist.
+    /// The current entry if the condition failed, or `None` if the key does not exist.
     pub current: Option<Entry>,
-    /// If it was applied and this was asked for, the previous entry. Lost when the
-    /// answer came from a retry.
+    /// The previous entry, if it was requested and the write was applied. It is missing if a retry
+    /// found the write already applied.
     pub previous: Option<Entry>,
-    /// If it was applied, the revision of the change.
+    /// The revision of the write, if it was applied.
     pub revision: Revision,
     /// The range that holds the key.
     pub range: RangeId,
-    /// The number of keys deleted; 1 for a put.
+    /// For a delete, the number of keys deleted. For a put, 1.
     pub count: u64,
-    /// For an increment, the number after it.
+    /// For an increment, the new value.
     pub value: i64,
 }
 
@@ -349,37 +354,39 @@ impl Batch {
         self.push(Operation::increment(key, delta))
     }
 
-    /// Adds any write.
+    /// Adds a put, delete or increment.
     pub fn push(mut self, operation: Operation) -> Self {
         self.items.push(item_of(operation, None));
         self
     }
 
-    /// Adds a put or delete with a condition of its own.
+    /// Adds a put or delete that is applied only if `condition` holds.
     pub fn push_if(mut self, condition: Condition, operation: Operation) -> Self {
         self.items.push(item_of(operation, Some(condition.into())));
         self
     }
 
-    /// The number of items.
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.items.len()
     }
 
-    /// Whether the batch has no items.
+    /// Returns whether the batch has no items.
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
-    /// Sends the writes. Each item runs exactly once (at most once without sessions).
+    /// Sends the writes, and returns one result per item in the order of the items.
+    ///
+    /// Each item is applied exactly once, or at most once if sessions are disabled.
     ///
     /// # Errors
-    /// Only if the request itself is invalid, before anything is sent; any other error is the
-    /// result of its item. Results are in the order of the items.
+    /// Fails, before anything is sent, only if the batch as a whole is invalid. Any other error is
+    /// returned as the result of the affected item.
     pub async fn send(self) -> Result<Vec<Result<BatchAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
         if self.items.iter().any(|item| item.operation.is_none()) {
-            return Err(Error::Invalid("a batch writes; reads belong in batch_get".to_owned()));
+            return Err(Error::Invalid("a batch cannot contain reads; use batch_get".to_owned()));
         }
         let Self { client, items } = self;
         let count = items.len();

@@ -223,7 +223,7 @@ headerless!(
 
 /// Describes a range that the cached map no longer has: it was dropped, or is hidden from the user.
 pub(crate) fn has_left(range: RangeId) -> String {
-    format!("range {} has left the cluster map", range.0)
+    format!("range {} is no longer in the cluster map", range.0)
 }
 
 impl Inner {
@@ -376,7 +376,7 @@ impl Inner {
                 };
                 match found {
                     Ok(_) if round > 0 && limit.deadline.remaining() <= attempt_min => {
-                        failure = Some("the map arrived too late".to_owned());
+                        failure = Some("the cluster map arrived too late".to_owned());
                         break;
                     }
                     Ok(range) => return Ok(Some(range.clone())),
@@ -405,7 +405,8 @@ impl Inner {
                 refreshed => failure = refreshed.err().map(|error| error.to_string()),
             }
         }
-        let last = failure.unwrap_or_else(|| "the map names no range for this key".to_owned());
+        let last =
+            failure.unwrap_or_else(|| "the cluster map has no range for this key".to_owned());
         Err(Error::Deadline { deadline: limit.total, last })
     }
 
@@ -413,7 +414,7 @@ impl Inner {
     /// which it may do nothing.
     fn missing(&self, keyspace: &str) -> Error {
         match self.cache.routes().map.is_partial {
-            true => Error::PermissionDenied(format!("no access to {keyspace:?} is allowed")),
+            true => Error::PermissionDenied(format!("no access to keyspace {keyspace:?}")),
             false => Error::UnknownKeyspace(format!("{keyspace:?} does not exist")),
         }
     }

@@ -56,7 +56,7 @@ impl Chunk {
 /// A request of a batch.
 #[derive(Debug)]
 pub(crate) enum Request<T> {
-    /// The items of one range, which are sent again until they have their answers.
+    /// The items of one range, which are sent again until they have their responses.
     Alone(T),
     /// The items of several ranges that this node leads.
     Shared(Arc<Connection>, Vec<T>),
@@ -182,5 +182,5 @@ where
 
 /// The error of an item that an answer does not mention.
 pub(crate) fn unanswered() -> Error {
-    Error::Malformed("the answer left out an item".to_owned())
+    Error::Malformed("the response is missing an item".to_owned())
 }

@@ -12,12 +12,15 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::write::IncrementAnswer;
 
-/// Maximum number of shards of a counter, whose value is read in one batch.
+/// The maximum number of shards of a counter, so that its value can be read in one batch.
 pub const COUNTER_SHARDS_MAX: usize = 1_000;
 
 impl Client {
-    /// Returns the counter called `name`, spread over `shards` keys (`name#0`, `name#1`, …). All
-    /// its users must set the same number, which may be raised later but never lowered.
+    /// Returns a handle for the counter `name`, which is spread over `shards` keys (`name#0`,
+    /// `name#1`, and so on).
+    ///
+    /// All clients of a counter must use the same number of shards. You may raise the number later,
+    /// but never lower it.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -29,10 +32,11 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Invalid`] for 0 shards or more than [`COUNTER_SHARDS_MAX`].
+    /// Returns [`Error::Invalid`] if `shards` is 0 or exceeds [`COUNTER_SHARDS_MAX`].
     pub fn counter(&self, name: impl AsRef<[u8]>, shards: usize) -> Result<Counter, Error> {
         if shards == 0 || shards > COUNTER_SHARDS_MAX {
-            let text = format!("shards: 1 to {COUNTER_SHARDS_MAX}, given {shards}");
+            let text =
+                format!("a counter must have 1 to {COUNTER_SHARDS_MAX} shards, got {shards}");
             return Err(Error::Invalid(text));
         }
         let key = |index: usize| {
@@ -46,7 +50,8 @@ impl Client {
     }
 }
 
-/// A sharded counter. Made by [`Client::counter`].
+/// A counter that is spread over several keys for higher throughput. Created by
+/// [`Client::counter`].
 #[derive(Clone, Debug)]
 pub struct Counter {
     client: Client,
@@ -55,22 +60,24 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Adds `delta`, exactly once, to the next shard; returns the answer for that shard.
+    /// Adds `delta` to the next shard, exactly once, and returns the response for that shard.
     ///
     /// # Errors
-    /// As [`crate::Increment::send`].
+    /// See [`crate::Increment::send`].
     pub async fn add(&self, delta: i64) -> Result<IncrementAnswer, Error> {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % self.keys.len();
         let key = self.keys.get(turn).cloned().unwrap_or_default();
         self.client.increment(key, delta).await
     }
 
-    /// Returns the sum of all shards. It contains every addition acknowledged before the call and
-    /// may contain any that is in flight; it is not a snapshot of one moment.
+    /// Returns the sum of all shards.
+    ///
+    /// The sum includes every addition that was acknowledged before this method was called, and may
+    /// include additions that are in flight. It is not a point-in-time snapshot.
     ///
     /// # Errors
-    /// If a shard cannot be read; [`Error::NotANumber`] if a shard contains something else, or the
-    /// sum does not fit 64 bits.
+    /// Fails if a shard cannot be read. Returns [`Error::NotANumber`] if a shard does not hold an
+    /// integer, or the sum would overflow 64 bits.
     pub async fn value(&self) -> Result<i64, Error> {
         let mut sum: i64 = 0;
         for answer in self.client.batch_get(self.keys.iter().cloned()).await? {
@@ -84,10 +91,10 @@ impl Counter {
         Ok(sum)
     }
 
-    /// Deletes all shards, each independently: concurrent additions may survive.
+    /// Deletes all shards. The deletes are independent, so concurrent additions may survive.
     ///
     /// # Errors
-    /// If a shard could not be deleted, or its outcome is unknown.
+    /// Fails if a shard could not be deleted, or the outcome of a delete is unknown.
     pub async fn reset(&self) -> Result<(), Error> {
         let mut batch = self.client.batch();
         for key in self.keys.iter() {

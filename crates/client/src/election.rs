@@ -20,13 +20,15 @@ use crate::watch::{EventKind, Watch};
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Returns a handle for the election called `name` (1 … 200 bytes of UTF-8). Its keys begin
-    /// with `election/{name}/`; a `{tag}` in the name is kept.
+    /// Returns a handle for the election `name`, which must be 1 to 200 bytes of UTF-8.
+    ///
+    /// The election is stored in keys that begin with `election/{name}/`. If the name contains a
+    /// `{tag}`, that tag determines their range.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// let leadership = client.election("scheduler").campaign("host-7").await?;
-    /// println!("leading in term {}", leadership.fencing_token());
+    /// println!("elected with token {}", leadership.fencing_token());
     /// leadership.lost().await;
     /// # Ok(())
     /// # }
@@ -36,9 +38,9 @@ impl Client {
     }
 }
 
-/// An election, by name. Made by [`Client::election`].
+/// A handle for a leader election. Created by [`Client::election`].
 #[derive(Clone, Debug)]
-#[must_use = "an election does nothing until something is asked of it"]
+#[must_use = "an election does nothing until one of its methods is called"]
 pub struct Election {
     client: Client,
     name: Bytes,
@@ -49,9 +51,9 @@ pub struct Election {
 /// The leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The value it campaigned with.
+    /// The value that the leader passed to [`Election::campaign`].
     pub value: Bytes,
-    /// Grows with every leader and fences its actions.
+    /// The leader's fencing token, which is greater than that of every previous leader.
     pub fencing_token: u64,
 }
 
@@ -64,26 +66,31 @@ impl From<Entry> for Leader {
 impl Election {
     with_deadline!();
 
-    /// Sets the TTL: a leader is replaced this long after its last renewal; ≥ 1 s. Default: 10 s.
+    /// Sets how long a leadership lasts after its last renewal. The default is 10 s, and the
+    /// minimum is 1 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// Maximum waiting time of [`Election::campaign`]; not limited to 60 s. Default: the deadline.
+    /// Sets how long [`Election::campaign`] waits, which may exceed 60 s. The default is the
+    /// deadline.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
     }
 
-    /// Waits to become the leader and publishes `value` (at most 1,024 bytes). Candidates lead in
-    /// the order in which they arrived. The leadership ends when it is released, dropped or lost. A
-    /// candidate that stops waiting, or whose future is dropped, is withdrawn.
+    /// Waits to become the leader, and publishes `value` (at most 1,024 bytes).
+    ///
+    /// Candidates are elected in the order in which they arrive. The leadership lasts until it is
+    /// released, dropped or lost. A candidate is withdrawn if it times out or its future is
+    /// dropped.
     ///
     /// # Errors
-    /// [`Error::Deadline`]: others led all the time, or the cluster did not answer.
-    /// [`Error::Unknown`]: the leadership may have been granted; it is released in the background,
-    /// or expires after its TTL.
+    /// * [`Error::Deadline`] if other candidates led for the whole time, or the cluster did not
+    ///   respond.
+    /// * [`Error::Unknown`] if the leadership may have been granted. It is then released in the
+    ///   background, or expires after its TTL.
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Leadership, Error> {
         check_deadline(self.client.deadline)?;
         let client = self.reader();
@@ -94,18 +101,19 @@ impl Election {
         FairQueue { client, keys, slots: 1, ttl, value }.take(patience).await.map(Leadership)
     }
 
-    /// Returns the current leader, if there is one. Always linearizable.
+    /// Returns the current leader, if there is one. The read is always linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// Returns the same errors as any read.
     pub async fn leader(&self) -> Result<Option<Leader>, Error> {
         Ok(self.look().await?.0)
     }
 
-    /// Waits, without a time limit, for a leader whose token is not `seen` (0: any leader).
+    /// Waits without a time limit for a leader whose fencing token differs from `seen`. Pass 0 to
+    /// wait for any leader.
     ///
     /// # Errors
-    /// As for any read, except that temporary errors are retried.
+    /// Returns the same errors as any read, except that temporary errors are retried.
     pub async fn changed(&self, seen: u64) -> Result<Leader, Error> {
         let mut leaders = self.observe();
         loop {
@@ -115,7 +123,7 @@ impl Election {
         }
     }
 
-    /// Returns the current leader, then every change as it happens.
+    /// Returns an observer that yields the current leader and then every change of leader.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -160,7 +168,7 @@ impl Election {
 /// The current leader, and a watch of those after it.
 type Followed = (Option<Leader>, Watch);
 
-/// The successive leaders of an election. Made by [`Election::observe`].
+/// An observer of the successive leaders of an election. Created by [`Election::observe`].
 #[derive(Debug)]
 pub struct Leaders {
     election: Election,
@@ -174,12 +182,14 @@ pub struct Leaders {
 }
 
 impl Leaders {
-    /// Waits for the next leader, without a time limit; `None` if there is none at
-    /// present. Leaders that have already been replaced are returned too, as far back as
-    /// history is kept. Cancel safe.
+    /// Waits without a time limit for the next change, and returns the new leader, or `None` if
+    /// there is no leader.
+    ///
+    /// Leaders that have since been replaced are also returned, as far back as history is retained.
+    /// This method is cancel safe.
     ///
     /// # Errors
-    /// As for any read, except that temporary errors are retried.
+    /// Returns the same errors as any read, except that temporary errors are retried.
     pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
             while let Some(leader) = self.pending.pop_front() {
@@ -199,7 +209,7 @@ impl Leaders {
         }
     }
 
-    /// Returns the leaders as a stream that ends after an error.
+    /// Converts the observer into a stream, which finishes after the first error.
     pub fn into_stream(
         self,
     ) -> impl Stream<Item = Result<Option<Leader>, Error>> + Send + Unpin + 'static {
@@ -245,35 +255,38 @@ impl Leaders {
     }
 }
 
-/// A leadership that is held. It is renewed in the background; dropping it resigns.
+/// The leadership of an election. It is renewed in the background, and dropping it resigns.
 #[derive(Debug)]
 #[must_use = "the leader resigns when this is dropped"]
 pub struct Leadership(HeldSlot);
 
 impl Leadership {
-    /// The token of this term, greater than that of every earlier leader. Send it
-    /// with every request to the resource that the leader is responsible for, which
-    /// should refuse smaller ones.
+    /// Returns the fencing token, which is greater than that of every previous leader.
+    ///
+    /// Send it with every request to the resource that the leader manages. The resource should
+    /// reject tokens lower than the highest it has seen.
     pub fn fencing_token(&self) -> u64 {
         self.0.token
     }
 
-    /// Whether the leadership is known to be lost; another candidate may lead.
+    /// Returns whether the leadership is known to be lost, in which case another candidate may
+    /// lead.
     ///
-    /// `false` is no proof: this process may have been paused since the last renewal.
+    /// `false` does not prove that this process still leads, because it can be paused at any time.
     pub fn is_lost(&self) -> bool {
         self.0.is_lost()
     }
 
-    /// Waits until the leadership is lost: its lease has ended or was not renewed in time.
+    /// Waits until the leadership is lost, because its lease expired or was not renewed in time.
     pub async fn lost(&self) {
         self.0.lost().await;
     }
 
-    /// Resigns; the next candidate becomes the leader.
+    /// Resigns, so that the next candidate becomes the leader.
     ///
     /// # Errors
-    /// If the cluster did not confirm it in time; the leadership expires after its TTL.
+    /// Fails if the cluster did not confirm the resignation in time. The leadership then expires
+    /// after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         self.0.release().await
     }

@@ -4,26 +4,26 @@ use http::uri::Authority;
 
 use crate::error::Error;
 
-/// Returns whether an endpoint asks for an encrypted connection, as `https://host:port`, or for one
-/// that is not, as `http://host:port`; `None` if it does not say.
+/// Returns whether an endpoint requires TLS: `Some(true)` for `https://host:port`, `Some(false)`
+/// for `http://host:port`, and `None` otherwise.
 pub fn wants_encryption(endpoint: &str) -> Option<bool> {
     let (scheme, _) = endpoint.split_once("://")?;
     let is = |name| scheme.eq_ignore_ascii_case(name);
     if is("https") { Some(true) } else { is("http").then_some(false) }
 }
 
-/// Returns the address `host:port` of an endpoint written as `host:port`, `http://host:port` or
+/// Returns the `host:port` of an endpoint that is written as `host:port`, `http://host:port` or
 /// `https://host:port`.
 ///
 /// # Errors
-/// [`Error::Invalid`]: it can never be reached. The text names the mistake.
+/// Returns [`Error::Invalid`] if the endpoint is malformed. The message describes the mistake.
 pub fn parse_endpoint(text: &str) -> Result<String, Error> {
     let refuse = |why: &str| Err(Error::Invalid(format!("endpoint {text:?} {why}")));
     if text.is_empty() {
-        return Err(Error::Invalid("an endpoint is empty: give host:port".to_owned()));
+        return Err(Error::Invalid("an endpoint is empty; use host:port".to_owned()));
     }
     if text.contains(char::is_whitespace) {
-        return refuse("contains a space: give host:port, with commas between several");
+        return refuse("contains a space; use host:port, and separate endpoints with commas");
     }
     let address = match text.split_once("://") {
         Some((_, rest)) if wants_encryption(text).is_some() => {
@@ -38,12 +38,12 @@ pub fn parse_endpoint(text: &str) -> Result<String, Error> {
         Some((host, port)) if is_plain && (!host.contains(':') || host.ends_with(']')) => {
             (host, port)
         }
-        None if is_plain => return refuse("has no port: give host:port, as 127.0.0.1:7401"),
+        None if is_plain => return refuse("has no port; use host:port, such as 127.0.0.1:7401"),
         _ => return refuse("is not host:port"),
     };
     let is_port = port.bytes().all(|b| b.is_ascii_digit()) && port.parse().unwrap_or(0u16) > 0;
     match (host.is_empty(), is_port) {
-        (true, _) => refuse("has no host: give host:port"),
+        (true, _) => refuse("has no host; use host:port"),
         (false, false) => refuse("has no port from 1 to 65535"),
         (false, true) => Ok(address.to_owned()),
     }

@@ -7,12 +7,13 @@ use holdfast_env::real::{RealClock, RealEntropy};
 use holdfast_env::{Clock, Entropy};
 use holdfast_runtime::net::{Net, RealNet};
 
-/// A client's access to the outside world: real by default, replaced in simulations.
+/// The clock, source of randomness and network that a client uses. The default uses the real ones,
+/// and simulations replace them.
 #[derive(Clone, Debug)]
 pub struct Environment {
     /// The clock.
     pub clock: Arc<dyn Clock>,
-    /// Randomness, for client ids and for jitter.
+    /// The source of randomness for client ids and jitter.
     pub entropy: Arc<dyn Entropy>,
     /// The network.
     pub net: Arc<dyn Net>,

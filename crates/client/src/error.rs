@@ -8,18 +8,18 @@ use tonic::{Code, Status};
 
 use crate::transport::{Connection, Failure};
 
-/// The reason why a call failed: the caller's request, the environment or damage, in this order.
+/// The reason why a request failed.
 ///
-/// Check [`Error::is_unknown`] first: if it is true, a mutation may have happened or may still
-/// happen. After any other error a mutation did not happen and never will.
+/// Check [`Error::is_unknown`] first. If it returns `true`, a write may have been applied or may
+/// still be applied. After any other error, the write was not applied and never will be.
 ///
 /// ```no_run
 /// # async fn f(client: holdfast_client::Client) {
 /// match client.put("order/7", "paid").await {
 ///     Ok(answer) => println!("written at revision {}", answer.revision),
-///     Err(error) if error.is_unknown() => println!("read order/7 before you decide"),
-///     Err(error) if error.is_retryable() => println!("not now: {error}"),
-///     Err(error) => println!("never like this: {error}"),
+///     Err(error) if error.is_unknown() => println!("outcome unknown: read order/7 to find out"),
+///     Err(error) if error.is_retryable() => println!("try again later: {error}"),
+///     Err(error) => println!("failed: {error}"),
 /// }
 /// # }
 /// ```
@@ -27,96 +27,98 @@ use crate::transport::{Connection, Failure};
 #[non_exhaustive]
 pub enum Error {
     // Errors of the caller.
-    /// A field is missing or out of range, or two contradict each other. Correct the request.
+    /// A field is missing or out of range, or two fields conflict. Correct the request.
     #[error("invalid request: {0}")]
     Invalid(String),
-    /// A size or count is over its limit.
+    /// A size or count exceeds its limit.
     #[error("too large: {message}")]
     TooLarge {
-        /// The item, its limit and the given size.
+        /// A description of the item, its limit and its actual size.
         message: String,
-        /// The limit; 0 if only the message contains it.
+        /// The limit, or 0 if only the message states it.
         bound: u64,
     },
-    /// No keyspace has that name.
+    /// The keyspace does not exist.
     #[error("unknown keyspace: {0}")]
     UnknownKeyspace(String),
-    /// The keyspace, node or cluster is not in the right state for this call.
+    /// The keyspace, node or cluster is not in the state that the request requires.
     #[error("failed precondition: {0}")]
     FailedPrecondition(String),
-    /// The item exists already.
+    /// The item already exists.
     #[error("already exists: {0}")]
     AlreadyExists(String),
-    /// The revision has been compacted. Read from `oldest` on, or continue with the current state.
+    /// History compaction has removed the revision. Read at `oldest` or later, or continue from the
+    /// current state.
     #[error("compacted: the oldest readable revision is {oldest}")]
     Compacted {
-        /// Oldest readable revision.
+        /// The oldest readable revision.
         oldest: Revision,
     },
     /// The range has not reached this revision yet.
-    #[error("future revision: the newest is {newest}")]
+    #[error("future revision: the newest revision is {newest}")]
     FutureRevision {
-        /// Newest revision.
+        /// The newest revision of the range.
         newest: Revision,
     },
-    /// The lease does not exist, or no longer does.
+    /// The lease does not exist. It may have expired or been revoked.
     #[error("no such lease: {0}")]
     LeaseNotFound(String),
-    /// The lock is not held under this token, or no longer is. Stop the work that it protects.
+    /// The lock is not held with this fencing token. Stop the work that it protects.
     #[error("lock not held: {0}")]
     LockNotHeld(String),
-    /// The value is not a decimal 64-bit number, or the sum does not fit.
+    /// The value is not a decimal 64-bit integer, or the sum would overflow.
     #[error("not a number: {0}")]
     NotANumber(String),
-    /// The caller's identity is not known: its token is missing, invalid or expired.
+    /// The client is not authenticated, because its token is missing, invalid or expired.
     #[error("{}", told("unauthenticated", "not authenticated", .0))]
     Unauthenticated(String),
-    /// The user lacks the permission for this call.
+    /// The user does not have permission for this request.
     #[error("{}", told("permission denied", "permission denied", .0))]
     PermissionDenied(String),
-    /// This version of the server does not offer the call.
+    /// This version of the server does not support the request.
     #[error("not offered by this server: {0}")]
     Unimplemented(String),
 
     // Errors of the environment.
-    /// No node, quorum or leader could be reached in time; nothing was changed.
+    /// No node, quorum or leader could be reached in time. Nothing was changed.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// A resource limit of the cluster is reached; nothing was changed. Send fewer requests.
+    /// The cluster has reached a resource limit. Nothing was changed. Send fewer requests.
     #[error("{}", told("overloaded", "overloaded", message))]
     Overloaded {
-        /// The limit that is reached.
+        /// A description of the limit that was reached.
         message: String,
-        /// Minimum pause before a retry.
+        /// The minimum time to wait before a retry.
         retry_after: Duration,
     },
-    /// The disk is full or almost full; deletes still work.
+    /// The disk is full or almost full. Deletes still work.
     #[error("disk full: {0}")]
     DiskFull(String),
-    /// The keyspace has reached its quota; deletes still work.
+    /// The keyspace has reached its quota. Deletes still work.
     #[error("{0}")]
     QuotaUsedUp(String),
-    /// No reachable replica can prove the required freshness.
-    #[error("too stale: the best bound is {bound:?}")]
+    /// No reachable replica can guarantee the requested maximum staleness.
+    #[error("too stale: the best available staleness bound is {bound:?}")]
     TooStale {
-        /// The bound that the last asked replica could prove.
+        /// The staleness bound that the last replica tried could guarantee.
         bound: Duration,
     },
-    /// The deadline passed; nothing was changed.
-    #[error("deadline of {deadline:?} passed; last answer: {last}")]
+    /// The deadline passed. Nothing was changed.
+    #[error("deadline of {deadline:?} passed; last error: {last}")]
     Deadline {
-        /// The time limit of the call.
+        /// The time limit of the request.
         deadline: Duration,
-        /// The reason that a node gave last, or why none answered.
+        /// The last error that a node returned, or the reason why none responded.
         last: String,
     },
-    /// The outcome of a mutation is unknown: it may have happened, or may still happen, once.
+    /// The outcome of a write is unknown. It may have been applied, or may still be applied, at
+    /// most once.
     ///
-    /// Read the data concerned, then decide. Such a mutation is never reported as
-    /// failed and never sent again.
+    /// The client does not send the write again. Read the affected keys before you decide whether
+    /// to repeat it.
     #[error("{}", told("outcome unknown", "outcome unknown", .0))]
     Unknown(String),
-    /// A watch or scan broke at a point where it cannot continue without a gap. Start a new one.
+    /// A watch or scan was interrupted and cannot resume without a gap. Start a new one.
     #[error("stream lost: {0}")]
     StreamLost(String),
     /// The client was closed.
@@ -124,10 +126,10 @@ pub enum Error {
     Closed,
 
     // Damage.
-    /// The server reports a defect or damaged data.
+    /// The server reported a bug or corrupt data.
     #[error("{}", told("internal error of the server", "internal error", .0))]
     Internal(String),
-    /// The answer cannot be understood: the server has another version or is defective.
+    /// The response cannot be decoded. The server has an incompatible version or a bug.
     #[error("malformed answer: {0}")]
     Malformed(String),
 }
@@ -143,9 +145,9 @@ fn told(name: &str, said: &str, details: &str) -> String {
 }
 
 impl Error {
-    /// Whether the same call may succeed if it is repeated, now or a little later.
+    /// Returns whether the same request may succeed if it is repeated, now or a little later.
     ///
-    /// True only if nothing was changed, so never for [`Error::Unknown`].
+    /// This is `true` only if nothing was changed, so it is never `true` for [`Error::Unknown`].
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
@@ -157,12 +159,12 @@ impl Error {
         )
     }
 
-    /// Whether a mutation may have happened despite the error.
+    /// Returns whether a write may have been applied despite the error.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
     }
 
-    /// Whether the request itself is wrong, so that no retry can help.
+    /// Returns whether the request itself is at fault, so that retrying cannot help.
     pub fn is_callers(&self) -> bool {
         !matches!(
             self,

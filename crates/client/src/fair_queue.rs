@@ -68,12 +68,13 @@ impl QueueKeys {
     pub(crate) fn new(kind: &str, name: &[u8]) -> Result<Self, Error> {
         if name.len() > NAME_BYTES_MAX {
             let bound = NAME_BYTES_MAX as u64;
-            let message = format!("name of a {kind}: {bound} bytes, given {}", name.len());
+            let message =
+                format!("{kind} name of {} bytes exceeds the limit of {bound} bytes", name.len());
             return Err(Error::TooLarge { message, bound });
         }
         let text = std::str::from_utf8(name).ok().filter(|text| !text.is_empty());
-        let invalid = |why| Error::Invalid(format!("name of a {kind}: {why}"));
-        let text = text.ok_or_else(|| invalid("UTF-8, not empty"))?;
+        let invalid = |why| Error::Invalid(format!("{kind} name {why}"));
+        let text = text.ok_or_else(|| invalid("must be UTF-8 and must not be empty"))?;
         let base = match shared_position(name) {
             Some(_) => format!("{kind}/{text}/"),
             None => format!("{kind}/{{{text}}}/"),
@@ -165,11 +166,11 @@ impl View {
         };
         let before = self.places.get(..rank).unwrap_or_default();
         if let Some((_, _, theirs)) = before.iter().find(|(_, _, theirs)| *theirs != slots) {
-            let text = format!("others use it with {theirs} permits, {slots} were asked for");
+            let text = format!("other clients use {theirs} permits, but {slots} were requested");
             return Err(Error::FailedPrecondition(text));
         }
         if rank >= PARTIES_MAX {
-            let message = format!("{PARTIES_MAX} wait or hold already");
+            let message = format!("the queue has reached its limit of {PARTIES_MAX} clients");
             return Err(Error::Overloaded { message, retry_after: GIVE_UP_MAX });
         }
         let holders: BTreeSet<_> = self.slots.values().filter_map(|slot| slot.lease).collect();
@@ -205,9 +206,10 @@ impl FairQueue {
         let late = |last: &str| Error::Deadline { deadline: patience, last: last.to_owned() };
         loop {
             let claim = deadline.limit(self.join()).await;
-            let claim = claim.unwrap_or_else(|_| Err(late("no answer to queueing")))?;
+            let claim =
+                claim.unwrap_or_else(|_| Err(late("no response while joining the queue")))?;
             let turn = deadline.limit(self.wait_for_turn(&claim)).await;
-            match turn.unwrap_or_else(|_| Err(late("others held everything"))) {
+            match turn.unwrap_or_else(|_| Err(late("other clients held all slots"))) {
                 Ok(Some((slot, token))) => return Ok(HeldSlot { claim, slot, token }),
                 // The lease expired: join again at the end of the queue.
                 Ok(None) => {}
@@ -229,7 +231,7 @@ impl FairQueue {
         let total = self.client.deadline;
         let mut pauses = PAUSES;
         let deadline = Deadline::after(total);
-        let late = |Elapsed| Error::Deadline { deadline: total, last: "no answer".to_owned() };
+        let late = |Elapsed| Error::Deadline { deadline: total, last: "no response".to_owned() };
         while pauses.wait_within(deadline, &self.client.inner.environment).await {
             let claim = deadline.limit(self.join()).await.map_err(late)??;
             let mut view = deadline.limit(self.look()).await.map_err(late)??;
@@ -251,7 +253,7 @@ impl FairQueue {
                 }
             }
         }
-        let last = "its place or its slot was lost each time".to_owned();
+        let last = "every attempt lost its queue position or its slot".to_owned();
         Err(Error::Deadline { deadline: total, last })
     }
 
@@ -275,12 +277,14 @@ impl FairQueue {
 
     fn check(&self) -> Result<(), Error> {
         if self.slots == 0 || self.slots > SLOTS_MAX {
-            let text = format!("permits: 1 to {SLOTS_MAX}, given {}", self.slots);
+            let text =
+                format!("a semaphore must have 1 to {SLOTS_MAX} permits, got {}", self.slots);
             return Err(Error::Invalid(text));
         }
         if self.value.len() > VALUE_BYTES_MAX {
             let bound = VALUE_BYTES_MAX as u64;
-            let message = format!("value: {bound} bytes, given {}", self.value.len());
+            let message =
+                format!("value of {} bytes exceeds the limit of {bound} bytes", self.value.len());
             return Err(Error::TooLarge { message, bound });
         }
         Ok(())

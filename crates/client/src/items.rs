@@ -254,7 +254,7 @@ impl Client {
         let begin = self.inner.sessions.begin(&session, count);
         limit.deadline.limit(begin).await.map(Some).map_err(|_| Error::Deadline {
             deadline: limit.total,
-            last: "too many operations of this client are under way".to_owned(),
+            last: "this client has too many requests in flight".to_owned(),
         })
     }
 }

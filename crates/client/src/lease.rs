@@ -22,9 +22,12 @@ const BEATS_PER_TTL: u32 = 3;
 const BEAT_MIN: Duration = Duration::from_millis(200);
 
 impl Client {
-    /// Requests a lease that expires `ttl` (1 s … ten years) after its last renewal. `key`
-    /// determines its range: the lease can be bound to keys with the same `{tag}`, or to any key of
-    /// a keyspace with one range.
+    /// Requests a lease that expires `ttl` after its last renewal. The TTL must be between 1 s and
+    /// ten years.
+    ///
+    /// Keys that are attached to a lease are deleted when it expires. `key` determines the range of
+    /// the lease. You can attach keys with the same `{tag}`, or any key if the keyspace has only
+    /// one range.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -33,7 +36,7 @@ impl Client {
     /// let lease = client.grant_lease("{worker-7}", Duration::from_secs(10)).await?;
     /// client.put("{worker-7}/address", "10.0.0.7").lease(lease.id()).await?;
     /// let alive = lease.keep_alive();
-    /// // … while `alive` exists, the key does.
+    /// // The lease is renewed for as long as `alive` exists.
     /// drop(alive);
     /// # Ok(())
     /// # }
@@ -42,14 +45,15 @@ impl Client {
         GrantLease { client: self.clone(), key: key.into(), ttl, id: LeaseId(0) }
     }
 
-    /// Returns a handle for an existing lease, granted to another client or before a restart.
+    /// Returns a handle for an existing lease, such as one that was granted to another client or
+    /// before a restart.
     pub fn lease(&self, id: LeaseId) -> Lease {
         let ends = KnownEnd::default();
         Lease { client: self.clone(), id, ttl: Duration::ZERO, ends }
     }
 }
 
-/// Options of a lease. Made by [`Client::grant_lease`].
+/// A request for a new lease. Created by [`Client::grant_lease`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct GrantLease {
@@ -62,8 +66,10 @@ pub struct GrantLease {
 impl GrantLease {
     with_deadline!();
 
-    /// Sets the id; its upper half must be that of the key's hash position ([`LeaseId::new`]).
-    /// Default: the server chooses.
+    /// Sets the id of the lease. By default, the server chooses it.
+    ///
+    /// The upper half of the id must equal the upper half of the key's hash position (see
+    /// [`LeaseId::new`]).
     pub fn id(mut self, id: LeaseId) -> Self {
         self.id = id;
         self
@@ -72,8 +78,9 @@ impl GrantLease {
     /// Sends the request.
     ///
     /// # Errors
-    /// [`Error::AlreadyExists`]: the id is in use. [`Error::Unknown`]: the lease may have been
-    /// granted; it expires by itself. After any other error it was not.
+    /// * [`Error::AlreadyExists`] if the id is in use.
+    /// * [`Error::Unknown`] if the lease may have been granted. It then expires after its TTL.
+    ///   After any other error, it was not granted.
     pub async fn send(self) -> Result<Lease, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, ttl, id } = self;
@@ -101,15 +108,16 @@ awaitable!(GrantLease => Lease, send);
 /// The state of a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseState {
-    /// The TTL it was granted with.
+    /// The TTL with which the lease was granted.
     pub granted: Duration,
-    /// Its remaining time.
+    /// The time until the lease expires, unless it is renewed.
     pub remaining: Duration,
-    /// The keys bound to it, if they were asked for.
+    /// The keys attached to the lease, if they were requested.
     pub keys: Vec<Bytes>,
 }
 
-/// A lease. Dropping the handle has no effect: the lease ends when it expires or is revoked.
+/// A handle for a lease. Dropping the handle has no effect: the lease lasts until it expires or is
+/// revoked.
 #[derive(Clone, Debug)]
 pub struct Lease {
     client: Client,
@@ -140,12 +148,13 @@ impl KnownEnd {
 }
 
 impl Lease {
-    /// Its id, for [`crate::Put::lease`].
+    /// Returns the id of the lease, for use with [`crate::Put::lease`].
     pub fn id(&self) -> LeaseId {
         self.id
     }
 
-    /// The TTL it was granted with; zero for a handle from [`Client::lease`].
+    /// Returns the TTL with which the lease was granted, or zero for a handle from
+    /// [`Client::lease`].
     pub fn ttl(&self) -> Duration {
         self.ttl
     }
@@ -154,11 +163,13 @@ impl Lease {
         &self.client
     }
 
-    /// Renews the lease once and returns its remaining time.
+    /// Renews the lease once, and returns the time until it expires.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`]: it has ended, and its keys are deleted. [`Error::Deadline`]: try
-    /// again while there is time.
+    /// * [`Error::LeaseNotFound`] if the lease has expired or was revoked. Its keys have been
+    ///   deleted.
+    /// * [`Error::Deadline`] if the cluster did not respond in time. Retry before the lease
+    ///   expires.
     pub async fn renew(&self) -> Result<Duration, Error> {
         self.renew_within(self.client.limit()).await
     }
@@ -193,10 +204,11 @@ impl Lease {
         }
     }
 
-    /// Renews the lease in the background, three times per TTL, until the result is dropped.
+    /// Renews the lease in the background, three times per TTL, until the returned value is
+    /// dropped.
     ///
     /// # Panics
-    /// If called outside a tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn keep_alive(&self) -> KeepAlive {
         let now = self.client.inner.environment.clock.monotonic();
         let known = self.ends.get();
@@ -247,10 +259,11 @@ impl Lease {
         }
     }
 
-    /// Ends the lease and deletes all keys bound to it; returns their number.
+    /// Revokes the lease, deletes all keys attached to it, and returns their number.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`]; [`Error::Unknown`]: the lease may have ended.
+    /// * [`Error::LeaseNotFound`] if the lease does not exist.
+    /// * [`Error::Unknown`] if the lease may have been revoked.
     pub async fn revoke(self) -> Result<u64, Error> {
         let patience = self.client.deadline;
         self.revoke_within(patience).await
@@ -268,10 +281,11 @@ impl Lease {
         Ok(answer.deleted)
     }
 
-    /// Returns the state of the lease, or `None` if it has ended. `keys` adds the keys bound to it.
+    /// Returns the state of the lease, or `None` if it no longer exists. If `keys` is `true`, the
+    /// state includes the attached keys.
     ///
     /// # Errors
-    /// As for any read.
+    /// Returns the same errors as any read.
     pub async fn state(&self, keys: bool) -> Result<Option<LeaseState>, Error> {
         let keyspace = self.client.wire_keyspace();
         let request = v1::LeaseTimeToLiveRequest { keyspace, lease_id: self.id.0, keys };
@@ -292,22 +306,23 @@ impl Lease {
     }
 }
 
-/// Renews a lease in the background until dropped. Made by [`Lease::keep_alive`].
+/// A guard that renews a lease in the background until it is dropped. Created by
+/// [`Lease::keep_alive`].
 #[derive(Debug)]
 pub struct KeepAlive(Tenure);
 
 impl KeepAlive {
-    /// Whether the lease has ended or could not be renewed in time.
+    /// Returns whether the lease has expired, was revoked, or could not be renewed in time.
     pub fn is_lost(&self) -> bool {
         self.0.is_over()
     }
 
-    /// Time for which the lease certainly lives, even if it is never renewed again.
+    /// Returns how long the lease is guaranteed to last without another renewal.
     pub fn remaining(&self) -> Duration {
         self.0.left()
     }
 
-    /// Waits until the lease has ended or could not be renewed in time.
+    /// Waits until the lease has expired, was revoked, or could not be renewed in time.
     pub async fn lost(&self) {
         self.0.over().await;
     }

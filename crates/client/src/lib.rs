@@ -1,24 +1,60 @@
-//! The Rust SDK of Holdfast: a strongly consistent, sharded key-value store.
+//! The Rust SDK for Holdfast, a strongly consistent, sharded key-value store.
+//!
+//! The SDK is asynchronous and runs on Tokio. This program works with the local cluster that
+//! `make cluster` or `holdfast local start` starts:
 //!
 //! ```no_run
-//! use holdfast_client::Client;
+//! use holdfast_client::{Client, Error};
 //!
-//! # async fn f() -> Result<(), holdfast_client::Error> {
-//! let client = Client::connect(["127.0.0.1:7401"]).await?;
-//! client.put("greeting", "hello").await?;
-//! let entry = client.get("greeting").await?;
-//! assert_eq!(entry.map(|e| e.value), Some("hello".into()));
-//! # Ok(())
-//! # }
+//! #[tokio::main]
+//! async fn main() -> Result<(), Error> {
+//!     let client = Client::connect(["127.0.0.1:7401"]).await?;
+//!     client.put("greeting", "hello").await?;
+//!     let entry = client.get("greeting").await?;
+//!     assert_eq!(entry.map(|entry| entry.value), Some("hello".into()));
+//!     Ok(())
+//! }
 //! ```
 //!
-//! Owns: the cluster map's cache, routing, retries, sessions, locks, resuming watches and scans.
-//! Must never know: how a server works inside; it speaks `wire` and nothing else.
+//! # Requests
+//!
+//! Everything starts from a [`Client`], which you create once and then clone. Most of its methods
+//! return a request on which you can set options, such as [`Put::ttl`]. Nothing is sent until you
+//! await the request. Keys and values are byte strings.
+//!
+//! | To | Use |
+//! |---|---|
+//! | read or write one key | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | update one key atomically | [`Client::cas`], [`Client::increment`] |
+//! | update several keys atomically | [`Client::txn`] |
+//! | read or write many keys | [`Client::scan`], [`Client::batch_get`], [`Client::batch`] |
+//! | follow changes | [`Client::watch`], [`Client::watch_prefix`] |
+//! | tie keys to the life of a process | [`Client::grant_lease`] |
+//! | coordinate processes | [`Client::lock`], [`Client::semaphore`], [`Client::election`] |
+//! | manage keyspaces and nodes | [`Client::cluster`] |
+//!
+//! # Terms
+//!
+//! A *keyspace* is a named set of keys. It is divided into *ranges*, each of which is replicated
+//! with Raft. The hash of a key determines its range. If the key contains a `{tag}`, only the tag
+//! is hashed, so keys with the same tag share a range. Each range numbers its changes with its own
+//! *revisions*. The *cluster map* lists the ranges and the nodes that host them.
+//!
+//! # Retries and errors
+//!
+//! The client routes each request to the right node, and retries it until its deadline, which is
+//! 5 s by default. A write is applied only once, however often it is sent. If the client cannot
+//! find out whether a write was applied, it returns [`Error::Unknown`].
+//!
+//! # Design
+//!
+//! Owns: the cached cluster map, routing, retries, sessions, locks, resuming watches and scans.
+//! Must never know: the internals of the server; it uses only the `wire` protocol.
 //! Invariants:
-//! * A mutation that may have happened is never reported as failed ([`Error::is_unknown`]), and
-//!   never sent again under a name the range does not recognise.
-//! * The map is only a hint about which node to ask; the node's answer decides.
-//! * No lock is held over an await. The hot path takes one lock, to number mutations.
+//! * A write that may have been applied is never reported as failed ([`Error::is_unknown`]), and
+//!   is never resent in a way that the range would not recognize as a retry.
+//! * The cluster map is only a hint about which node to ask; the node's response is authoritative.
+//! * No mutex is held across an await. The hot path takes one mutex, to number writes.
 //! Source: the comments in `proto/holdfast/v1` (sessions, errors, outcomes).
 
 mod attempts;
@@ -67,7 +103,7 @@ pub use counter::{COUNTER_SHARDS_MAX, Counter};
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use endpoint::{parse_endpoint, wants_encryption};
 pub use environment::Environment;
-/// The former name of [`Environment`].
+/// The previous name of [`Environment`].
 #[doc(hidden)]
 pub use environment::Environment as Doors;
 pub use error::Error;

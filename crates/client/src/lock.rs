@@ -30,12 +30,12 @@ const BEAT_MIN: Duration = Duration::from_millis(100);
 const RELEASE_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Returns a handle for the lock called `name` (1 … 255 bytes).
+    /// Returns a handle for the lock `name`, which must be 1 to 255 bytes long.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// let guard = client.lock("reports/nightly").acquire().await?;
-    /// println!("working under token {}", guard.fencing_token());
+    /// println!("acquired with token {}", guard.fencing_token());
     /// guard.release().await?;
     /// # Ok(())
     /// # }
@@ -48,7 +48,7 @@ impl Client {
     }
 }
 
-/// A lock, by name. Made by [`Client::lock`].
+/// A handle for a distributed lock. Created by [`Client::lock`].
 #[derive(Clone, Debug)]
 #[must_use = "a lock does nothing until it is acquired"]
 pub struct Lock {
@@ -62,15 +62,15 @@ pub struct Lock {
 /// The state of a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockState {
-    /// Whether it is held.
+    /// Whether the lock is held.
     pub held: bool,
-    /// The token of the latest grant.
+    /// The fencing token of the latest grant.
     pub fencing_token: u64,
-    /// Remaining time of the holder, unless it renews.
+    /// The time until the lock expires, unless its holder renews it.
     pub remaining: Duration,
     /// The value that the holder set.
     pub value: Bytes,
-    /// Number of waiting clients.
+    /// The number of waiting clients.
     pub waiters: u64,
 }
 
@@ -90,24 +90,28 @@ impl Lock {
     with_deadline!();
     with_read_options!();
 
-    /// Sets the TTL: the lock expires this long after its last renewal; ≥ 1 s. Default: 10 s.
+    /// Sets how long the lock lasts after its last renewal. The default is 10 s, and the minimum is
+    /// 1 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// A text that [`Lock::inspect`] returns while the lock is held; at most 1,024 bytes.
+    /// Sets a value of at most 1,024 bytes that [`Lock::inspect`] returns while the lock is held.
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = value.into();
         self
     }
 
-    /// Acquires the lock, waiting for it until the deadline. It is renewed in the background until
-    /// the guard is released or dropped. A client that stops waiting leaves the queue.
+    /// Acquires the lock, waiting for it until the deadline.
+    ///
+    /// The lock is renewed in the background until the guard is released or dropped. A client that
+    /// stops waiting leaves the queue.
     ///
     /// # Errors
-    /// [`Error::Deadline`]: another client held it all the time. [`Error::Unknown`]: it may have
-    /// been granted; it is released in the background, or expires after its TTL.
+    /// * [`Error::Deadline`] if other clients held the lock for the whole time.
+    /// * [`Error::Unknown`] if the lock may have been granted. It is then released in the
+    ///   background, or expires after its TTL.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let limit = self.limit()?;
         let mut claim = Claim::new(&self);
@@ -121,18 +125,18 @@ impl Lock {
                 }
             }
             if limit.deadline.remaining() <= BEAT_MIN {
-                let last = "someone else held the lock".to_owned();
+                let last = "another client held the lock".to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last });
             }
             sleep(self.client.inner.jitter(BEAT_MIN)).await;
         }
     }
 
-    /// Acquires the lock if it is free; otherwise returns its state.
+    /// Acquires the lock if it is free. Otherwise, returns its state without waiting.
     ///
     /// # Errors
-    /// As for any call; [`Error::Unknown`]: it may have been granted; it is released in the
-    /// background, or expires after its TTL.
+    /// Returns the same errors as any request. After [`Error::Unknown`], the lock may have been
+    /// granted. It is then released in the background, or expires after its TTL.
     pub async fn try_acquire(self) -> Result<Result<LockGuard, LockState>, Error> {
         let limit = self.limit()?;
         let mut claim = Claim::new(&self);
@@ -151,7 +155,7 @@ impl Lock {
     /// Returns the state of the lock.
     ///
     /// # Errors
-    /// As for any read.
+    /// Returns the same errors as any read.
     pub async fn inspect(self) -> Result<LockState, Error> {
         let limit = self.limit()?;
         let Self { client, name, read, .. } = self;
@@ -321,7 +325,7 @@ impl Claim {
         }
         self.party.renew(grant.token, limit).await.map_err(|error| match error {
             Error::LockNotHeld(_) | Error::Unknown(_) => error,
-            error => Error::Unknown(format!("it was granted, but not confirmed: {error}")),
+            error => Error::Unknown(format!("the lock was granted but not confirmed: {error}")),
         })
     }
 }
@@ -342,9 +346,9 @@ impl Drop for Claim {
     }
 }
 
-/// A lock that is held. It is renewed in the background; dropping the guard releases it.
+/// An acquired lock. It is renewed in the background, and dropping the guard releases it.
 #[derive(Debug)]
-#[must_use = "the lock is given back when the guard is dropped"]
+#[must_use = "the lock is released when the guard is dropped"]
 pub struct LockGuard {
     claim: Claim,
     token: u64,
@@ -359,34 +363,37 @@ impl LockGuard {
         Self { claim, token, tenure }
     }
 
-    /// The token of this grant, greater than that of every earlier grant of this lock. Send it with
-    /// every request to the protected resource, which should refuse smaller ones.
+    /// Returns the fencing token, which is greater than that of every previous grant of this lock.
+    ///
+    /// Send it with every request to the protected resource. The resource should reject tokens
+    /// lower than the highest it has seen.
     pub fn fencing_token(&self) -> u64 {
         self.token
     }
 
-    /// Whether the lock is known to be lost; another client may hold it.
+    /// Returns whether the lock is known to be lost, in which case another client may hold it.
     ///
-    /// `false` is no proof: this process may have been paused since the last renewal.
+    /// `false` does not prove that the lock is still held, because this process can be paused at
+    /// any time.
     pub fn is_lost(&self) -> bool {
         self.tenure.is_over()
     }
 
-    /// Time for which the lock is certainly held, even if it is never renewed again. While renewals
-    /// succeed, this is about two thirds of its TTL or more.
+    /// Returns how long the lock is guaranteed to be held without another renewal. While renewals
+    /// succeed, this is at least about two thirds of the TTL.
     pub fn remaining(&self) -> Duration {
         self.tenure.left()
     }
 
-    /// Waits until the lock is lost: refused by the range, or not renewed in time.
+    /// Waits until the lock is lost, because a renewal was rejected or did not succeed in time.
     pub async fn lost(&self) {
         self.tenure.over().await;
     }
 
-    /// Releases the lock; the first waiter gets it.
+    /// Releases the lock, which passes to the first waiting client.
     ///
     /// # Errors
-    /// If the lock could not be released in time; it expires after its TTL.
+    /// Fails if the lock could not be released in time. It then expires after its TTL.
     pub async fn release(mut self) -> Result<(), Error> {
         let limit = self.claim.party.client.limit();
         self.claim.party.release(self.token, limit).await?;

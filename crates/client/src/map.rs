@@ -385,7 +385,7 @@ impl MapCache {
         pick: impl Fn(&Arc<Connection>) -> bool,
     ) -> Result<Arc<Connection>, Error> {
         let patience = deadline.remaining().min(MAP_PATIENCE);
-        let mut last = Error::Unavailable("no node answers".to_owned());
+        let mut last = Error::Unavailable("no node is reachable".to_owned());
         let ask = |connection: Arc<Connection>| async move {
             self.ask(&connection, patience).await.map(|map| (connection, map))
         };
@@ -459,7 +459,7 @@ impl MapCache {
 
     /// Waits for the right to ask nodes for the map; see `refreshing`.
     async fn turn(&self, deadline: Deadline) -> Result<tokio::sync::MutexGuard<'_, u64>, Error> {
-        let late = |Elapsed| Error::Unavailable("the map was not answered in time".to_owned());
+        let late = |Elapsed| Error::Unavailable("no cluster map arrived in time".to_owned());
         deadline.limit(self.refreshing.lock()).await.map_err(late)
     }
 
@@ -471,7 +471,9 @@ impl MapCache {
             .map_err(|failure| error_of_failure(&failure, connection))?;
         let map = ClusterMap::try_from(answer).map_err(|e| Error::Malformed(e.to_string()))?;
         if map.cluster == ClusterId::default() {
-            return Err(Error::FailedPrecondition("the cluster has not been founded".to_owned()));
+            return Err(Error::FailedPrecondition(
+                "the cluster has not been bootstrapped".to_owned(),
+            ));
         }
         connection.check_cluster(map.cluster).map_err(Error::Unavailable)?;
         Ok(map)

@@ -54,7 +54,7 @@ impl Client {
             let Some(session) = session else { break };
             let begin = self.inner.sessions.begin(&session, 1);
             let Ok(mut ticket) = limit.deadline.limit(begin).await else {
-                let last = "too many operations of this client are under way".to_owned();
+                let last = "this client has too many requests in flight".to_owned();
                 return Err(Error::Deadline { deadline: limit.total, last });
             };
             request.set_session(ticket.tag());

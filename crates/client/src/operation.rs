@@ -13,7 +13,7 @@ use crate::types::millis;
 pub struct Operation(pub(crate) v1::txn_operation::Operation);
 
 impl Operation {
-    /// Writes `value` under `key`.
+    /// Sets `key` to `value`.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         let key = key.into();
         let value = value.into();
@@ -26,26 +26,28 @@ impl Operation {
         Self(v1::txn_operation::Operation::Delete(delete))
     }
 
-    /// Adds `delta` to the decimal number under `key`.
+    /// Adds `delta` to the decimal integer stored at `key`.
     pub fn increment(key: impl Into<Bytes>, delta: i64) -> Self {
         let increment = v1::TxnIncrement { key: key.into(), delta };
         Self(v1::txn_operation::Operation::Increment(increment))
     }
 
-    /// Reads `key`. In transactions only.
+    /// Reads `key`. Allowed only in transactions.
     pub fn get(key: impl Into<Bytes>) -> Self {
         let get = v1::TxnGet { key: key.into(), ..Default::default() };
         Self(v1::txn_operation::Operation::Get(get))
     }
 
-    /// Reads the keys from `start` up to `end`, at most `limit` (0 = 1,000), as far as they are
-    /// stored in the range of the transaction. In transactions only.
+    /// Reads up to `limit` keys from `start` up to `end`, where a limit of 0 means 1,000.
+    ///
+    /// Only keys that are stored in the transaction's range are returned. Allowed only in
+    /// transactions.
     pub fn get_range(start: impl Into<Bytes>, end: impl Into<Bytes>, limit: u32) -> Self {
         let get = v1::TxnGet { key: start.into(), range_end: end.into(), limit };
         Self(v1::txn_operation::Operation::Get(get))
     }
 
-    /// For a put: makes the key expire after this time. No effect on other operations.
+    /// Makes the key of a put expire after `ttl`. Has no effect on other operations.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
         if let v1::txn_operation::Operation::Put(put) = &mut self.0 {
@@ -54,7 +56,7 @@ impl Operation {
         self
     }
 
-    /// For a put: binds the key to a lease. No effect on other operations.
+    /// Attaches the key of a put to a lease. Has no effect on other operations.
     #[must_use]
     pub fn lease(mut self, lease: LeaseId) -> Self {
         if let v1::txn_operation::Operation::Put(put) = &mut self.0 {
@@ -63,7 +65,7 @@ impl Operation {
         self
     }
 
-    /// For a put or delete: returns the previous entry. No effect on other operations.
+    /// Makes a put or delete return the previous entry. Has no effect on other operations.
     #[must_use]
     pub fn return_previous(mut self) -> Self {
         match &mut self.0 {
@@ -86,16 +88,16 @@ pub(crate) fn key_of(operation: &v1::txn_operation::Operation) -> &Bytes {
     }
 }
 
-/// The relation that a comparison requires between the current and the given value.
+/// The operator of a comparison between the current value and a given value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// They are equal.
+    /// The values are equal.
     Equal,
-    /// They differ.
+    /// The values differ.
     NotEqual,
-    /// The current value is less.
+    /// The current value is less than the given one.
     Less,
-    /// The current value is greater.
+    /// The current value is greater than the given one.
     Greater,
 }
 
@@ -110,42 +112,44 @@ impl From<Relation> for v1::compare::Operator {
     }
 }
 
-/// A condition that a transaction checks before it acts.
+/// A condition that a transaction checks before it runs its operations.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compare(pub(crate) v1::Compare);
 
 impl Compare {
-    /// The key must exist.
+    /// Requires that the key exists.
     pub fn exists(key: impl Into<Bytes>) -> Self {
         Self::new(key, Relation::Equal, v1::compare::Target::Exists(true))
     }
 
-    /// The key must not exist.
+    /// Requires that the key does not exist.
     pub fn missing(key: impl Into<Bytes>) -> Self {
         Self::new(key, Relation::Equal, v1::compare::Target::Exists(false))
     }
 
-    /// The key's value must have this relation to `value`.
+    /// Compares the key's value with `value`, byte by byte. Fails if the key does not exist.
     pub fn value(key: impl Into<Bytes>, is: Relation, value: impl Into<Bytes>) -> Self {
         Self::new(key, is, v1::compare::Target::Value(value.into()))
     }
 
-    /// The key's revision must have this relation to `revision`; a missing key has revision 0.
+    /// Compares the revision of the key's last change with `revision`. A missing key has revision
+    /// 0.
     pub fn revision(key: impl Into<Bytes>, is: Relation, revision: Revision) -> Self {
         Self::new(key, is, v1::compare::Target::Revision(revision.0))
     }
 
-    /// The key's create revision must have this relation to `revision`.
+    /// Compares the revision at which the key was created with `revision`.
     pub fn create_revision(key: impl Into<Bytes>, is: Relation, revision: Revision) -> Self {
         Self::new(key, is, v1::compare::Target::CreateRevision(revision.0))
     }
 
-    /// The key's number of writes must have this relation to `version`; a missing key has 0.
+    /// Compares the key's version (its number of writes) with `version`. A missing key has version
+    /// 0.
     pub fn version(key: impl Into<Bytes>, is: Relation, version: u64) -> Self {
         Self::new(key, is, v1::compare::Target::Version(version))
     }
 
-    /// The key's lease must have this relation to `lease`.
+    /// Compares the id of the key's lease with `lease`.
     pub fn lease(key: impl Into<Bytes>, is: Relation, lease: LeaseId) -> Self {
         Self::new(key, is, v1::compare::Target::LeaseId(lease.0))
     }

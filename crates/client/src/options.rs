@@ -3,7 +3,8 @@
 /// Adds `deadline` to a request builder with a `client` field.
 macro_rules! with_deadline {
     () => {
-        /// Time limit of this call, retries included; above 0, at most 60 s.
+        /// Sets the time limit of this request, including retries. It must be greater than zero and
+        /// at most 60 s.
         pub fn deadline(mut self, deadline: std::time::Duration) -> Self {
             self.client.deadline = deadline;
             self
@@ -14,19 +15,20 @@ macro_rules! with_deadline {
 /// Adds read options to a request builder with a `read` field.
 macro_rules! with_read_options {
     () => {
-        /// The required freshness of the answer.
+        /// Sets the consistency level of this read.
         pub fn level(mut self, level: $crate::types::ReadLevel) -> Self {
             self.read.level = level.to_wire().into();
             self
         }
 
-        /// Follower reads only: refuses an answer that may be older than this.
+        /// Rejects a result that may be staler than `bound`. Applies only to follower reads.
         pub fn max_staleness(mut self, bound: std::time::Duration) -> Self {
             self.read.max_staleness_ms = $crate::types::millis(bound).max(1);
             self
         }
 
-        /// Sees no state older than `point` (of an earlier answer), whichever replica answers.
+        /// Requires a state at least as recent as `point`, which comes from an earlier response,
+        /// whichever replica serves the read.
         pub fn at_least(mut self, point: $crate::types::ReadPoint) -> Self {
             self.read.min_points.push(point.into());
             self
@@ -37,23 +39,24 @@ macro_rules! with_read_options {
 /// Adds a condition to a request builder with a `condition` field.
 macro_rules! with_condition {
     () => {
-        /// Acts only if this condition holds; otherwise the answer contains the current entry.
+        /// Applies the write only if `condition` holds. Otherwise, the response contains the
+        /// current entry.
         pub fn condition(mut self, condition: $crate::types::Condition) -> Self {
             self.condition = Some(condition);
             self
         }
 
-        /// Acts only if the key does not exist.
+        /// Applies the write only if the key does not exist.
         pub fn if_absent(self) -> Self {
             self.condition($crate::types::Condition::IfAbsent)
         }
 
-        /// Acts only if the key exists and its last change has this revision.
+        /// Applies the write only if the key exists and was last modified at `revision`.
         pub fn if_revision(self, revision: holdfast_model::Revision) -> Self {
             self.condition($crate::types::Condition::IfRevision(revision))
         }
 
-        /// Acts only if the key exists with this value.
+        /// Applies the write only if the key exists and has this value.
         pub fn if_value(self, value: impl Into<bytes::Bytes>) -> Self {
             self.condition($crate::types::Condition::IfValue(value.into()))
         }

@@ -24,13 +24,14 @@ const LATE_MAX: u32 = 3;
 impl Client {
     /// Deletes every key that starts with `prefix`.
     ///
-    /// Deletes at most 100,000 keys per range in one step. Each step is one revision of its range,
-    /// so a removal is atomic only for keys with the same `{tag}`, up to that number.
+    /// The delete proceeds in steps of at most 100,000 keys per range, and each step is one
+    /// revision of its range. It is therefore atomic only if all keys have the same `{tag}` and fit
+    /// in one step.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// let deleted = client.delete_prefix("{cart:7}/").await?;
-    /// println!("{deleted} keys are gone");
+    /// println!("deleted {deleted} keys");
     /// # Ok(())
     /// # }
     /// ```
@@ -39,7 +40,7 @@ impl Client {
     }
 }
 
-/// Options of a prefix delete. Made by [`Client::delete_prefix`].
+/// A request that deletes all keys with a prefix. Created by [`Client::delete_prefix`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct DeletePrefix {
@@ -59,15 +60,17 @@ impl fmt::Debug for Progress {
 }
 
 impl DeletePrefix {
-    /// Time limit of one step, retries included; above 0, at most 60 s. A removal takes as
-    /// many steps as it needs. A step that may still be in progress at its deadline gets
-    /// the same time twice more.
+    /// Sets the time limit of each step, including retries. It must be greater than zero and at
+    /// most 60 s.
+    ///
+    /// The number of steps is not limited. If a step may still be in progress at its deadline, the
+    /// client waits up to twice that time in addition.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.client.deadline = deadline;
         self
     }
 
-    /// Calls `progress` after every step but the last, with the number of keys deleted so far.
+    /// Calls `progress` with the number of keys deleted so far, after every step except the last.
     pub fn on_progress(mut self, progress: impl Fn(u64) + Send + Sync + 'static) -> Self {
         self.progress = Progress(Some(Arc::new(progress)));
         self
@@ -76,8 +79,8 @@ impl DeletePrefix {
     /// Deletes the keys and returns their number.
     ///
     /// # Errors
-    /// [`Error::Unknown`]: some of the keys may be deleted; the removal can be repeated. After any
-    /// other error nothing was deleted.
+    /// After [`Error::Unknown`], some of the keys may have been deleted, and you can repeat the
+    /// request. After any other error, nothing was deleted.
     pub async fn send(self) -> Result<u64, Error> {
         check_deadline(self.client.deadline)?;
         let mut deleted: u64 = 0;
@@ -87,7 +90,7 @@ impl DeletePrefix {
                 Err(error) if deleted == 0 => return Err(error),
                 Err(error) => {
                     return Err(Error::Unknown(format!(
-                        "{deleted} keys were deleted, then {error}"
+                        "failed after deleting {deleted} keys: {error}"
                     )));
                 }
             };
@@ -199,12 +202,12 @@ impl DeletePrefix {
             sessions = futures_util::future::try_join_all(ranges.into_iter().map(open)).await?;
         }
         if is_mixed(&sessions) {
-            return Err(Error::Unavailable("the ranges keep forgetting this client".to_owned()));
+            return Err(Error::Unavailable("this client's sessions keep expiring".to_owned()));
         }
         let begin = client.inner.sessions.begin_everywhere(&sessions);
         limit.deadline.limit(begin).await.map_err(|_| Error::Deadline {
             deadline: limit.total,
-            last: "too many operations of this client are under way".to_owned(),
+            last: "this client has too many requests in flight".to_owned(),
         })
     }
 }

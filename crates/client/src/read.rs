@@ -12,8 +12,9 @@ use crate::options::{awaitable, with_deadline, with_read_options};
 use crate::types::{Entry, Origin, ReadLevel, Staleness};
 
 impl Client {
-    /// Reads `key`. Awaited directly it returns `Option<Entry>`; [`Get::send`]
-    /// returns the whole answer.
+    /// Reads `key`.
+    ///
+    /// Awaiting the request yields an `Option<Entry>`. Use [`Get::send`] to get the full response.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -44,7 +45,7 @@ pub(crate) fn prefer(read: &v1::ReadOptions) -> Prefer {
     if read.level() == ReadLevel::Follower.to_wire() { Prefer::Nearest } else { Prefer::Leader }
 }
 
-/// Options of a get. Made by [`Client::get`].
+/// A get request. Created by [`Client::get`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Get {
@@ -54,14 +55,14 @@ pub struct Get {
     revision: Revision,
 }
 
-/// Answer of a get.
+/// The response to a get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GetAnswer {
-    /// The entry; `None` if the key does not exist.
+    /// The entry, or `None` if the key does not exist.
     pub entry: Option<Entry>,
-    /// The node that answered, and the point in history that the answer shows.
+    /// The node that responded, and the point in history that the read saw.
     pub origin: Origin,
-    /// For follower reads: how old the answer can be at most.
+    /// For a follower read, the bound on its staleness.
     pub staleness: Option<Staleness>,
 }
 
@@ -69,17 +70,20 @@ impl Get {
     with_deadline!();
     with_read_options!();
 
-    /// Reads the state at an older revision of the key's range, as far back as history is kept.
+    /// Reads the key as of an earlier revision of its range, as far back as history is retained.
     pub fn at_revision(mut self, revision: Revision) -> Self {
         self.revision = revision;
         self
     }
 
-    /// Reads the key and returns the whole answer.
+    /// Sends the request and returns the full response.
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`] for an explicit revision;
-    /// [`Error::TooStale`]; [`Error::Deadline`]. Otherwise the request is invalid.
+    /// * [`Error::Compacted`] or [`Error::FutureRevision`] if the requested revision is not
+    ///   available.
+    /// * [`Error::TooStale`] if no replica meets the maximum staleness.
+    /// * [`Error::Deadline`] if no node served the read in time.
+    /// * Other errors if the request is rejected.
     pub async fn send(self) -> Result<GetAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, read, revision } = self;

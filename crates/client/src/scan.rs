@@ -22,7 +22,7 @@ use crate::transport::Failure;
 use crate::types::{Entry, ReadPoint, Staleness, millis};
 
 impl Client {
-    /// Reads all keys that start with `prefix` (empty: all keys), in order.
+    /// Reads all keys that start with `prefix`, in key order. An empty prefix matches all keys.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -38,7 +38,8 @@ impl Client {
         ScanBuilder { client: self.clone(), request, read: self.read_options() }
     }
 
-    /// Reads the keys from `start` up to but excluding `end` (empty: to the last key), in order.
+    /// Reads the keys from `start` (inclusive) to `end` (exclusive), in key order. An empty `end`
+    /// means no upper bound.
     pub fn scan_range(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> ScanBuilder {
         let start = start.into();
         let end = end.into();
@@ -47,7 +48,7 @@ impl Client {
     }
 }
 
-/// Options of a scan. Made by [`Client::scan`] and [`Client::scan_range`].
+/// A builder for a scan. Created by [`Client::scan`] and [`Client::scan_range`].
 #[derive(Clone, Debug)]
 #[must_use = "a scan does nothing until it is started"]
 pub struct ScanBuilder {
@@ -60,7 +61,7 @@ impl ScanBuilder {
     with_deadline!();
     with_read_options!();
 
-    /// Stops after this many keys; 0 = no limit.
+    /// Stops after this many keys. 0 means no limit.
     pub fn limit(mut self, keys: u64) -> Self {
         self.request.limit = keys;
         self
@@ -78,7 +79,8 @@ impl ScanBuilder {
         self
     }
 
-    /// Maximum number of keys per page, 1 … 1,000; 0 = 1,000. A page also ends at 4 MiB.
+    /// Sets the maximum number of keys per page, from 1 to 1,000, where 0 means 1,000. A page is
+    /// also limited to 4 MiB.
     pub fn page_keys(mut self, keys: u32) -> Self {
         self.request.page_keys = keys;
         self
@@ -90,16 +92,16 @@ impl ScanBuilder {
         self
     }
 
-    /// Continues after the page with this token, at the same read points.
+    /// Resumes an earlier scan after the page that returned `token`, at the same read points.
     pub fn resume(mut self, token: impl Into<Bytes>) -> Self {
         self.request.resume_token = token.into();
         self
     }
 
-    /// Creates the scan; the first call of [`Scan::next`] requests the first page.
+    /// Creates the scan. The first page is not requested until you call [`Scan::next`].
     ///
     /// # Errors
-    /// [`Error::Invalid`]: the deadline is zero or over 60 s.
+    /// Returns [`Error::Invalid`] if the deadline is zero or exceeds 60 s.
     pub fn start(self) -> Result<Scan, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, mut request, read } = self;
@@ -124,7 +126,7 @@ impl ScanBuilder {
     /// Reads all entries into memory.
     ///
     /// # Errors
-    /// As [`Scan::next_page`].
+    /// See [`Scan::next_page`].
     pub async fn collect(self) -> Result<Vec<Entry>, Error> {
         let mut scan = self.start()?;
         let mut entries = Vec::new();
@@ -138,13 +140,14 @@ impl ScanBuilder {
 /// One page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanPage {
-    /// Its entries, in order.
+    /// The entries, in scan order.
     pub entries: Vec<Entry>,
-    /// Continues after this page, in this process or another; empty on the last page.
+    /// A token that resumes the scan after this page, even in another process. It is empty on the
+    /// last page.
     pub resume_token: Bytes,
-    /// First page only: the point in history at which each range is read.
+    /// The point in history at which each range is read. Set only on the first page.
     pub points: Vec<ReadPoint>,
-    /// For follower reads: how old the answer can be at most.
+    /// For a follower read, the bound on its staleness.
     pub staleness: Option<Staleness>,
 }
 
@@ -153,8 +156,10 @@ type Pages = Streaming<v1::ScanResponse>;
 /// The next page, `None` at the end, with the stream and the way to it.
 type Coming = (Option<Pages>, Way, Result<Option<v1::ScanResponse>, Break>);
 
-/// A running scan. If its stream breaks, it continues after the last page at the same read points,
-/// on another node if necessary, so no key is missed or returned twice.
+/// A scan in progress.
+///
+/// If its stream is interrupted, the scan resumes after the last page at the same read points, on
+/// another node if necessary. No key is skipped or returned twice.
 #[derive(Debug)]
 pub struct Scan {
     client: Client,
@@ -175,10 +180,10 @@ pub struct Scan {
 }
 
 impl Scan {
-    /// Returns the next entry; `None` at the end. Cancel safe.
+    /// Returns the next entry, or `None` when the scan is complete. This method is cancel safe.
     ///
     /// # Errors
-    /// As [`Scan::next_page`].
+    /// See [`Scan::next_page`].
     pub async fn next(&mut self) -> Result<Option<Entry>, Error> {
         while self.buffered.is_empty() {
             let Some(page) = self.next_page().await? else { return Ok(None) };
@@ -187,15 +192,18 @@ impl Scan {
         Ok(self.buffered.pop_front())
     }
 
-    /// Returns the next page; `None` at the end. Each may take the whole deadline. Cancel safe.
+    /// Returns the next page, or `None` when the scan is complete. The deadline applies to each
+    /// page separately. This method is cancel safe.
     ///
-    /// Do not mix with [`Scan::next`]: this does not return the entries that `next` has buffered.
+    /// Do not mix it with [`Scan::next`], because it skips the entries that `next` has buffered.
     ///
     /// # Errors
-    /// [`Error::Deadline`]: call again to continue. [`Error::Overloaded`]: the same, after the time
-    /// that it names. [`Error::Compacted`]: the state at the read points is no longer available.
-    /// Otherwise the request is invalid. An error that is not retryable ends the scan; later calls
-    /// return it again.
+    /// * [`Error::Deadline`] if no page arrived in time. Call this method again to continue.
+    /// * [`Error::Overloaded`] if the cluster is busy. Call it again after `retry_after`.
+    /// * [`Error::Compacted`] if the state at the read points is no longer available.
+    /// * Other errors if the request is rejected.
+    ///
+    /// An error that is not retryable stops the scan, and is returned again from then on.
     pub async fn next_page(&mut self) -> Result<Option<ScanPage>, Error> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -229,17 +237,17 @@ impl Scan {
             Some(error @ Error::Overloaded { .. }) => error,
             last => {
                 let last = last.map(|error| error.to_string());
-                let last = last.unwrap_or_else(|| "no page came in time".to_owned());
+                let last = last.unwrap_or_else(|| "no page arrived in time".to_owned());
                 Error::Deadline { deadline: limit.total, last }
             }
         })
     }
 
-    /// Returns the wall time of this machine at which `entry`, which this scan has returned,
-    /// expires, in milliseconds since the Unix epoch; `None` if it never does.
+    /// Returns when an entry of this scan expires by this machine's wall clock, in milliseconds
+    /// since the Unix epoch, or `None` if it does not expire.
     ///
-    /// [`Entry::expires_at_ms`] is by the clock of the entry's range, which is behind wall time
-    /// after an outage, for example.
+    /// [`Entry::expires_at_ms`] uses the clock of the entry's range instead, which can lag behind
+    /// wall time, for example after an outage.
     pub fn expires_at_wall_ms(&self, entry: &Entry) -> Option<u64> {
         let end = entry.expires_at_ms?;
         let routes = self.client.inner.cache.routes();
@@ -248,14 +256,15 @@ impl Scan {
         Some(end.saturating_add_signed(ahead.copied().unwrap_or_default()))
     }
 
-    /// Whether the nodes have reported the current time of the ranges so far. Those of earlier
-    /// releases do not, and [`Scan::expires_at_wall_ms`] is late by the time since the range was
-    /// written.
+    /// Returns whether all nodes so far have reported the current time of their ranges.
+    ///
+    /// Older versions do not. In that case, the result of [`Scan::expires_at_wall_ms`] is too late
+    /// by the time since the last write to the range.
     pub fn tells_present_time(&self) -> bool {
         self.is_timed
     }
 
-    /// Returns the entries as a stream.
+    /// Converts the scan into a stream of entries.
     pub fn into_stream(self) -> impl Stream<Item = Result<Entry, Error>> + Send + Unpin {
         let step = |scan: Option<Self>| async move {
             let mut scan = scan?;

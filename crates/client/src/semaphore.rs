@@ -13,19 +13,21 @@ use crate::options::with_deadline;
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 impl Client {
-    /// Returns a handle for the semaphore called `name` (1 … 200 bytes of UTF-8) with this
-    /// number of permits (1 … 1,000).
+    /// Returns a handle for the semaphore `name`, which has 1 to 1,000 `permits`. The name must be
+    /// 1 to 200 bytes of UTF-8.
     ///
-    /// All its users must set the same number; another number is refused while there are holders or
-    /// waiters. Its keys begin with `semaphore/{name}/` and are deleted when there are none. A
-    /// `{tag}` in the name is kept, and so is its position on the ring.
+    /// All clients of a semaphore must use the same number of permits. A different number is
+    /// rejected while any client holds or waits for a permit.
+    ///
+    /// The semaphore is stored in keys that begin with `semaphore/{name}/`, which exist only while
+    /// it is in use. If the name contains a `{tag}`, that tag determines their range.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// let permit = client.semaphore("imports", 3).acquire().await?;
-    /// println!("slot {} under token {}", permit.slot(), permit.fencing_token());
+    /// println!("slot {} with token {}", permit.slot(), permit.fencing_token());
     /// tokio::select! {
-    ///     () = permit.lost() => println!("another client may have it by now: stop"),
+    ///     () = permit.lost() => println!("the permit was lost; stopping"),
     ///     () = work(permit.slot(), permit.fencing_token()) => permit.release().await?,
     /// }
     /// # Ok(())
@@ -44,12 +46,13 @@ impl Client {
     }
 }
 
-/// A semaphore, by name. Made by [`Client::semaphore`].
+/// A handle for a distributed semaphore. Created by [`Client::semaphore`].
 ///
-/// Permits are granted in the order of the requests. An uncontended acquisition costs three commits
-/// and one read of the semaphore's range, a release one commit.
+/// Permits are granted in the order in which they are requested. Without contention, acquiring a
+/// permit costs three commits and one read in the semaphore's range, and releasing it costs one
+/// commit.
 #[derive(Clone, Debug)]
-#[must_use = "a semaphore does nothing until a permit is asked for"]
+#[must_use = "a semaphore does nothing until a permit is requested"]
 pub struct Semaphore {
     client: Client,
     name: Bytes,
@@ -62,9 +65,9 @@ pub struct Semaphore {
 /// The holder of a permit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
-    /// The number of its slot, from 0.
+    /// The slot of the permit, counted from 0.
     pub slot: u32,
-    /// The token of the grant.
+    /// The fencing token of the permit.
     pub fencing_token: u64,
     /// The value that the holder set.
     pub value: Bytes,
@@ -73,11 +76,12 @@ pub struct Holder {
 /// The state of a semaphore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SemaphoreState {
-    /// Number of permits, as declared by the first client in the queue; 0 if it is empty.
+    /// The number of permits that the first client in the queue declared, or 0 if the queue is
+    /// empty.
     pub permits: u32,
-    /// The holders, by slot.
+    /// The holders, sorted by slot.
     pub holders: Vec<Holder>,
-    /// Number of waiting clients.
+    /// The number of waiting clients.
     pub waiters: u64,
 }
 
@@ -97,50 +101,57 @@ impl From<View> for SemaphoreState {
 impl Semaphore {
     with_deadline!();
 
-    /// Sets the TTL: a permit expires this long after its last renewal; ≥ 1 s. Default: 10 s.
+    /// Sets how long a permit lasts after its last renewal. The default is 10 s, and the minimum is
+    /// 1 s.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// A text that [`Semaphore::inspect`] returns while the permit is held; at most 1,024 bytes.
+    /// Sets a value of at most 1,024 bytes that [`Semaphore::inspect`] returns while the permit is
+    /// held.
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = value.into();
         self
     }
 
-    /// Maximum waiting time of [`Semaphore::acquire`]; not limited to 60 s. Default: the deadline.
+    /// Sets how long [`Semaphore::acquire`] waits, which may exceed 60 s. The default is the
+    /// deadline.
     pub fn patience(mut self, patience: Duration) -> Self {
         self.patience = Some(patience);
         self
     }
 
-    /// Acquires a permit, waiting for one if necessary. It is renewed in the background
-    /// until it is released or dropped. A client that stops waiting, or whose future is
-    /// dropped, leaves the queue.
+    /// Acquires a permit, waiting for one if necessary.
+    ///
+    /// The permit is renewed in the background until it is released or dropped. A client leaves the
+    /// queue if it times out or its future is dropped.
     ///
     /// # Errors
-    /// [`Error::Deadline`]: others held all permits all the time, or the cluster did not answer.
-    /// [`Error::FailedPrecondition`]: others use another number of permits. [`Error::Overloaded`]:
-    /// 2,000 clients hold or wait. [`Error::Unknown`]: a permit may have been granted; it is
-    /// released in the background, or expires after its TTL.
+    /// * [`Error::Deadline`] if other clients held all permits for the whole time, or the cluster
+    ///   did not respond.
+    /// * [`Error::FailedPrecondition`] if other clients use a different number of permits.
+    /// * [`Error::Overloaded`] if 2,000 clients already hold or wait for a permit.
+    /// * [`Error::Unknown`] if a permit may have been granted. It is then released in the
+    ///   background, or expires after its TTL.
     pub async fn acquire(self) -> Result<Permit, Error> {
         let patience = self.patience.unwrap_or(self.client.deadline);
         self.queue()?.take(patience).await.map(Permit)
     }
 
-    /// Acquires a permit if one is free and no other client waits; otherwise returns the state.
+    /// Acquires a permit if one is free and no other client is waiting. Otherwise, returns the
+    /// state of the semaphore.
     ///
     /// # Errors
-    /// As [`Semaphore::acquire`], except those of waiting.
+    /// Returns the errors of [`Semaphore::acquire`], except those caused by waiting.
     pub async fn try_acquire(self) -> Result<Result<Permit, SemaphoreState>, Error> {
         Ok(self.queue()?.try_take().await?.map(Permit).map_err(SemaphoreState::from))
     }
 
-    /// Returns the holders and the number of waiting clients; always linearizable.
+    /// Returns the holders and the number of waiting clients. The read is always linearizable.
     ///
     /// # Errors
-    /// As for any read.
+    /// Returns the same errors as any read.
     pub async fn inspect(self) -> Result<SemaphoreState, Error> {
         Ok(self.queue()?.look().await?.into())
     }
@@ -154,48 +165,52 @@ impl Semaphore {
     }
 }
 
-/// A permit of a semaphore. It is renewed in the background; dropping it releases it.
+/// A permit of a semaphore. It is renewed in the background, and dropping it releases it.
 #[derive(Debug)]
-#[must_use = "the permit is given back when it is dropped"]
+#[must_use = "the permit is released when it is dropped"]
 pub struct Permit(HeldSlot);
 
 impl Permit {
-    /// Its slot, from 0 to the number of permits − 1. No two permits of a semaphore have the
-    /// same slot at the same time.
+    /// Returns the slot of this permit, which is less than the number of permits. No two permits of
+    /// a semaphore have the same slot at the same time.
     pub fn slot(&self) -> u32 {
         self.0.slot
     }
 
-    /// The token of this grant, greater than that of every earlier grant of this semaphore.
-    /// The protected resource should remember the highest token *per slot* and refuse
-    /// smaller ones; then the number of active holders never exceeds the number of permits,
-    /// even if a holder was paused.
+    /// Returns the fencing token, which is greater than that of every previous grant of this
+    /// semaphore.
+    ///
+    /// The protected resource should remember the highest token *per slot* and reject lower ones.
+    /// The number of active holders then never exceeds the number of permits, even if a holder is
+    /// paused.
     pub fn fencing_token(&self) -> u64 {
         self.0.token
     }
 
-    /// Whether the permit is known to be lost; another client may have its slot.
+    /// Returns whether the permit is known to be lost, in which case another client may have its
+    /// slot.
     ///
-    /// `false` is no proof: this process may have been paused since the last renewal.
+    /// `false` does not prove that the permit is still held, because this process can be paused at
+    /// any time.
     pub fn is_lost(&self) -> bool {
         self.0.is_lost()
     }
 
-    /// Time for which the permit is certainly held, even if it is never renewed again. While
-    /// renewals succeed, this is about two thirds of its TTL or more.
+    /// Returns how long the permit is guaranteed to be held without another renewal. While renewals
+    /// succeed, this is at least about two thirds of the TTL.
     pub fn remaining(&self) -> Duration {
         self.0.remaining()
     }
 
-    /// Waits until the permit is lost: its lease has ended or was not renewed in time.
+    /// Waits until the permit is lost, because its lease expired or was not renewed in time.
     pub async fn lost(&self) {
         self.0.lost().await;
     }
 
-    /// Releases the permit; the first waiter gets it.
+    /// Releases the permit, which passes to the first waiting client.
     ///
     /// # Errors
-    /// If the permit could not be released in time; it expires after its TTL.
+    /// Fails if the permit could not be released in time. It then expires after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         self.0.release().await
     }

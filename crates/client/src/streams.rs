@@ -185,7 +185,7 @@ impl Way {
     pub(crate) fn ended(&mut self, client: &Client, why: Option<&ErrorInfo>) -> Break {
         let failure = match why {
             Some(info) => Failure::Status(holdfast_wire::status_of(info.clone())),
-            None => Failure::Broken("the server ended the stream".to_owned()),
+            None => Failure::Broken("the server closed the stream".to_owned()),
         };
         self.broke(client, failure)
     }

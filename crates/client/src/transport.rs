@@ -121,7 +121,7 @@ impl Token {
             false => {
                 let value = HeaderValue::from_str(token);
                 // The token is a secret, so the error does not repeat it.
-                let text = "token: it contains forbidden characters";
+                let text = "token contains invalid characters";
                 let mut value = value.map_err(|_| Error::Invalid(text.to_owned()))?;
                 value.set_sensitive(true);
                 Some(Arc::new(value))
@@ -607,7 +607,7 @@ async fn read_answer(response: http::Response<Incoming>) -> Result<Bytes, Failur
     match status.or_else(|| Status::from_header_map(&head.headers)) {
         Some(status) if status.code() == Code::Ok => answer.finish(),
         Some(status) => Err(Failure::Status(status)),
-        None => Err(Failure::Broken("the answer ended without a status".to_owned())),
+        None => Err(Failure::Broken("the response has no gRPC status".to_owned())),
     }
 }
 
@@ -621,7 +621,7 @@ struct Answer {
 impl Answer {
     fn push(&mut self, data: Bytes) -> Result<(), Failure> {
         if self.first.len() + self.joined.len() + data.len() > ANSWER_BYTES_MAX {
-            return Err(malformed("longer than any answer may be"));
+            return Err(malformed("exceeds the maximum message size"));
         }
         if self.first.is_empty() && self.joined.is_empty() {
             self.first = data;
@@ -640,10 +640,10 @@ impl Answer {
         let mut bytes = if self.joined.is_empty() { self.first } else { self.joined.freeze() };
         let length = message_length(&bytes).ok_or_else(|| malformed("no message"))?;
         if bytes.first() != Some(&0) {
-            return Err(malformed("compressed, which was not asked for"));
+            return Err(malformed("is compressed, which was not requested"));
         }
         if bytes.len() != PREFIX_BYTES + length {
-            return Err(malformed("not exactly one message"));
+            return Err(malformed("does not contain exactly one message"));
         }
         Ok(bytes.split_off(PREFIX_BYTES))
     }
@@ -655,7 +655,7 @@ fn message_length(bytes: &[u8]) -> Option<usize> {
 }
 
 fn malformed(what: &str) -> Failure {
-    Failure::Status(Status::data_loss(format!("answer: {what}")))
+    Failure::Status(Status::data_loss(format!("response {what}")))
 }
 
 /// The service that tonic's streaming calls run on.
@@ -694,7 +694,7 @@ impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NotSent(why) | Self::Broken(why) => f.write_str(why),
-            Self::TimedOut => f.write_str("no answer in time"),
+            Self::TimedOut => f.write_str("no response in time"),
             Self::Status(status) => write!(f, "{:?}: {}", status.code(), status.message()),
         }
     }

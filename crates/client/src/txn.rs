@@ -11,8 +11,10 @@ use crate::options::{awaitable, with_deadline};
 use crate::types::{Entry, Origin};
 
 impl Client {
-    /// Starts a transaction over keys of one range: keys with the same `{tag}`, or any keys of a
-    /// keyspace with one range.
+    /// Starts building a transaction, which atomically checks conditions and runs operations.
+    ///
+    /// All keys must be in the same range. Give them the same `{tag}`, or use a keyspace that has
+    /// only one range.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -20,10 +22,10 @@ impl Client {
     ///
     /// let answer = client
     ///     .txn()
-    ///     .when(Compare::value("{ann}/balance", Relation::Equal, "100"))
-    ///     .then(Operation::put("{ann}/balance", "70"))
-    ///     .then(Operation::put("{ann}/spent", "30"))
-    ///     .or_else(Operation::get("{ann}/balance"))
+    ///     .when(Compare::value("{account-7}/balance", Relation::Equal, "100"))
+    ///     .then(Operation::put("{account-7}/balance", "70"))
+    ///     .then(Operation::put("{account-7}/spent", "30"))
+    ///     .or_else(Operation::get("{account-7}/balance"))
     ///     .await?;
     /// println!("{} at {}", answer.succeeded, answer.revision);
     /// # Ok(())
@@ -34,7 +36,7 @@ impl Client {
     }
 }
 
-/// A transaction under construction. Made by [`Client::txn`].
+/// A builder for a transaction. Created by [`Client::txn`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Txn {
@@ -45,45 +47,45 @@ pub struct Txn {
 /// The result of one operation of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnResult {
-    /// Get: the entries found. Put and delete: the previous entry, if it was asked for.
+    /// For a get, the entries found. For a put or delete, the previous entry if it was requested.
     pub entries: Vec<Entry>,
-    /// Put and increment: 1; delete: the number of keys deleted.
+    /// For a delete, the number of keys deleted. For a put or increment, 1.
     pub count: u64,
-    /// Increment: the number after it.
+    /// For an increment, the new value.
     pub value: i64,
-    /// Get of a range: whether the limit was reached before its end.
+    /// For [`Operation::get_range`], whether the limit cut the result short.
     pub more: bool,
 }
 
-/// Answer of a transaction.
+/// The response to a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnAnswer {
-    /// Whether all compares held, so that `then` ran; otherwise `or_else` did.
+    /// Whether all conditions held. If so, the `then` branch ran, and otherwise `or_else`.
     pub succeeded: bool,
     /// One result per operation that ran.
     pub results: Vec<TxnResult>,
-    /// Revision of the change; 0 if nothing changed.
+    /// The revision of the change, or 0 if nothing changed.
     pub revision: Revision,
-    /// The node that answered, and the point in history at which the transaction took place.
+    /// The node that responded, and the point in history at which the transaction ran.
     pub origin: Origin,
 }
 
 impl Txn {
     with_deadline!();
 
-    /// Adds a compare; all must hold for the `then` side to run.
+    /// Adds a condition. The `then` branch runs only if all conditions hold.
     pub fn when(mut self, compare: Compare) -> Self {
         self.request.compares.push(compare.0);
         self
     }
 
-    /// Adds an operation to the side that runs if all compares hold.
+    /// Adds an operation to the branch that runs if all conditions hold.
     pub fn then(mut self, operation: Operation) -> Self {
         self.request.success.push(v1::TxnOperation { operation: Some(operation.0) });
         self
     }
 
-    /// Adds an operation to the side that runs if a compare does not hold.
+    /// Adds an operation to the branch that runs if any condition fails.
     pub fn or_else(mut self, operation: Operation) -> Self {
         self.request.failure.push(v1::TxnOperation { operation: Some(operation.0) });
         self
@@ -92,15 +94,16 @@ impl Txn {
     /// Runs the transaction.
     ///
     /// # Errors
-    /// [`Error::Invalid`]: keys of several ranges, a key written twice, or no
-    /// operation. [`Error::Unknown`]: it may have been executed. After any other error
-    /// it was not and will not be.
+    /// * [`Error::Invalid`] if the keys are in different ranges, a key is written twice, or there
+    ///   is no operation.
+    /// * [`Error::Unknown`] if the transaction may have been applied. After any other error, it was
+    ///   not applied and never will be.
     pub async fn send(self) -> Result<TxnAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, mut request } = self;
-        let place = first_key(&request)
-            .map(|key| position(key))
-            .ok_or_else(|| Error::Invalid("the transaction names no key".to_owned()))?;
+        let place = first_key(&request).map(|key| position(key)).ok_or_else(|| {
+            Error::Invalid("transaction must contain at least one key".to_owned())
+        })?;
         request.keyspace = client.wire_keyspace();
         request.direct = client.inner.config.direct;
         let limit = client.limit();

@@ -6,15 +6,18 @@ use bytes::Bytes;
 use holdfast_model::{LeaseId, NodeId, RangeId, Revision};
 use holdfast_wire::v1;
 
-/// The required freshness of a read.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
-    /// Sees every write acknowledged before the read began; assumes nothing about clocks.
+    /// The read sees every write that was acknowledged before it began. This does not depend on
+    /// clocks.
     #[default]
     Linearizable,
-    /// Linearizable as long as clock rates differ by less than 10 %; answered by the leader alone.
+    /// The leader serves the read under its leader lease, without contacting other replicas. The
+    /// read is linearizable as long as the clock rates of the nodes differ by less than 10%.
     Lease,
-    /// A prefix of history from the nearest replica, with a bound on its age.
+    /// Any replica serves the read. The result is a consistent but possibly stale state, and comes
+    /// with a bound on its staleness.
     Follower,
 }
 
@@ -29,17 +32,17 @@ impl ReadLevel {
     }
 }
 
-/// A point in the history of one range: all changes up to `revision`, as of `clock_ms`.
+/// A point in the history of one range: all changes up to `revision`, at the time `clock_ms`.
 ///
-/// Pass the point of an answer to a later read (`at_least`), and that read sees no older state,
-/// whichever replica serves it.
+/// Pass the point from a response to [`Get::at_least`](crate::Get::at_least), and that read sees no
+/// older state, whichever replica serves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadPoint {
-    /// The range it belongs to.
+    /// The range that the point belongs to.
     pub range: RangeId,
-    /// Revision of the range.
+    /// The revision of the range.
     pub revision: Revision,
-    /// Range clock, in milliseconds since the Unix epoch as the range counts them.
+    /// The time on the range's clock, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
 }
 
@@ -59,12 +62,13 @@ impl From<&v1::Header> for ReadPoint {
     }
 }
 
-/// The maximum age of a follower read.
+/// An upper bound on how stale the result of a follower read is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Staleness {
-    /// The answer contains every write acknowledged longer ago than this.
+    /// The result includes every write that was acknowledged longer ago than this.
     pub bound: Duration,
-    /// Whether the bound assumes synchronised clocks, because no probe has completed yet.
+    /// Whether the bound assumes synchronized clocks, because the replica has not completed a probe
+    /// of the leader yet.
     pub clock_based: bool,
 }
 
@@ -77,22 +81,22 @@ impl From<v1::Staleness> for Staleness {
     }
 }
 
-/// One key with its version data.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
     pub key: Bytes,
-    /// Its value; empty if only keys were asked for.
+    /// The value, or empty if only keys were requested.
     pub value: Bytes,
-    /// Revision of its last change.
+    /// The revision at which the key was last modified.
     pub revision: Revision,
-    /// Revision at which it was created.
+    /// The revision at which the key was created.
     pub create_revision: Revision,
-    /// Number of writes since it was created; 1 = just created.
+    /// The number of writes to the key since it was created, starting at 1.
     pub version: u64,
-    /// The lease it is bound to.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
-    /// Range time at which it expires, in milliseconds since the Unix epoch.
+    /// The expiry time by the range's clock, in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -115,7 +119,7 @@ impl From<v1::Entry> for Entry {
 pub enum Condition {
     /// The key must not exist.
     IfAbsent,
-    /// The key must exist, and its last change must have this revision.
+    /// The key must exist and must have been last modified at this revision.
     IfRevision(Revision),
     /// The key must exist with this value.
     IfValue(Bytes),
@@ -133,14 +137,14 @@ impl From<Condition> for v1::Condition {
     }
 }
 
-/// The source of an answer.
+/// The node that served a request, and the state of the range at that moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The node that answered.
+    /// The node that responded.
     pub node: NodeId,
-    /// The point in the range's history that the answer shows (reads) or that was written (writes).
+    /// The point in the range's history that a read saw or a write created.
     pub point: ReadPoint,
-    /// Raft term of the range.
+    /// The Raft term of the range.
     pub term: u64,
 }
 
@@ -154,13 +158,13 @@ impl From<Option<&v1::Header>> for Origin {
     }
 }
 
-/// The replica that answers [`ReadLevel::Follower`] reads.
+/// The policy for choosing the replica that serves a [`ReadLevel::Follower`] read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FollowerChoice {
-    /// Each in turn.
+    /// Uses each replica in turn.
     #[default]
     RoundRobin,
-    /// This node if it hosts the range and answers; otherwise each in turn.
+    /// Uses this node if it hosts the range and responds, and otherwise each replica in turn.
     Node(NodeId),
 }
 

@@ -33,7 +33,7 @@ const WATCH_ID: u64 = 1;
 const JOINED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 impl Client {
-    /// Watches one key.
+    /// Watches one key for changes.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -50,7 +50,7 @@ impl Client {
         self.watch_with(key.into(), false)
     }
 
-    /// Watches every key that starts with `prefix`; empty: all keys.
+    /// Watches every key that starts with `prefix`. An empty prefix matches all keys.
     pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> WatchBuilder {
         self.watch_with(prefix.into(), true)
     }
@@ -62,7 +62,7 @@ impl Client {
     }
 }
 
-/// Options of a watch. Made by [`Client::watch`] and [`Client::watch_prefix`].
+/// A builder for a watch. Created by [`Client::watch`] and [`Client::watch_prefix`].
 #[derive(Clone, Debug)]
 #[must_use = "a watch does nothing until it is started"]
 pub struct WatchBuilder {
@@ -74,20 +74,22 @@ pub struct WatchBuilder {
 impl WatchBuilder {
     with_deadline!();
 
-    /// Begins with this revision instead of now, in every range of the watch. Meant for keys of one
-    /// range; for several, use [`WatchBuilder::resume`].
+    /// Starts at `revision` instead of at the current state.
+    ///
+    /// The revision applies to every range of the watch, although each range counts its own. Use
+    /// this for keys in one range, and [`WatchBuilder::resume`] for several ranges.
     pub fn from_revision(mut self, revision: Revision) -> Self {
         self.create.from_revision = revision.0;
         self
     }
 
-    /// Continues after the batch with this token and all batches before it.
+    /// Resumes an earlier watch after the batch that returned `token`.
     pub fn resume(mut self, token: impl Into<Bytes>) -> Self {
         self.create.resume_token = token.into();
         self
     }
 
-    /// Adds the entry before the change to every event.
+    /// Includes the previous entry in every event.
     pub fn previous(mut self) -> Self {
         self.create.previous = true;
         self
@@ -111,19 +113,23 @@ impl WatchBuilder {
         self
     }
 
-    /// Also returns batches without events, which report how far a range has been followed.
+    /// Also returns batches without events, which report the revision that the watch has reached in
+    /// a range.
     pub fn progress(mut self) -> Self {
         self.progress = true;
         self
     }
 
-    /// Starts the watch: it will see every change made after this returns. It may also see some
-    /// that were made a moment before, even by this client.
+    /// Starts the watch.
+    ///
+    /// The watch sees every change that is made after this method returns. It may also see changes
+    /// that were made shortly before, including this client's own.
     ///
     /// # Errors
-    /// [`Error::Compacted`]: the start revision is compacted (reported here or by the
-    /// first [`Watch::next`]). [`Error::Deadline`]: no node served the watch in time.
-    /// Otherwise the request is invalid.
+    /// * [`Error::Compacted`] if the start revision has been compacted. The first [`Watch::next`]
+    ///   may report this instead.
+    /// * [`Error::Deadline`] if no node accepted the watch in time.
+    /// * Other errors if the request is rejected.
     pub async fn start(self) -> Result<Watch, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, mut create, progress } = self;
@@ -141,7 +147,7 @@ impl WatchBuilder {
             way,
             is_done: false,
         };
-        let mut last = "no node answered".to_owned();
+        let mut last = "no node responded".to_owned();
         while !limit.deadline.has_passed() {
             match limit.deadline.limit(watch.open(limit)).await {
                 Ok(Ok(())) => return Ok(watch),
@@ -159,37 +165,38 @@ impl WatchBuilder {
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// It was written.
+    /// The key was written.
     Put,
-    /// It was deleted, or has expired.
+    /// The key was deleted or has expired.
     Delete,
 }
 
-/// One change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     /// The kind of the change.
     pub kind: EventKind,
-    /// The entry after a put; for a delete, only its key and revision are set.
+    /// The entry after a put. For a delete, only the key and the revision are set.
     pub entry: Entry,
-    /// The entry before the change, if it was asked for and existed.
+    /// The entry before the change, if it existed and was requested.
     pub previous: Option<Entry>,
 }
 
-/// All changes of one or more revisions of one range, in order.
+/// All changes in one or more revisions of one range, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchBatch {
     /// The range.
     pub range: RangeId,
-    /// The revision up to which the range has been followed.
+    /// The revision that the watch has reached in this range.
     pub revision: Revision,
-    /// The changes; empty in a progress notice.
+    /// The changes. A progress notification has none.
     pub events: Vec<Event>,
-    /// Resumes the watch after this batch, in this process or another.
+    /// A token that resumes the watch after this batch, even in another process.
     pub resume_token: Bytes,
 }
 
-/// A running watch. A broken stream is reopened without missing or repeating an event.
+/// An active watch. If its stream is interrupted, it reconnects without skipping or repeating
+/// events.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -227,7 +234,7 @@ impl Parts {
         self.bytes += message.encoded_len();
         if self.bytes > JOINED_BYTES_MAX {
             let bound = JOINED_BYTES_MAX as u64;
-            let message = format!("events of a revision: at most {bound} bytes, given more");
+            let message = format!("the events of one revision exceed the limit of {bound} bytes");
             return Err(Break::Final(Error::TooLarge { message, bound }));
         }
         self.events.extend(message.events);
@@ -236,17 +243,21 @@ impl Parts {
 }
 
 impl Watch {
-    /// Waits for the next batch, without a time limit. Cancel safe.
+    /// Waits without a time limit for the next batch. This method is cancel safe.
     ///
     /// # Errors
-    /// [`Error::Compacted`]: the watch is too far behind; read the current state, then start a new
-    /// watch. [`Error::StreamLost`]: the stream broke before it had a token; do the same.
-    /// [`Error::TooLarge`]: a server of an older version sent a revision that exceeds the maximum
-    /// message size. Otherwise the request is invalid. After an error the watch has ended.
+    /// Any error stops the watch.
+    /// * [`Error::Compacted`] if the watch has fallen too far behind. Read the current state, and
+    ///   then start a new watch.
+    /// * [`Error::StreamLost`] if the stream was interrupted before it had a resume token. Recover
+    ///   in the same way.
+    /// * [`Error::TooLarge`] if a server of an older version sent a revision that exceeds the
+    ///   maximum message size.
+    /// * Other errors if the request is rejected.
     pub async fn next(&mut self) -> Result<WatchBatch, Error> {
         loop {
             if self.is_done {
-                return Err(Error::StreamLost("the watch has ended".to_owned()));
+                return Err(Error::StreamLost("the watch has stopped".to_owned()));
             }
             match self.step().await {
                 Ok(Some(batch)) => return Ok(batch),
@@ -263,12 +274,13 @@ impl Watch {
         }
     }
 
-    /// Resumes after everything returned so far; empty if the server has not sent a token yet.
+    /// Returns a token that resumes the watch after all batches returned so far. It is empty if the
+    /// server has not sent one yet.
     pub fn resume_token(&self) -> &Bytes {
         &self.create.resume_token
     }
 
-    /// Returns the batches as a stream that ends after an error.
+    /// Converts the watch into a stream of batches, which finishes after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<WatchBatch, Error>> + Send + Unpin {
         let step = |watch: Option<Self>| async move {
             let mut watch = watch?;
@@ -410,7 +422,7 @@ async fn open(
         return Err(way.ended(client, first.cancel_error.as_ref()));
     }
     if !first.created {
-        let text = "the first answer does not establish the watch".to_owned();
+        let text = "the first response does not confirm the watch".to_owned();
         return Err(Break::Final(Error::Malformed(text)));
     }
     Ok((Messages { received, _requests }, first))
@@ -421,7 +433,7 @@ fn event_of(event: v1::WatchEvent) -> Result<Event, Break> {
         v1::watch_event::Kind::Put => EventKind::Put,
         v1::watch_event::Kind::Delete => EventKind::Delete,
         v1::watch_event::Kind::Unspecified => {
-            let text = "an event of no kind".to_owned();
+            let text = "a watch event has no type".to_owned();
             return Err(Break::Final(Error::Malformed(text)));
         }
     };

@@ -13,14 +13,14 @@ use crate::options::{awaitable, with_condition, with_deadline};
 use crate::types::{Condition, Entry, Origin, millis};
 
 impl Client {
-    /// Writes `value` under `key`.
+    /// Sets `key` to `value`.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// use std::time::Duration;
     ///
-    /// let written = client.put("session/7", "ann").ttl(Duration::from_secs(60)).await?;
-    /// let again = client.put("session/7", "bob").if_revision(written.revision).await?;
+    /// let written = client.put("session/7", "new").ttl(Duration::from_secs(60)).await?;
+    /// let again = client.put("session/7", "active").if_revision(written.revision).await?;
     /// if !again.applied {
     ///     println!("another client was faster: {:?}", again.current);
     /// }
@@ -39,14 +39,14 @@ impl Client {
         }
     }
 
-    /// Writes `new` under `key` if its value is `expected`: a put with a condition.
+    /// Sets `key` to `new` if its current value is `expected` (compare-and-swap).
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
-    /// let answer = client.cas("config/leader", "ann", "bob").await?;
+    /// let answer = client.cas("config/color", "blue", "green").await?;
     /// match (answer.applied, answer.current) {
     ///     (true, _) => println!("swapped at revision {}", answer.revision),
-    ///     (false, Some(entry)) => println!("it is {:?} by now", entry.value),
+    ///     (false, Some(entry)) => println!("the current value is {:?}", entry.value),
     ///     (false, None) => println!("there is no such key"),
     /// }
     /// # Ok(())
@@ -61,12 +61,12 @@ impl Client {
         self.put(key, new).if_value(expected)
     }
 
-    /// Deletes `key`. A missing key is not an error; `deleted` is 0 then.
+    /// Deletes `key`. If the key does not exist, the request succeeds and `deleted` is 0.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
     /// let answer = client.delete("session/7").return_previous().await?;
-    /// println!("{} deleted, it was {:?}", answer.deleted, answer.previous);
+    /// println!("deleted {}, previous entry: {:?}", answer.deleted, answer.previous);
     /// # Ok(())
     /// # }
     /// ```
@@ -76,7 +76,7 @@ impl Client {
         Delete { client, key, condition: None, return_previous: false }
     }
 
-    /// Adds `delta` to the decimal number under `key`; a missing key counts as 0.
+    /// Atomically adds `delta` to the decimal integer stored at `key`. A missing key counts as 0.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -90,7 +90,7 @@ impl Client {
     }
 }
 
-/// Options of a put. Made by [`Client::put`] and [`Client::cas`].
+/// A put request. Created by [`Client::put`] and [`Client::cas`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Put {
@@ -103,23 +103,23 @@ pub struct Put {
     return_previous: bool,
 }
 
-/// Answer of a put or a compare-and-swap.
+/// The response to a put or a compare-and-swap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PutAnswer {
-    /// Whether it was written; `false` if the condition did not hold and nothing was changed.
+    /// Whether the value was written. If `false`, the condition failed and nothing changed.
     pub applied: bool,
-    /// If it was not applied, the current entry; `None` if the key does not exist.
+    /// The current entry if the condition failed, or `None` if the key does not exist.
     pub current: Option<Entry>,
-    /// If it was applied and this was asked for, the replaced entry. Lost when the
-    /// answer came from a retry.
+    /// The replaced entry, if it was requested and the write was applied. It is missing if a retry
+    /// found the write already applied.
     pub previous: Option<Entry>,
-    /// If it was applied, the key's revision after the write.
+    /// The revision of the write, if it was applied.
     pub revision: Revision,
-    /// If it was applied, the revision at which the key was created.
+    /// The revision at which the key was created, if the write was applied.
     pub create_revision: Revision,
-    /// If it was applied, the number of writes since the key was created.
+    /// The number of writes to the key since it was created, if the write was applied.
     pub version: u64,
-    /// The node that answered, and the point in history at which the write took place.
+    /// The node that responded, and the point in history at which the write happened.
     pub origin: Origin,
 }
 
@@ -127,28 +127,30 @@ impl Put {
     with_deadline!();
     with_condition!();
 
-    /// Makes the key expire after this time: 1 s to ten years.
+    /// Makes the key expire after `ttl`, which must be between 1 s and ten years.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Binds the key to a lease, which deletes it when it ends. Cannot be combined with a TTL.
+    /// Attaches the key to a lease, so that it is deleted when the lease expires or is revoked.
+    /// Cannot be combined with a TTL.
     pub fn lease(mut self, lease: LeaseId) -> Self {
         self.lease = lease;
         self
     }
 
-    /// Returns the replaced entry in the answer.
+    /// Includes the replaced entry in the response.
     pub fn return_previous(mut self) -> Self {
         self.return_previous = true;
         self
     }
 
-    /// Sends the write.
+    /// Sends the request.
     ///
     /// # Errors
-    /// [`Error::Unknown`]: it may have been written. After other errors it was not and will not be.
+    /// After [`Error::Unknown`], the value may have been written. After any other error, it was not
+    /// written and never will be.
     pub async fn send(self) -> Result<PutAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, value, ttl, lease, condition, return_previous } = self;
@@ -180,7 +182,7 @@ impl Put {
 
 awaitable!(Put => PutAnswer, send);
 
-/// Options of a delete. Made by [`Client::delete`].
+/// A delete request. Created by [`Client::delete`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Delete {
@@ -190,19 +192,19 @@ pub struct Delete {
     return_previous: bool,
 }
 
-/// Answer of a delete.
+/// The response to a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteAnswer {
-    /// Whether the condition held; `false` if it did not and nothing was changed.
+    /// Whether the delete was applied. If `false`, the condition failed and nothing changed.
     pub applied: bool,
-    /// If it was not applied, the current entry; `None` if the key does not exist.
+    /// The current entry if the condition failed, or `None` if the key does not exist.
     pub current: Option<Entry>,
-    /// If it was applied and this was asked for, the deleted entry. Lost when the
-    /// answer came from a retry.
+    /// The deleted entry, if it was requested and the delete was applied. It is missing if a retry
+    /// found the delete already applied.
     pub previous: Option<Entry>,
-    /// Number of keys deleted.
+    /// The number of keys deleted.
     pub deleted: u64,
-    /// The node that answered, and the point in history at which the delete took place.
+    /// The node that responded, and the point in history at which the delete happened.
     pub origin: Origin,
 }
 
@@ -210,16 +212,17 @@ impl Delete {
     with_deadline!();
     with_condition!();
 
-    /// Returns the deleted entry in the answer.
+    /// Includes the deleted entry in the response.
     pub fn return_previous(mut self) -> Self {
         self.return_previous = true;
         self
     }
 
-    /// Sends the delete.
+    /// Sends the request.
     ///
     /// # Errors
-    /// [`Error::Unknown`]: it may have been deleted. After other errors it was not and will not be.
+    /// After [`Error::Unknown`], the key may have been deleted. After any other error, it was not
+    /// deleted and never will be.
     pub async fn send(self) -> Result<DeleteAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, condition, return_previous } = self;
@@ -247,7 +250,7 @@ impl Delete {
 
 awaitable!(Delete => DeleteAnswer, send);
 
-/// Options of an increment. Made by [`Client::increment`].
+/// An increment request. Created by [`Client::increment`].
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Increment {
@@ -257,32 +260,32 @@ pub struct Increment {
     ttl: Option<Duration>,
 }
 
-/// Answer of an increment.
+/// The response to an increment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IncrementAnswer {
-    /// The number after the increment.
+    /// The value after the increment.
     pub value: i64,
     /// The key's revision after the increment.
     pub revision: Revision,
-    /// The node that answered, and the point in history at which the increment took place.
+    /// The node that responded, and the point in history at which the increment happened.
     pub origin: Origin,
 }
 
 impl Increment {
     with_deadline!();
 
-    /// Makes the key expire after this time: 1 s to ten years.
+    /// Makes the key expire after `ttl`, which must be between 1 s and ten years.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Sends the increment.
+    /// Sends the request.
     ///
     /// # Errors
-    /// [`Error::NotANumber`]: the value is not a number, or the sum does not fit 64
-    /// bits. [`Error::Unknown`]: it may have been applied, once. After other errors it
-    /// was not and will not be.
+    /// * [`Error::NotANumber`] if the value is not an integer, or the sum would overflow 64 bits.
+    /// * [`Error::Unknown`] if the increment may have been applied (at most once). After any other
+    ///   error, it was not applied and never will be.
     pub async fn send(self) -> Result<IncrementAnswer, Error> {
         check_deadline(self.client.deadline)?;
         let Self { client, key, delta, ttl } = self;

@@ -18,7 +18,7 @@ use crate::types::{FollowerChoice, ReadLevel};
 /// Time limit of connecting, unless the builder sets another.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Options of a client. Made by [`Client::builder`].
+/// A builder that configures a [`Client`]. Created by [`Client::builder`].
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {
     endpoints: Vec<String>,
@@ -45,18 +45,20 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Client {
-    /// Connects to the cluster behind `endpoints` (`host:port`), with default options. One endpoint
-    /// that works is enough: the client learns the other nodes from the cluster.
+    /// Connects to a cluster with the default options.
+    ///
+    /// Each endpoint is the `host:port` of a node's client port. One reachable endpoint is enough,
+    /// because the client discovers the other nodes from the cluster.
     ///
     /// # Errors
-    /// As [`ClientBuilder::connect`].
+    /// See [`ClientBuilder::connect`].
     pub async fn connect<E: Into<String>>(
         endpoints: impl IntoIterator<Item = E>,
     ) -> Result<Self, Error> {
         Self::builder(endpoints).connect().await
     }
 
-    /// Returns a builder for a client of the cluster behind `endpoints` (`host:port`).
+    /// Returns a builder for a client of the cluster at `endpoints` (`host:port`).
     ///
     /// ```no_run
     /// # async fn f() -> Result<(), holdfast_client::Error> {
@@ -91,115 +93,127 @@ impl Client {
 }
 
 impl ClientBuilder {
-    /// Keyspace of the handle; [`Client::keyspace`] returns handles for others. Default: `default`.
+    /// Sets the keyspace that requests use. The default is the keyspace `default`.
+    ///
+    /// To use several keyspaces with one client, see [`Client::keyspace`].
     #[must_use]
     pub fn keyspace(mut self, name: impl Into<String>) -> Self {
         self.keyspace = name.into();
         self
     }
 
-    /// Time limit of a call, retries included; at most 60 s. Default: 5 s.
+    /// Sets the time limit of each request, including retries. The default is 5 s, and the maximum
+    /// is 60 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// Read level of reads that do not set one. Default: linearizable.
+    /// Sets the level of reads that do not specify one. The default is [`ReadLevel::Linearizable`].
     #[must_use]
     pub fn read_level(mut self, level: ReadLevel) -> Self {
         self.read_level = level;
         self
     }
 
-    /// Time limit of connecting to a node. Default: 1 s.
+    /// Sets the time limit for connecting to a node. The default is 1 s.
     #[must_use]
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// Whether mutations run in sessions, exactly once. Default: yes.
+    /// Enables or disables sessions. They are enabled by default.
     ///
-    /// Without sessions a mutation runs at most once: after an attempt whose outcome is unknown it
-    /// is not sent again, and the call ends with [`Error::Unknown`].
+    /// A session lets the cluster recognize a retry, so that each write is applied exactly once.
+    /// Without sessions, a write is applied at most once: if the outcome of an attempt is unknown,
+    /// the client does not retry and returns [`Error::Unknown`].
     #[must_use]
     pub fn sessions(mut self, on: bool) -> Self {
         self.sessions = on;
         self
     }
 
-    /// Sends every request to the first endpoint, which must answer or refuse it itself. Nothing is
-    /// routed, nothing is retried, and mutations run without sessions. Default: no.
+    /// Enables or disables direct mode. It is disabled by default.
+    ///
+    /// In direct mode, every request goes to the first endpoint, which must serve or reject it
+    /// itself. Requests are neither routed nor retried, and writes do not use sessions.
     #[must_use]
     pub fn direct(mut self, on: bool) -> Self {
         self.direct = on;
         self
     }
 
-    /// The replica that answers follower reads. Default: each in turn.
+    /// Sets which replica serves follower reads. The default is [`FollowerChoice::RoundRobin`].
     #[must_use]
     pub fn follower_choice(mut self, choice: FollowerChoice) -> Self {
         self.follower_choice = choice;
         self
     }
 
-    /// The API key or token sent with every call, if the cluster has users and the client shows no
-    /// certificate. Services have an API key (`holdfast auth key add`); a password is exchanged for
-    /// a token by [`Client::login`]. Keyspaces of kind `etcd` with users of their own issue other
-    /// tokens (etcd's `Authenticate`). Default: none.
+    /// Sets the API key or token that is sent with every request. By default, none is sent.
+    ///
+    /// A client needs one if the cluster has users and the client presents no certificate. Services
+    /// use an API key (`holdfast auth key add`). To exchange a password for a token, use
+    /// [`Client::login`]. An etcd keyspace that has its own users issues its own tokens, through
+    /// etcd's `Authenticate`.
     #[must_use]
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.token = Secret(token.into());
         self
     }
 
-    /// Encrypts all connections. The nodes have to show certificates that name the host of their
-    /// address, signed by one of the authorities in this file (PEM). Default: not encrypted.
+    /// Enables TLS, and sets the PEM file with the trusted CA certificates. TLS is disabled by
+    /// default.
     ///
-    /// If this file or those of [`ClientBuilder::certificate`] change, new connections use their
-    /// new content.
+    /// Each node must present a certificate that is signed by one of these CAs and is valid for the
+    /// host in its address. If this file or the files of [`ClientBuilder::certificate`] change, new
+    /// connections use the new contents.
     #[must_use]
     pub fn ca(mut self, authorities: impl Into<PathBuf>) -> Self {
         self.tls.ca = Some(authorities.into());
         self
     }
 
-    /// The certificate shown to the nodes, and its key (PEM files). It says who the user is.
-    /// Default: none.
+    /// Sets the PEM files with the client certificate and its private key. The certificate
+    /// identifies the user to the nodes. By default, the client presents no certificate.
     #[must_use]
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         (self.tls.certificate, self.tls.key) = (Some(certificate.into()), Some(key.into()));
         self
     }
 
-    /// Replaces the clock, network and entropy, for simulation.
+    /// Replaces the clock, the network and the source of randomness, for use in simulations.
     #[must_use]
     pub fn environment(mut self, environment: Environment) -> Self {
         self.environment = environment;
         self
     }
 
-    /// The former name of [`ClientBuilder::environment`].
+    /// The previous name of [`ClientBuilder::environment`].
     #[doc(hidden)]
     #[must_use]
     pub fn doors(self, doors: Environment) -> Self {
         self.environment(doors)
     }
 
-    /// Builds a client without contacting the cluster; the first call does that. Certificates are
-    /// read now.
+    /// Builds a client and reads its certificates. The client does not contact the cluster until it
+    /// is needed.
     ///
     /// # Errors
-    /// [`Error::Invalid`]: no endpoint, one that is neither `host:port` nor a URL of that, a
-    /// deadline of zero or over 60 s, a token with characters that no token has, or a certificate
-    /// that cannot be used. The text names the file and the command that makes a good one.
+    /// Returns [`Error::Invalid`] in these cases:
+    /// * There is no endpoint, or an endpoint is neither `host:port` nor a URL of that form.
+    /// * The deadline is zero or exceeds 60 s.
+    /// * The token contains invalid characters.
+    /// * A certificate cannot be used. The message names the file and the command that creates a
+    ///   valid one.
     ///
     /// # Panics
-    /// If called outside a tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn build(mut self) -> Result<Client, Error> {
         if self.endpoints.is_empty() {
-            return Err(Error::Invalid("no endpoint is given".to_owned()));
+            return Err(Error::Invalid("at least one endpoint is required".to_owned()));
         }
         check_deadline(self.deadline)?;
         let endpoints = self.endpoints.iter().map(|text| parse_endpoint(text));
@@ -226,10 +240,12 @@ impl ClientBuilder {
             wishes.any(|wish| wish == encrypted)
         };
         let contradiction = match self.tls.ca {
-            None if asks(true) => Some("an endpoint begins with https://, but no ca is set"),
-            None if self.tls.certificate.is_some() => Some("a certificate is set, but no ca"),
+            None if asks(true) => Some("an endpoint begins with https://, but no CA is set"),
+            None if self.tls.certificate.is_some() => {
+                Some("a client certificate is set, but no CA is set")
+            }
             None => return Ok(()),
-            Some(_) => asks(false).then_some("a ca is set, but an endpoint begins with http://"),
+            Some(_) => asks(false).then_some("a CA is set, but an endpoint begins with http://"),
         };
         if let Some(problem) = contradiction {
             return Err(Error::Invalid(problem.to_owned()));
@@ -240,11 +256,13 @@ impl ClientBuilder {
         Ok(())
     }
 
-    /// Builds a client and, unless it is direct, waits until it has the cluster's map.
+    /// Builds a client and waits until it has received the cluster map. In direct mode, it does not
+    /// wait.
     ///
     /// # Errors
-    /// As [`ClientBuilder::build`]; [`Error::Deadline`] if no endpoint answered in time;
-    /// [`Error::FailedPrecondition`] if the cluster has not been founded.
+    /// * Any error of [`ClientBuilder::build`].
+    /// * [`Error::Deadline`] if no endpoint responded in time.
+    /// * [`Error::FailedPrecondition`] if the cluster has not been bootstrapped.
     pub async fn connect(self) -> Result<Client, Error> {
         let is_direct = self.direct;
         let client = self.build()?;

@@ -25,14 +25,17 @@ pub use builder::ClientBuilder;
 /// Time limit of each of the two steps of [`Client::close`].
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A client of one cluster. Clones share everything: connections, map, sessions.
+/// A client of one cluster. Created by [`Client::connect`] or [`Client::builder`].
 ///
-/// Made by [`Client::connect`] or [`Client::builder`]. Every call is complete in itself: it finds
-/// the range of its key, follows the leader, retries what may be retried and ends by its
-/// deadline. Mutations run exactly once (see [`ClientBuilder::sessions`]).
+/// For each request, the client finds the range that stores the key, sends the request to its
+/// leader, and retries where that is safe until the deadline passes. Writes are applied exactly
+/// once (see [`ClientBuilder::sessions`]).
 ///
-/// A process that forks must create its clients after the fork: copies of one client would give the
-/// same number to different operations, and the ranges would take one for a retry of the other.
+/// Cloning is cheap. Clones share their connections, cluster map and sessions.
+///
+/// A process that calls `fork(2)` must create its clients afterwards. Otherwise, the copies of a
+/// client would assign the same sequence number to different writes, and the cluster would mistake
+/// one for a retry of the other.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
@@ -69,31 +72,32 @@ impl Drop for Inner {
 }
 
 impl Client {
-    /// Returns a handle for another keyspace, over the same connections.
+    /// Returns a clone of this client that uses the keyspace `name`.
     #[must_use]
     pub fn keyspace(&self, name: &str) -> Self {
         Self { keyspace: wire_name(name), ..self.clone() }
     }
 
-    /// Returns a handle with another deadline.
+    /// Returns a clone of this client with a different time limit for its requests.
     ///
     /// # Errors
-    /// [`Error::Invalid`]: it is zero or over 60 s.
+    /// Returns [`Error::Invalid`] if the deadline is zero or exceeds 60 s.
     pub fn with_deadline(&self, deadline: Duration) -> Result<Self, Error> {
         check_deadline(deadline)?;
         Ok(Self { deadline, ..self.clone() })
     }
 
-    /// Returns a handle whose reads use `read_level` unless they set another.
+    /// Returns a clone of this client with a different default read level.
     #[must_use]
     pub fn with_read_level(&self, read_level: ReadLevel) -> Self {
         Self { read_level, ..self.clone() }
     }
 
-    /// Returns another client with the same options and the current token, but with its own
-    /// connections and sessions. A range accepts 1,024 unanswered writes per session, so a fork
-    /// helps with bulk writes into few ranges. Unlike a clone, it is closed separately, and it does
-    /// not notice later logins.
+    /// Returns an independent client with the same options and the current token.
+    ///
+    /// The new client has its own connections and sessions. A range accepts 1,024 writes in flight
+    /// per session, so this helps with bulk writes to a few ranges. Unlike a clone, the new client
+    /// is closed separately and is not affected by later logins.
     #[must_use]
     pub fn fork(&self) -> Self {
         let Inner { config, environment, cache, .. } = &*self.inner;
@@ -102,10 +106,10 @@ impl Client {
     }
 
     /// Opens this client's session in the range of `key`, so that the first write there does not
-    /// wait for that. Does nothing if it is open, or if the client has no sessions.
+    /// have to wait for it. Does nothing if the session is already open or sessions are disabled.
     ///
     /// # Errors
-    /// As for any call, but never [`Error::Unknown`].
+    /// Returns the same errors as any request, but never [`Error::Unknown`].
     pub async fn open_session(&self, key: &[u8]) -> Result<(), Error> {
         if self.inner.config.sessions {
             let target = Target::Position(&self.keyspace, position(key));
@@ -114,14 +118,15 @@ impl Client {
         Ok(())
     }
 
-    /// Logs in as a user of the cluster: from the next call on, all clones of this client show the
-    /// token that the cluster has issued. Returns the time for which it is valid; it ends earlier
-    /// if the password changes. [`Client::connect`] needs the rights of a user, so build the client
-    /// with [`ClientBuilder::build`].
+    /// Logs in as a user of the cluster, and returns how long the issued token is valid.
+    ///
+    /// All clones of this client present the token from their next request on. The token becomes
+    /// invalid early if the password changes. Create the client with [`ClientBuilder::build`],
+    /// because [`Client::connect`] already requires authentication.
     ///
     /// # Errors
-    /// [`Error::Unauthenticated`]: the name or the password is wrong.
-    /// [`Error::FailedPrecondition`]: the cluster has no users.
+    /// * [`Error::Unauthenticated`] if the name or the password is wrong.
+    /// * [`Error::FailedPrecondition`] if the cluster has no users.
     pub async fn login(&self, name: &str, password: &str) -> Result<Duration, Error> {
         let request = v1::LoginRequest { name: name.to_owned(), password: password.to_owned() };
         let plan = Plan {
@@ -138,12 +143,14 @@ impl Client {
         Ok(Duration::from_millis(expires_in_ms))
     }
 
-    /// Replaces the API key or token from the next call on, in all clones of this client; an empty
-    /// one removes it. A token of a keyspace expires some minutes after its last use, and when its
+    /// Replaces the API key or token in all clones of this client, from their next request on. An
+    /// empty string removes it.
+    ///
+    /// A token that a keyspace has issued expires a few minutes after its last use, or when its
     /// user's password changes.
     ///
     /// # Errors
-    /// [`Error::Invalid`]: it contains characters that no token has.
+    /// Returns [`Error::Invalid`] if the token contains invalid characters.
     pub fn set_token(&self, token: &str) -> Result<(), Error> {
         self.inner.cache.pool.token.set(token)?;
         // A session belongs to the user who has opened it, and this may be another one.
@@ -151,15 +158,16 @@ impl Client {
         Ok(())
     }
 
-    /// Name of this handle's keyspace.
+    /// Returns the name of the keyspace that this client uses.
     pub fn keyspace_name(&self) -> &str {
         if self.keyspace.is_empty() { DEFAULT_KEYSPACE } else { &self.keyspace }
     }
 
-    /// Waits until the client has the cluster's map.
+    /// Waits until the client has received the cluster map.
     ///
     /// # Errors
-    /// [`Error::Deadline`]; [`Error::FailedPrecondition`] if the cluster has not been founded.
+    /// * [`Error::Deadline`] if no node responded in time.
+    /// * [`Error::FailedPrecondition`] if the cluster has not been bootstrapped.
     pub async fn ready(&self) -> Result<(), Error> {
         let limit = self.limit();
         let mut pauses = Pauses::new(Duration::from_millis(10), Duration::from_millis(500));
@@ -178,16 +186,18 @@ impl Client {
         Ok(())
     }
 
-    /// Returns the cached map; empty before the first call.
+    /// Returns the cached cluster map, which is empty until the client has received one.
     pub fn map(&self) -> ClusterMap {
         self.inner.cache.routes().map.clone()
     }
 
-    /// Waits until dropped locks, permits and leaderships have been released, then closes this
-    /// client's sessions, so that the ranges need not remember them. Each step takes at most a
-    /// second. This is worth its round trips for short-lived clients: otherwise dropped locks,
-    /// permits and leaderships end by their TTL, and sessions after 15 idle minutes. Other clones
-    /// remain usable; their next mutation opens new sessions.
+    /// Waits until dropped locks, permits and leaderships have been released, and then closes this
+    /// client's sessions. Each of the two steps takes at most one second.
+    ///
+    /// Calling this is optional, but worthwhile in short-lived programs. Without it, dropped locks,
+    /// permits and leaderships may remain until their TTL expires, and the cluster keeps the
+    /// sessions until they have been idle for 15 minutes. Other clones remain usable, and open new
+    /// sessions with their next write.
     pub async fn close(self) {
         // Locks, permits and leaderships that have not been released by then end by their TTL.
         let _ = self.inner.farewells.stop(CLOSE_PATIENCE.min(self.deadline)).await;
@@ -210,7 +220,9 @@ fn wire_name(name: &str) -> Arc<str> {
 
 pub(crate) fn check_deadline(deadline: Duration) -> Result<(), Error> {
     if deadline > REQUEST_DEADLINE_MAX || deadline.is_zero() {
-        let text = format!("deadline: above 0, at most {REQUEST_DEADLINE_MAX:?}: {deadline:?}");
+        let text = format!(
+            "deadline must be above 0 and at most {REQUEST_DEADLINE_MAX:?}, got {deadline:?}"
+        );
         return Err(Error::Invalid(text));
     }
     Ok(())

@@ -98,7 +98,7 @@ impl Inner {
             Ok(Err(Error::UnknownKeyspace(text))) => Err(Error::FailedPrecondition(text)),
             Ok(Err(Error::Unknown(last))) => late(&last),
             Ok(Err(error)) => Err(error),
-            Err(Elapsed) => late("no answer in time"),
+            Err(Elapsed) => late("no response in time"),
         }
     }
 

@@ -26,44 +26,46 @@ const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
 /// Pause before a node that could not be reached is asked again.
 const NODE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Settings of a keyspace to be created; the defaults are the cluster's.
+/// The settings of a new keyspace. Fields left at their default use the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceOptions {
-    /// A power of two, 1 … 256; 0 = 8, or 1 for the kind `etcd`, which allows no other number.
+    /// The number of ranges, a power of two from 1 to 256. 0 means 8, or 1 for an etcd keyspace,
+    /// which always has one range.
     pub ranges: u32,
-    /// Replicas of each range; 0 = the cluster's default.
+    /// The number of replicas of each range. 0 means the cluster's default.
     pub replication_factor: u32,
-    /// Retention of old versions; absent = 10 minutes, or manual for the kind `etcd`.
+    /// The history retention. `None` means 10 minutes, or manual compaction for an
+    /// etcd keyspace.
     pub history: Option<History>,
-    /// The compaction strategy of its tables: tiered for data that is written often and read
+    /// The LSM compaction strategy. Tiered compaction suits data that is written often and read
     /// rarely. It cannot be changed later.
     pub compaction: Compaction,
-    /// Whether it behaves like an etcd cluster. It cannot be changed later.
+    /// Whether the keyspace behaves like an etcd cluster. This cannot be changed later.
     pub kind: KeyspaceKind,
 }
 
-/// Changes to a keyspace; absent settings stay as they are.
+/// Changes to the settings of a keyspace. A field that is `None` leaves its setting unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceChanges {
-    /// Retention of old versions.
+    /// The history retention.
     pub history: Option<History>,
-    /// Maximum number of bytes that the newest versions of its keys may take together; 0 = no
-    /// limit.
+    /// The maximum total size in bytes of the newest versions of all keys. 0 means no limit.
     pub quota_bytes: Option<u64>,
-    /// Replicas of each range: 1, 3 or more. They come and go in the background.
+    /// The number of replicas of each range: 1, or at least 3. Replicas are added and removed in
+    /// the background.
     pub replication_factor: Option<u32>,
-    /// Its other limits.
+    /// Changes to the other limits.
     pub limits: LimitChanges,
 }
 
-/// Changes to the limits of a keyspace; absent ones stay as they are, and 0 removes one.
+/// Changes to the limits of a keyspace. `None` leaves a limit unchanged, and 0 removes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LimitChanges {
-    /// Maximum number of keys.
+    /// The maximum number of keys.
     pub keys: Option<u64>,
-    /// Maximum number of reads and writes of keys per second, all nodes together.
+    /// The maximum number of key reads and writes per second, across all nodes.
     pub operations_per_second: Option<u64>,
-    /// Maximum number of bytes of keys and values in them per second.
+    /// The maximum number of key and value bytes read and written per second.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -77,7 +79,7 @@ impl LimitChanges {
 }
 
 impl Client {
-    /// Returns the calls that concern the cluster itself.
+    /// Returns a handle for inspecting and managing the cluster.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {
@@ -93,7 +95,7 @@ impl Client {
     }
 }
 
-/// Calls that concern the cluster itself. Made by [`Client::cluster`].
+/// A handle for inspecting and managing the cluster. Created by [`Client::cluster`].
 #[derive(Clone, Debug)]
 pub struct Cluster {
     client: Client,
@@ -102,100 +104,105 @@ pub struct Cluster {
     limits: KeyspaceLimits,
 }
 
-/// Answer of [`Cluster::init`].
+/// The response to [`Cluster::init`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founded {
     /// The cluster's id.
     pub cluster: ClusterId,
-    /// Whether it had already been founded with the same nodes; nothing was changed then.
+    /// Whether the cluster was already bootstrapped with the same nodes, so nothing changed.
     pub already: bool,
 }
 
-/// One replica of a node.
+/// The status of one replica on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// Its range.
+    /// The range of the replica.
     pub range: RangeId,
-    /// Name of the range's keyspace.
+    /// The name of the range's keyspace.
     pub keyspace: String,
-    /// leader, follower, candidate, learner, starting or stopped.
+    /// The role: `leader`, `follower`, `candidate`, `learner`, `starting` or `stopped`.
     pub role: String,
-    /// Raft term.
+    /// The Raft term.
     pub term: u64,
-    /// The leader that it knows.
+    /// The leader of the range, as far as this replica knows.
     pub leader: Option<NodeId>,
-    /// Index of its last log entry.
+    /// The index of the last log entry.
     pub last_log_index: u64,
-    /// Index up to which it knows the log to be committed.
+    /// The highest log index that the replica knows to be committed.
     pub committed_index: u64,
-    /// Index up to which it has applied the log.
+    /// The highest log index that the replica has applied.
     pub applied_index: u64,
-    /// Index up to which the applied entries are durable in its engine.
+    /// The highest applied log index that is durable in the storage engine.
     pub durable_index: u64,
-    /// Revision of the range that it has applied.
+    /// The revision of the range that the replica has applied.
     pub revision: u64,
-    /// Range clock, milliseconds.
+    /// The time on the range's clock, in milliseconds.
     pub clock_ms: u64,
-    /// Bytes on disk.
+    /// The size on disk, in bytes.
     pub data_bytes: u64,
-    /// Leader only: whether every voter is connected and close behind.
+    /// Whether every voter is connected and nearly up to date. Set only on the leader.
     pub fully_replicated: bool,
-    /// The reason why it is out of service; empty if it works.
+    /// The reason why the replica is out of service, or empty if it is healthy.
     pub failure: String,
 }
 
-/// One node's report about itself.
+/// The status that a node reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The id of the node.
     pub node: NodeId,
-    /// Its cluster; zero before founding.
+    /// The id of the node's cluster, or zero before the cluster is bootstrapped.
     pub cluster: ClusterId,
-    /// Version of the program.
+    /// The version of the server.
     pub version: String,
-    /// starting, empty (not founded), serving or draining.
+    /// The state: `starting`, `empty` (not bootstrapped), `serving` or `draining`.
     pub state: String,
-    /// Its replicas.
+    /// The replicas that the node hosts.
     pub replicas: Vec<ReplicaStatus>,
-    /// Time since it started.
+    /// The time since the node started.
     pub uptime: Duration,
-    /// Nodes that it is connected to.
+    /// The nodes that this node is connected to.
     pub connected: Vec<NodeId>,
-    /// Whether it refuses writes for lack of disk space.
+    /// Whether the node rejects writes for lack of disk space.
     pub disk_full: bool,
-    /// On-disk format version.
+    /// The version of the on-disk format.
     pub format_version: u32,
 }
 
 impl Cluster {
-    /// Time limit of calls that change the cluster. Default: the client's deadline, at least 30 s.
+    /// Sets the time limit of requests that change the cluster. The default is the client's
+    /// deadline or 30 s, whichever is longer.
     #[must_use]
     pub fn patience(mut self, limit: Duration) -> Self {
         self.patience = Some(limit);
         self
     }
 
-    /// Quota of keyspaces created through this handle: the most bytes that the newest versions of
-    /// their keys may take together. Default: 0, no limit.
+    /// Sets the quota of keyspaces created through this handle: the maximum total size in bytes of
+    /// the newest versions of their keys. The default is 0, which means no limit.
     #[must_use]
     pub fn quota(mut self, bytes: u64) -> Self {
         self.quota_bytes = bytes;
         self
     }
 
-    /// Other limits of keyspaces created through this handle. Default: none.
+    /// Sets the other limits of keyspaces created through this handle. By default, there are none.
     #[must_use]
     pub fn limits(mut self, limits: KeyspaceLimits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// Founds a cluster of the empty nodes at `peer_addresses` (empty: only the asked node) by
-    /// asking the client's first endpoint. `replication_factor` 0 = 3, or fewer with fewer nodes.
+    /// Bootstraps a cluster from the empty nodes at `peer_addresses`.
+    ///
+    /// The request goes to the client's first endpoint. If `peer_addresses` is empty, the cluster
+    /// consists of that node alone. A `replication_factor` of 0 means 3, or less if there are fewer
+    /// nodes.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: one of them belongs to a cluster. [`Error::Unknown`]: call
-    /// again; if the cluster was founded with the same nodes, the answer has `already` set.
+    /// * [`Error::FailedPrecondition`] if one of the nodes already belongs to a cluster.
+    /// * [`Error::Unknown`] if the outcome is unknown. Call this method again: if the cluster was
+    ///   bootstrapped with the same nodes, [`Founded::already`] is set.
     pub async fn init(
         &self,
         peer_addresses: &[String],
@@ -208,24 +215,25 @@ impl Cluster {
         let kind = Kind::Recognised;
         let answer = self.ask(&seed, &method::CLUSTER_INIT, &request, kind).await?;
         let cluster = ClusterId::from_bytes(&answer.cluster_id)
-            .ok_or_else(|| unreadable("cluster id is not 16 bytes"))?;
+            .ok_or_else(|| unreadable("cluster id is not 16 bytes long"))?;
         Ok(Founded { cluster, already: answer.already })
     }
 
-    /// Fetches the current map.
+    /// Fetches the current cluster map.
     ///
     /// # Errors
-    /// [`Error::Unavailable`]: no node answered. [`Error::FailedPrecondition`]: not founded.
+    /// * [`Error::Unavailable`] if no node responded.
+    /// * [`Error::FailedPrecondition`] if the cluster has not been bootstrapped.
     pub async fn map(&self) -> Result<ClusterMap, Error> {
         let cache = &self.client.inner.cache;
         cache.refresh(cache.version(), self.client.limit().deadline).await?;
         Ok(self.client.map())
     }
 
-    /// Returns the status of the node whose client port is `address`.
+    /// Returns the status of the node whose client port is at `address`.
     ///
     /// # Errors
-    /// [`Error::Deadline`]: it did not answer.
+    /// Returns [`Error::Deadline`] if the node did not respond.
     pub async fn status_at(&self, address: &str) -> Result<NodeStatus, Error> {
         let connection = self.client.inner.cache.pool.get(address);
         let request = v1::StatusRequest {};
@@ -234,18 +242,18 @@ impl Cluster {
         Ok(answer.into())
     }
 
-    /// Asks every node in the map for its status, in parallel; each has its own result, and a
-    /// deadline that begins when the map has arrived.
+    /// Requests the status of every node in parallel, and returns one result per node. The deadline
+    /// of these requests starts once the cluster map has been fetched.
     ///
     /// # Errors
-    /// As [`Cluster::map`].
+    /// See [`Cluster::map`].
     pub async fn statuses(&self) -> Result<Vec<(NodeId, Result<NodeStatus, Error>)>, Error> {
         let map = self.map().await?;
         let ask = |(id, address): (NodeId, String)| async move {
             let status = self.status_at(&address).await.and_then(|status| match status.node {
                 // It may have lost its data, and joined as a new node.
                 other if other.0 != 0 && other != id => {
-                    Err(Error::Unavailable(format!("node {} answers at {address}", other.0)))
+                    Err(Error::Unavailable(format!("{address} belongs to node {}", other.0)))
                 }
                 _ => Ok(status),
             });
@@ -255,12 +263,12 @@ impl Cluster {
         Ok(futures_util::future::join_all(nodes.map(ask)).await)
     }
 
-    /// Transfers the leadership of `range` to the node `to`, or to any up-to-date one.
-    /// Returns the leader after that.
+    /// Transfers the leadership of `range` to the node `to`, or to any up-to-date replica, and
+    /// returns the new leader.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: that node has no up-to-date replica. [`Error::Unknown`]: it
-    /// may lead; look at the map.
+    /// * [`Error::FailedPrecondition`] if the node has no up-to-date replica.
+    /// * [`Error::Unknown`] if the transfer may have happened. Check the cluster map.
     pub async fn transfer_leader(
         &self,
         range: RangeId,
@@ -281,11 +289,16 @@ impl Cluster {
         Ok(NodeId(answer.map_err(|ended| ended.error)?.leader_node_id))
     }
 
-    /// Creates a keyspace and returns when all its ranges are served. `ranges`: a power of two,
-    /// 1 … 256, 0 = 8; `replication_factor` 0 = the cluster's; `history` absent = 10 minutes.
+    /// Creates a keyspace, and waits until all its ranges are available.
+    ///
+    /// `ranges` is a power of two from 1 to 256, or 0 for the default of 8. A `replication_factor`
+    /// of 0 means the cluster's default. If `history` is `None`, old versions are retained for 10
+    /// minutes.
     ///
     /// # Errors
-    /// [`Error::AlreadyExists`]; [`Error::Invalid`]; [`Error::Unknown`]: look at the map.
+    /// * [`Error::AlreadyExists`] if the name is in use.
+    /// * [`Error::Invalid`] if the name or a setting is invalid.
+    /// * [`Error::Unknown`] if the keyspace may have been created. Check the cluster map.
     pub async fn create_keyspace(
         &self,
         name: &str,
@@ -298,10 +311,10 @@ impl Cluster {
         self.create_keyspace_with(name, options).await
     }
 
-    /// Creates a keyspace with `options` and returns when all its ranges are served.
+    /// Creates a keyspace with `options`, and waits until all its ranges are available.
     ///
     /// # Errors
-    /// As [`Cluster::create_keyspace`].
+    /// See [`Cluster::create_keyspace`].
     pub async fn create_keyspace_with(
         &self,
         name: &str,
@@ -321,10 +334,11 @@ impl Cluster {
         descriptor(answer.keyspace)
     }
 
-    /// Changes how long a keyspace keeps old versions.
+    /// Changes how long a keyspace retains old versions.
     ///
     /// # Errors
-    /// [`Error::UnknownKeyspace`]; [`Error::Unknown`]: it may have been changed.
+    /// * [`Error::UnknownKeyspace`] if the keyspace does not exist.
+    /// * [`Error::Unknown`] if the change may have been applied.
     pub async fn alter_keyspace(
         &self,
         name: &str,
@@ -334,10 +348,11 @@ impl Cluster {
         self.alter_keyspace_with(name, KeyspaceChanges { history, ..<_>::default() }).await
     }
 
-    /// Changes those settings of a keyspace that `changes` contains.
+    /// Applies `changes` to the settings of a keyspace.
     ///
     /// # Errors
-    /// As [`Cluster::alter_keyspace`]; [`Error::Invalid`]: `changes` is empty.
+    /// Returns the errors of [`Cluster::alter_keyspace`], or [`Error::Invalid`] if `changes` is
+    /// empty.
     pub async fn alter_keyspace_with(
         &self,
         name: &str,
@@ -355,32 +370,34 @@ impl Cluster {
         descriptor(answer.keyspace)
     }
 
-    /// Drops a keyspace and everything in it. Returns when none of its ranges can serve any more,
-    /// which needs a majority of the replicas of each.
+    /// Drops a keyspace and all its data, and waits until none of its ranges can serve requests.
+    /// This requires a majority of the replicas of every range.
     ///
     /// # Errors
-    /// [`Error::UnknownKeyspace`]; [`Error::Unknown`]: the drop may have begun. It then continues
-    /// by itself, and calling again waits for it.
+    /// * [`Error::UnknownKeyspace`] if the keyspace does not exist.
+    /// * [`Error::Unknown`] if the drop may have started. It then continues in the background, and
+    ///   calling this method again waits for it.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
         let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false };
         self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
     }
 
-    /// Drops a keyspace even if a range has lost its majority. Use it only if the nodes of that
-    /// range are permanently lost: nodes that are merely cut off keep serving the old keyspace, and
-    /// acknowledge writes that are lost later.
+    /// Drops a keyspace even if a range has lost its majority.
+    ///
+    /// Use this only if the nodes of that range are permanently lost. Nodes that are merely
+    /// partitioned keep serving the old keyspace, and acknowledge writes that are later lost.
     ///
     /// # Errors
-    /// As [`Cluster::drop_keyspace`].
+    /// See [`Cluster::drop_keyspace`].
     pub async fn force_drop_keyspace(&self, name: &str) -> Result<(), Error> {
         let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: true };
         self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
     }
 
-    /// Returns the keyspaces, by name.
+    /// Returns all keyspaces, sorted by name.
     ///
     /// # Errors
-    /// As [`Cluster::map`].
+    /// See [`Cluster::map`].
     pub async fn keyspaces(&self) -> Result<Vec<KeyspaceDescriptor>, Error> {
         Ok(self.map().await?.keyspaces.into_values().collect())
     }

@@ -11,51 +11,53 @@ use crate::error::Error;
 use crate::method;
 use crate::types::millis;
 
-/// The moves under way and the standing of all nodes, as one node knows them.
+/// The replica moves in progress and the membership state of all nodes, as seen by one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moves {
-    /// Ranges that are to get or lose replicas.
+    /// The ranges that are gaining or losing replicas.
     pub moves: Vec<Move>,
     /// All nodes, including those that were removed.
     pub nodes: Vec<NodeStanding>,
 }
 
-/// A range that is to get or lose replicas.
+/// A change to the set of nodes that host a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Move {
     /// The range.
     pub range: RangeId,
-    /// Name of its keyspace.
+    /// The name of the range's keyspace.
     pub keyspace: String,
-    /// Nodes that lose their replica.
+    /// The nodes that lose their replica.
     pub from: Vec<NodeId>,
-    /// Nodes that get a replica.
+    /// The nodes that gain a replica.
     pub to: Vec<NodeId>,
-    /// damaged, lost, drain, missing, zones, surplus or balance.
+    /// The reason: `damaged`, `lost`, `drain`, `missing`, `zones`, `surplus` or `balance`.
     pub cause: String,
-    /// Time at which it was decided, in milliseconds since the Unix epoch.
+    /// The time of scheduling, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// The standing of a node in its cluster.
+/// The membership state of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeStanding {
-    /// Its id.
+    /// The id of the node.
     pub node: NodeId,
-    /// joining, active, draining or removed.
+    /// The state: `joining`, `active`, `draining` or `removed`.
     pub state: String,
-    /// End of its maintenance, in milliseconds since the Unix epoch; 0 = it has none.
+    /// The maintenance deadline, in milliseconds since the Unix epoch, or 0 if the node is not
+    /// in maintenance mode.
     pub maintained_until_ms: u64,
-    /// Replicas that it has, is about to get or has to destroy.
+    /// The number of replicas that the node hosts, is about to receive, or has yet to delete.
     pub replicas: u32,
 }
 
 impl Cluster {
-    /// Returns the moves under way and the standing of all nodes. The node that answers may be some
-    /// moments behind.
+    /// Returns the replica moves in progress and the membership state of all nodes. The result may
+    /// be slightly stale.
     ///
     /// # Errors
-    /// [`Error::Unimplemented`]: it runs an earlier release.
+    /// Returns [`Error::Unimplemented`] if the responding node runs an older version without this
+    /// request.
     pub async fn moves(&self) -> Result<Moves, Error> {
         let plan = Plan {
             target: Target::Anyone,
@@ -69,11 +71,15 @@ impl Cluster {
         Ok(answer.map_err(|ended| ended.error)?.into())
     }
 
-    /// Asks for the replica of `range` on the node `from` to move to the node `to`, or to the one
-    /// that suits best. Returns when that is decided; [`Cluster::moves`] shows the progress.
+    /// Moves the replica of `range` from the node `from` to the node `to`, or to the most suitable
+    /// node.
+    ///
+    /// Returns once the move is scheduled. Use [`Cluster::moves`] to follow its progress.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: why it cannot move. [`Error::Unknown`]: look at the moves.
+    /// * [`Error::FailedPrecondition`] if the replica cannot be moved. The message gives the
+    ///   reason.
+    /// * [`Error::Unknown`] if the move may have been scheduled. Check [`Cluster::moves`].
     pub async fn move_replica(
         &self,
         range: RangeId,
@@ -90,19 +96,22 @@ impl Cluster {
         Ok(planned.into())
     }
 
-    /// Has a node give all its replicas away. Returns when it is marked; it is empty once its
+    /// Starts moving all replicas off a node.
+    ///
+    /// Returns once the node is marked as draining. The node is empty when its
     /// [`NodeStanding::replicas`] is 0.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: some range has no other place to go, with the remedy.
+    /// Returns [`Error::FailedPrecondition`] if no other node can take one of the replicas. The
+    /// message names the remedy.
     pub async fn drain_node(&self, node: NodeId) -> Result<(), Error> {
         self.drain(node, false).await
     }
 
-    /// Ends the draining of a node. Replicas that have left it return only to even out the load.
+    /// Stops draining a node. Replicas that have already moved return only through rebalancing.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: the node was removed, or there is none with this id.
+    /// Returns [`Error::FailedPrecondition`] if the node was removed or does not exist.
     pub async fn cancel_drain(&self, node: NodeId) -> Result<(), Error> {
         self.drain(node, true).await
     }
@@ -114,10 +123,10 @@ impl Cluster {
         done.map(drop)
     }
 
-    /// Removes a drained node for good: the others refuse it from then on.
+    /// Permanently removes a drained node. The other nodes reject it from then on.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: it is not drained.
+    /// Returns [`Error::FailedPrecondition`] if the node is not drained.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), Error> {
         let request = v1::RemoveNodeRequest { node_id: node.0 };
         // Repeating it has no further effect.
@@ -125,11 +134,11 @@ impl Cluster {
         done.map(drop)
     }
 
-    /// Keeps the replicas of a node from being replaced while it is silent, for `time` from now on.
-    /// Zero ends the maintenance.
+    /// Puts a node in maintenance mode for `time`, during which its replicas are not replaced even
+    /// if it is unreachable. A `time` of zero turns maintenance mode off.
     ///
     /// # Errors
-    /// [`Error::FailedPrecondition`]: the cluster has no such node.
+    /// Returns [`Error::FailedPrecondition`] if the node does not exist.
     pub async fn maintain_node(&self, node: NodeId, time: Duration) -> Result<(), Error> {
         let request = v1::MaintainNodeRequest { node_id: node.0, duration_ms: millis(time) };
         // Repeating it only moves the end by the time between the attempts.
