@@ -1,9 +1,10 @@
-//! Configuration whose changes every service sees, without polling and without missing any.
+//! Follows configuration changes without polling and without missing any.
 //!
-//! The pattern: first start a watch, then read the current entries, then follow the watch. Changes
-//! in between are seen twice, and the newer revision of a key wins.
+//! The service starts a watch, reads the current entries, and then processes the watch's events.
+//! A change made between the first two steps is seen twice, so the newer revision of a key wins.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example config_watch`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example config_watch`.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)]
 
 use std::collections::BTreeMap;
@@ -12,21 +13,21 @@ use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Event, EventKind, Revision};
 use tokio::sync::oneshot;
 
-/// The configuration as a service keeps it: value and revision by name.
+/// A service's copy of the configuration: the value and revision of each setting.
 type Settings = BTreeMap<String, (String, Revision)>;
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let client = holdfast_examples::connect().await?;
-    // One {tag}: all settings are in one range, so that their changes have one order.
+    // The shared {tag} puts all settings in one range, so their changes are totally ordered.
     let place = format!("{{{}}}/", holdfast_examples::unique("config"));
     client.put(format!("{place}rate"), "100").await?;
 
     let (ready, is_ready) = oneshot::channel();
     let service = tokio::spawn(follow(client.clone(), place.clone(), ready));
-    is_ready.await.context("the service ended early")?;
+    is_ready.await.context("the service exited early")?;
 
-    // An operator, on any machine.
+    // An operator could make these changes from any machine.
     client.put(format!("{place}rate"), "250").await?;
     client.put(format!("{place}region"), "north").await?;
     client.delete(format!("{place}region")).await?;
@@ -40,7 +41,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// A service that lives until it is told to stop.
+/// Runs a service that follows the configuration until the setting `stop` appears.
 async fn follow(client: Client, place: String, ready: oneshot::Sender<()>) -> Result<Settings> {
     let mut watch = client.watch_prefix(place.clone()).start().await?;
     let mut settings = Settings::new();
@@ -49,7 +50,7 @@ async fn follow(client: Client, place: String, ready: oneshot::Sender<()>) -> Re
         settings.insert(name_of(&place, &entry.key), (value, entry.revision));
     }
     println!("started with {settings:?}");
-    // The receiver is gone only if the operator gave up.
+    // Sending fails only if `main` has already returned.
     let _ = ready.send(());
     while !settings.contains_key("stop") {
         for event in watch.next().await?.events {

@@ -1,10 +1,11 @@
-//! A lock, and why it needs a fenced resource.
+//! Protects a resource with a lock and fencing tokens.
 //!
-//! A holder may be paused longer than its lock lives: by a garbage collector, by the hypervisor. It
-//! wakes up and still believes in its lock, which another process holds by now. No lock service can
-//! prevent that; the resource can, by refusing every token below the highest it has seen.
+//! A garbage collector or a hypervisor can pause a process for longer than the TTL of its lock.
+//! When the process resumes, it still assumes that it holds the lock, although another one does.
+//! No lock service can prevent this, so the resource rejects tokens below the highest it has seen.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example distributed_lock`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example distributed_lock`.
 #![allow(clippy::print_stdout)]
 
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 
 const TTL: Duration = Duration::from_secs(2);
 
-/// The resource that the lock protects. It checks tokens itself: that is what makes it safe.
+/// The resource that the lock protects. It is safe because it checks the fencing tokens itself.
 #[derive(Default)]
 struct Ledger {
     highest_token: u64,
@@ -33,8 +34,8 @@ impl Ledger {
     }
 }
 
-/// One process of a fleet. While its runtime is not driven, it is like a paused process:
-/// it renews nothing.
+/// A simulated process. While its runtime is not driven, it behaves like a paused process and
+/// does not renew its lock.
 struct Process {
     name: &'static str,
     runtime: Runtime,
@@ -58,26 +59,26 @@ impl Process {
 fn main() -> Result<()> {
     let lock = holdfast_examples::unique("ledger");
     let mut ledger = Ledger::default();
-    let (ann, bob) = (Process::start("ann")?, Process::start("bob")?);
+    let (a, b) = (Process::start("a")?, Process::start("b")?);
 
-    let anns = ann.lock(&lock)?;
-    ledger.write(anns.fencing_token(), "ann: begin")?;
-    println!("ann holds the lock, token {}; now she is paused", anns.fencing_token());
+    let guard_a = a.lock(&lock)?;
+    ledger.write(guard_a.fencing_token(), "a: begin")?;
+    println!("a holds the lock with token {}, and is now paused", guard_a.fencing_token());
 
-    let bobs = bob.lock(&lock)?;
-    println!("bob has it after ann's time was over, token {}", bobs.fencing_token());
-    ensure!(bobs.fencing_token() > anns.fencing_token());
-    ledger.write(bobs.fencing_token(), "bob: begin")?;
+    let guard_b = b.lock(&lock)?;
+    println!("a's lock has expired, and b holds it with token {}", guard_b.fencing_token());
+    ensure!(guard_b.fencing_token() > guard_a.fencing_token());
+    ledger.write(guard_b.fencing_token(), "b: begin")?;
 
-    // Ann wakes up and continues where she was, before she has had a chance to notice.
-    let refused = ledger.write(anns.fencing_token(), "ann: end");
-    println!("the ledger refuses ann: {}", refused.expect_err("an old token must be refused"));
-    ann.runtime.block_on(anns.lost());
-    println!("ann learns that her lock is lost");
+    // Process a resumes and writes before it can notice that its lock has expired.
+    let rejected = ledger.write(guard_a.fencing_token(), "a: end");
+    println!("the ledger rejects a: {}", rejected.expect_err("an old token must be rejected"));
+    a.runtime.block_on(guard_a.lost());
+    println!("a detects that it has lost the lock");
 
-    ledger.write(bobs.fencing_token(), "bob: end")?;
-    bob.runtime.block_on(bobs.release())?;
-    ensure!(ledger.lines == ["ann: begin", "bob: begin", "bob: end"]);
+    ledger.write(guard_b.fencing_token(), "b: end")?;
+    b.runtime.block_on(guard_b.release())?;
+    ensure!(ledger.lines == ["a: begin", "b: begin", "b: end"]);
     println!("distributed_lock: done, {:?}", ledger.lines);
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! The first five minutes: put, get, compare and swap, count, transaction, scan, delete.
+//! Shows the basic operations: put, get, compare-and-swap, increment, transaction, scan and delete.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example quickstart`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example quickstart`.
 #![allow(clippy::print_stdout)]
 
 use anyhow::{Result, ensure};
@@ -13,7 +14,7 @@ async fn main() -> Result<()> {
     one_key(&client, &place).await?;
     several_keys(&client, &place).await?;
     let left = client.delete_prefix(place.clone()).await?;
-    println!("deleted what was left: {left} keys");
+    println!("deleted the remaining {left} keys");
     client.close().await;
     println!("quickstart: done");
     Ok(())
@@ -27,15 +28,15 @@ async fn one_key(client: &Client, place: &str) -> Result<()> {
     let entry = client.get(key.clone()).await?;
     ensure!(entry.is_some_and(|entry| entry.value == "hello"));
 
-    // A read that any replica may answer reports how old it can be.
+    // Any replica can serve a follower read. The response reports how stale it may be.
     let answer = client.get(key.clone()).level(ReadLevel::Follower).send().await?;
-    println!("node {} answered, at most {:?} old", answer.origin.node, answer.staleness);
+    println!("node {} responded, staleness: {:?}", answer.origin.node, answer.staleness);
 
-    // Only one of two writers that saw the same value succeeds.
-    let first = client.cas(key.clone(), "hello", "hello, Ann").await?;
-    let second = client.cas(key.clone(), "hello", "hello, Bob").await?;
+    // If two writers expect the same value, only the first one succeeds.
+    let first = client.cas(key.clone(), "hello", "hello, world").await?;
+    let second = client.cas(key.clone(), "hello", "hello again").await?;
     ensure!(first.applied && !second.applied);
-    println!("the slower writer is told what stands there: {:?}", second.current);
+    println!("the second writer gets the current entry: {:?}", second.current);
 
     let visits = client.increment(format!("{place}/visits"), 1).await?;
     ensure!(visits.value == 1);
@@ -45,7 +46,7 @@ async fn one_key(client: &Client, place: &str) -> Result<()> {
 }
 
 async fn several_keys(client: &Client, place: &str) -> Result<()> {
-    // Keys anywhere: independent writes, one result each.
+    // A batch makes independent writes to keys in any range, with one result per write.
     let mut batch = client.batch();
     for letter in ["a", "b", "c"] {
         batch = batch.put(format!("{place}/{letter}"), letter);
@@ -54,17 +55,17 @@ async fn several_keys(client: &Client, place: &str) -> Result<()> {
         ensure!(result?.applied);
     }
 
-    // Keys with one {tag} share a range, and so a transaction.
-    let (ann, bob) = (format!("{place}/{{bank}}/ann"), format!("{place}/{{bank}}/bob"));
-    client.put(ann.clone(), "100").await?;
+    // Keys with the same {tag} are in the same range, so one transaction can change them.
+    let (a, b) = (format!("{place}/{{bank}}/a"), format!("{place}/{{bank}}/b"));
+    client.put(a.clone(), "100").await?;
     let paid = client
         .txn()
-        .when(Compare::value(ann.clone(), Relation::Equal, "100"))
-        .then(Operation::put(ann, "70"))
-        .then(Operation::put(bob, "30"))
+        .when(Compare::value(a.clone(), Relation::Equal, "100"))
+        .then(Operation::put(a, "70"))
+        .then(Operation::put(b, "30"))
         .await?;
     ensure!(paid.succeeded);
-    println!("30 moved from Ann to Bob in revision {}", paid.revision);
+    println!("transferred 30 from a to b at revision {}", paid.revision);
 
     let entries = client.scan(format!("{place}/")).collect().await?;
     for entry in &entries {

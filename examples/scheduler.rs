@@ -17,13 +17,13 @@ const REPORT: &str = "{cron}/report";
 const QUEUE_FENCE: &str = "{cron}/fence/queue";
 const REPORT_FENCE: &str = "{cron}/fence/report";
 
-/// How long a leadership or a lock lasts after its last renewal.
+/// Time for which a leadership or a lock lasts after its last renewal.
 const TTL: Duration = Duration::from_secs(5);
-/// How long a standby scheduler waits to be elected before it exits.
+/// Maximum time that a standby scheduler waits to be elected before it exits.
 const STANDBY_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Time between two jobs if the configuration is missing or invalid.
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(10);
-/// How long the simulated work of one job takes.
+/// Time that the simulated work of one job takes.
 const JOB_TIME: Duration = Duration::from_millis(500);
 
 #[tokio::main]

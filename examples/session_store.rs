@@ -1,6 +1,7 @@
-//! Web sessions that expire by themselves.
+//! Stores web sessions that expire automatically when they are idle.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example session_store`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example session_store`.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)]
 
 use std::time::Duration;
@@ -9,10 +10,10 @@ use anyhow::{Context, Result, bail, ensure};
 use holdfast_client::Client;
 
 const LIFE: Duration = Duration::from_secs(2);
-/// Allowance for expiry: a linearizable read shows a key at most 100 ms and a commit too long.
+/// Margin for expiry: a linearizable read can see a key for 100 ms plus one commit after its TTL.
 const LATEST: Duration = Duration::from_millis(500);
 
-/// Sessions by id.
+/// A store of sessions, indexed by id.
 struct Sessions {
     client: Client,
     place: String,
@@ -23,24 +24,24 @@ impl Sessions {
         format!("{}/{id}", self.place)
     }
 
-    /// Begins a session; an id that is in use is refused.
+    /// Creates a session. Fails if the id is already in use.
     async fn log_in(&self, id: &str, user: &str) -> Result<()> {
         let put = self.client.put(self.key(id), user.to_owned()).ttl(LIFE).if_absent();
         if !put.await?.applied {
-            bail!("session {id} exists");
+            bail!("session {id} already exists");
         }
         Ok(())
     }
 
-    /// Returns the user of a session and restarts its life, unless the session has ended.
+    /// Returns the user of a session and resets its TTL, or `None` if the session is gone.
     async fn touch(&self, id: &str) -> Result<Option<String>> {
         let Some(entry) = self.client.get(self.key(id)).await? else { return Ok(None) };
         let put = self.client.put(self.key(id), entry.value.clone()).ttl(LIFE);
         let touched = put.if_revision(entry.revision).await?;
-        // Another request of the same browser may have been faster: the session is still alive.
+        // A concurrent request may have renewed the session first, in which case it still exists.
         let living = if touched.applied { Some(entry) } else { touched.current };
         let user = living.map(|entry| String::from_utf8(entry.value.to_vec()));
-        user.transpose().context("a user is text")
+        user.transpose().context("the user name is not UTF-8")
     }
 
     async fn log_out(&self, id: &str) -> Result<bool> {
@@ -52,22 +53,22 @@ impl Sessions {
 async fn main() -> Result<()> {
     let client = holdfast_examples::connect().await?;
     let sessions = Sessions { client, place: holdfast_examples::unique("session") };
-    sessions.log_in("s1", "ann").await?;
-    sessions.log_in("s2", "bob").await?;
-    ensure!(sessions.log_in("s1", "eve").await.is_err(), "an id is used once");
+    sessions.log_in("s1", "user-1").await?;
+    sessions.log_in("s2", "user-2").await?;
+    ensure!(sessions.log_in("s1", "user-3").await.is_err(), "a duplicate id must be rejected");
 
-    // Ann stays active beyond the life of an idle session; Bob does not.
+    // Session s1 stays active for longer than the TTL, while s2 is idle.
     for _ in 0..2 {
         tokio::time::sleep(LIFE * 6 / 10).await;
-        ensure!(sessions.touch("s1").await?.as_deref() == Some("ann"));
+        ensure!(sessions.touch("s1").await?.as_deref() == Some("user-1"));
     }
     tokio::time::sleep(LATEST).await;
-    ensure!(sessions.touch("s2").await?.is_none(), "bob was away too long");
-    println!("ann is still logged in, bob is not");
+    ensure!(sessions.touch("s2").await?.is_none(), "the idle session must have expired");
+    println!("the active session still exists, and the idle one has expired");
 
     // A page sends many requests at once, each of which touches the session.
     let (one, other) = tokio::join!(sessions.touch("s1"), sessions.touch("s1"));
-    ensure!(one?.is_some() && other?.is_some(), "a request beside another one logged ann out");
+    ensure!(one?.is_some() && other?.is_some(), "concurrent requests must keep the session");
 
     ensure!(sessions.log_out("s1").await?);
     ensure!(sessions.touch("s1").await?.is_none());

@@ -1,9 +1,10 @@
-//! A counter that stays exact with many concurrent writers.
+//! Keeps an exact count with many concurrent writers.
 //!
-//! One key takes as many increments as its range can commit. Spread over shards, the additions go
-//! to many ranges in parallel. Each is applied exactly once, however often the client sends it.
+//! The throughput of a single key is limited by its range. A sharded counter spreads increments
+//! over many ranges. Each increment is applied exactly once, even if the client retries it.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example sharded_counter`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example sharded_counter`.
 #![allow(clippy::print_stdout)]
 
 use anyhow::{Result, ensure};

@@ -1,9 +1,10 @@
-//! Many workers that share two machines: a semaphore whose slots stand for the machines.
+//! Shares two machines among many workers, using a semaphore with one slot per machine.
 //!
-//! Each machine checks the fencing tokens of its slot. So there are never more than two at work,
-//! even if a worker was paused for longer than its permit lives.
+//! Each machine checks the fencing tokens of its slot. At most two workers are therefore active,
+//! even if a worker is paused for longer than the TTL of its permit.
 //!
-//! `make cluster`, then `cargo run --release -p holdfast-examples --example worker_pool`.
+//! Start a cluster with `make cluster`, and then run
+//! `cargo run --release -p holdfast-examples --example worker_pool`.
 #![allow(clippy::print_stdout, clippy::disallowed_methods)]
 
 use std::sync::{Arc, Mutex};
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 const MACHINES: u32 = 2;
 const WORKERS: usize = 5;
 
-/// The machine behind a slot. It checks tokens itself: that is what makes it safe.
+/// The machine that a slot represents. It is safe because it checks the fencing tokens itself.
 #[derive(Default)]
 struct Machine {
     highest_token: u64,
@@ -26,7 +27,7 @@ struct Machine {
 
 type Machines = Arc<Mutex<Vec<Machine>>>;
 
-/// Starts or ends a job on the permit's machine.
+/// Starts or finishes a job on the permit's machine.
 fn tell(machines: &Machines, permit: &Permit, busy: bool) -> Result<()> {
     let mut machines = machines.lock().expect("no worker panics");
     let machine = machines.get_mut(permit.slot() as usize).context("no such machine")?;
@@ -40,9 +41,9 @@ fn tell(machines: &Machines, permit: &Permit, busy: bool) -> Result<()> {
     Ok(())
 }
 
-/// Waits for a machine and works on it.
+/// Waits for a free machine and runs one job on it.
 async fn work(worker: usize, pool: String, machines: Machines) -> Result<()> {
-    // Each worker is a process of its own, so it has a client of its own.
+    // Each worker represents a separate process, so it creates its own client.
     let client = holdfast_examples::connect().await?;
     let semaphore = client.semaphore(pool, MACHINES).value(format!("worker {worker}"));
     let permit = semaphore.patience(Duration::from_secs(60)).acquire().await?;

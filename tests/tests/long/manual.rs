@@ -39,7 +39,7 @@ const PROLOGUE: &str = "\
 exec >transcript 2>&1
 ";
 
-/// How a set-up command is tested.
+/// The way in which a set-up command is tested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Coverage {
     /// It runs before or after the session, with the binaries that were built for this test.
