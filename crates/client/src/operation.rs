@@ -132,8 +132,8 @@ impl Compare {
         Self::new(key, is, v1::compare::Target::Value(value.into()))
     }
 
-    /// Compares the revision of the key's last change with `revision`. A missing key has revision
-    /// 0.
+    /// Compares the revision of the key's last change with `revision`. A missing key has
+    /// revision 0.
     pub fn revision(key: impl Into<Bytes>, is: Relation, revision: Revision) -> Self {
         Self::new(key, is, v1::compare::Target::Revision(revision.0))
     }
@@ -143,8 +143,8 @@ impl Compare {
         Self::new(key, is, v1::compare::Target::CreateRevision(revision.0))
     }
 
-    /// Compares the key's version (its number of writes) with `version`. A missing key has version
-    /// 0.
+    /// Compares the key's version (its number of writes) with `version`. A missing key has
+    /// version 0.
     pub fn version(key: impl Into<Bytes>, is: Relation, version: u64) -> Self {
         Self::new(key, is, v1::compare::Target::Version(version))
     }
