@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile dist
+        coverage bench-profile bench-report dist
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -207,7 +207,10 @@ bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per me
 bench-etcd: ## compare Holdfast with etcd on three nodes (SECONDS=10 ROUNDS=3 ONLY= ETCD_REPORT=)
 	@CARGO="$(CARGO)" bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
-		$(if $(ONLY),-only "$(ONLY)")
+		$(if $(ONLY),-only "$(ONLY)") $(if $(CLIENTS),-clients "$(CLIENTS)")
+
+bench-report: ### measure one build, and update the figures and charts of the benchmarks page
+	@CARGO="$(CARGO)" bench/report
 
 bench-engine: ### compare the storage engine with RocksDB and fjall (ONLY= SCALE= ROUNDS= REPORT=)
 	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"

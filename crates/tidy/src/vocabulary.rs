@@ -95,6 +95,7 @@ fn is_part_of_a_name(before: &str, phrase: &str, after: &str) -> bool {
     let is_continued = after.strip_prefix(['.', '-']).unwrap_or(after).starts_with(is_word);
     let is_quoted = before.ends_with('"') && after.starts_with('"') && !phrase.contains(' ');
     before.ends_with(|c| is_word(c) || "-./${".contains(c))
+        || before.ends_with("::")
         || after.starts_with('/')
         || is_continued
         || is_quoted
@@ -119,7 +120,7 @@ mod tests {
 
     #[test]
     fn names_and_longer_words_are_not_paraphrases() {
-        let text = "`FOUNDING`, {\"aim\":1}, aims_met, --folder, founding.rs, {folder}, verbose, \
+        let text = "`FOUNDING`, {\"aim\":1}, aims_met, --folder, founding.rs, {folder}, a::founding, verbose, \
                     a claim, cargo only, we go once, undergo one";
         assert_eq!(found(text), []);
     }

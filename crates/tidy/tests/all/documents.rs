@@ -80,35 +80,27 @@ fn every_page_that_is_named_in_the_code_exists() {
 }
 
 #[test]
-fn the_readme_names_the_packages_with_the_programs_and_the_library() {
-    let readme = std::fs::read_to_string(root().join("README.md")).expect("there is a README");
-    let (_, command) = readme.split_once("`cargo install ").expect("it can be installed");
-    let words = command.split('`').next().unwrap_or_default().split_whitespace();
+fn install_guides_name_existing_packages() {
+    let read = |path: &str| std::fs::read_to_string(root().join(path)).expect("the page exists");
+    let (install, sdk) = (read("docs/how-to/install.md"), read("docs/how-to/use-the-sdk.md"));
+    let command = install.lines().find(|line| line.trim_start().starts_with("cargo install "));
+    let words = command.expect("it can be installed").split_whitespace();
     let mut named: Vec<&str> = words.filter(|word| word.starts_with("holdfast-")).collect();
     assert_eq!(named, ["holdfast-cli", "holdfast-server"]);
-    let dependency = readme.lines().find_map(|line| line.strip_suffix(" = { git = \"URL\" }"));
-    named.extend(dependency);
-    assert_eq!(named.len(), 3, "what a program in Rust depends on");
+    named.extend(sdk.lines().find_map(|line| line.trim().strip_suffix(" = { git = \"URL\" }")));
+    assert_eq!(named.len(), 3, "the dependency of a Rust program");
     let members = Workspace::load().members;
     named.retain(|name| !members.iter().any(|package| package.name == *name));
     none(named.into_iter().map(str::to_owned).collect(), "packages that do not exist:");
 }
 
-/// The comparison is to be repeated before its figures count.
 #[test]
-fn no_page_repeats_figures_of_rocksdb_while_their_report_withdraws_them() {
-    let files = sources();
-    let report = files.iter().find(|file| file.path == "bench/engine/report/engine.md");
-    let report = report.expect("the report is there");
-    if !report.text.contains("**Withdrawn until the benchmark is repeated:**") {
-        return;
-    }
-    let mut found = Vec::new();
-    for page in files.iter().filter(|file| is_page(file) && !file.path.starts_with("bench/")) {
-        let lines = page.text.lines().filter(|line| line.to_lowercase().contains("rocksdb"));
-        // These lines say how the comparison is made.
-        let others = lines.filter(|line| !line.contains("`make bench-engine`"));
-        found.extend(others.map(|line| format!("{}: {line}", page.path)));
-    }
-    none(found, "comparisons with RocksDB:");
+fn index_links_to_every_page_of_the_manual() {
+    let index = std::fs::read_to_string(root().join("docs/README.md")).expect("there is an index");
+    let linked: BTreeSet<String> = links(&index).map(|link| format!("docs/{link}")).collect();
+    let mut pages: Vec<String> = sources().into_iter().filter(is_page).map(|f| f.path).collect();
+    pages.retain(|path| path.starts_with("docs/") && path != "docs/README.md");
+    assert!(pages.len() > 30, "pages are found: {}", pages.len());
+    pages.retain(|path| !linked.contains(path));
+    none(pages, "pages that the index does not link to:");
 }

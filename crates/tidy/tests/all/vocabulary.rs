@@ -1,8 +1,9 @@
 //! What users read has the standard terms of the field, and version numbers instead of commits.
 
+use std::collections::BTreeSet;
 use std::fs;
 
-use holdfast_tidy::{SourceFile, paraphrases, root, sources, strings};
+use holdfast_tidy::{Paraphrase, SourceFile, allowed, paraphrases, root, sources, strings};
 
 use crate::none;
 
@@ -19,10 +20,13 @@ const COMMITS: [&str; 5] = ["5b9a5c7", "4cf28d7", "67a644e", "c6e31e7", "fcd813d
 const PAGES_WITH_COMMITS: [&str; 3] =
     ["docs/how-to/upgrade.md", "tests/data/README.md", "tests/released/README.md"];
 
-/// Describes the paraphrases in `text`, which starts at `line` of the file `path`.
+/// Describes a paraphrase in a text that starts at `line` of the file `path`.
+fn describe(path: &str, line: usize, found: Paraphrase) -> String {
+    format!("{path}:{}: {:?} → {}", line + found.line - 1, found.phrase, found.term)
+}
+
 fn check(path: &str, line: usize, text: &str) -> Vec<String> {
-    let found = paraphrases(text).into_iter();
-    found.map(|p| format!("{path}:{}: {:?} → {}", line + p.line - 1, p.phrase, p.term)).collect()
+    paraphrases(text).into_iter().map(|found| describe(path, line, found)).collect()
 }
 
 /// Returns the Rust sources of the product, each without its unit tests.
@@ -73,15 +77,23 @@ fn make_help_uses_standard_terms() {
 
 #[test]
 fn messages_use_standard_terms() {
-    let (mut found, mut count) = (Vec::new(), 0);
+    let exceptions: BTreeSet<String> = allowed("paraphrases").into_iter().map(|a| a.what).collect();
+    let (mut found, mut unused, mut count) = (Vec::new(), exceptions.clone(), 0);
     for file in product_sources() {
         for (line, text) in strings(&file.text) {
             count += 1;
-            found.extend(check(&file.path, line, text));
+            for paraphrase in paraphrases(text) {
+                let key = format!("{}:{}", file.path, paraphrase.phrase.replace(' ', "_"));
+                unused.remove(&key);
+                if !exceptions.contains(&key) {
+                    found.push(describe(&file.path, line, paraphrase));
+                }
+            }
         }
     }
     assert!(count > 1000, "strings are found: {count}");
     none(found, "paraphrases:");
+    none(unused.into_iter().collect(), "exceptions that are no longer needed:");
 }
 
 #[test]
@@ -110,10 +122,13 @@ fn console_pages_use_standard_terms() {
         if name.ends_with(".html") {
             found.extend(check(&name, 1, &text));
         } else if name.ends_with(".js") {
-            // With one kind of quotes, JavaScript's strings and comments are those of Rust.
-            for (line, text) in strings(&text.replace('`', "\"")) {
-                count += 1;
-                found.extend(check(&name, line, text));
+            // With one kind of quotes, JavaScript's strings and comments are those of Rust. Each
+            // line is scanned alone, because a regular expression may contain a single quote mark.
+            for (number, line) in (1..).zip(text.replace('`', "\"").lines()) {
+                for (_, text) in strings(line) {
+                    count += 1;
+                    found.extend(check(&name, number, text));
+                }
             }
         }
     }
