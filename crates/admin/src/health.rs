@@ -52,7 +52,7 @@ pub async fn health(endpoints: &[String], timeout: Duration) -> Health {
 /// and has joined as a new one.
 fn of_itself(node: NodeId, status: StatusResponse) -> Result<StatusResponse> {
     let answers = status.node_id;
-    ensure!(answers == 0 || answers == node.0, "node {answers} answers at its address");
+    ensure!(answers == 0 || answers == node.0, "its address is now used by node {answers}");
     Ok(status)
 }
 
@@ -79,11 +79,11 @@ fn problems(map: &ClusterMap, answers: &Answers) -> Vec<String> {
                 let behind = ranges.behind.remove(&node.0).unwrap_or(0);
                 let behind = match behind {
                     0 => String::new(),
-                    count => format!("{} without its replica, ", count_of(count)),
+                    count => format!("{} under-replicated, ", count_of(count)),
                 };
                 let served = match ranges.leaderless.len() {
-                    0 => "everything is served".to_owned(),
-                    count => format!("{} not served", count_of(count)),
+                    0 => "all ranges available".to_owned(),
+                    count => format!("{} unavailable", count_of(count)),
                 };
                 problems.push(format!("node {} is down: {behind}{served} ({error:#})", node.0));
             }
@@ -159,15 +159,14 @@ impl Ranges {
         let mut problems = Vec::new();
         match self.leaderless.as_slice() {
             [] => {}
-            [id] => problems.push(format!("range {id}: no leader")),
-            ids => problems.push(format!("{} ranges: no leader ({})", ids.len(), named(ids))),
+            [id] => problems.push(format!("range {id} has no leader")),
+            ids => problems.push(format!("{} ranges have no leader ({})", ids.len(), named(ids))),
         }
         if self.somewhere_behind > 0 {
-            problems.push(format!("{}: replicas behind", count_of(self.somewhere_behind)));
+            problems.push(format!("replicas are behind in {}", count_of(self.somewhere_behind)));
         }
         let behind = self.behind.iter();
-        let behind =
-            behind.map(|(node, n)| format!("node {node}: replicas of {} behind", count_of(*n)));
+        let behind = behind.map(|(node, n)| format!("node {node} is behind in {}", count_of(*n)));
         problems.extend(behind);
         problems
     }
@@ -211,7 +210,7 @@ mod tests {
         let told = |node_id| of_itself(NodeId(2), StatusResponse { node_id, ..<_>::default() });
         assert!(told(2).is_ok() && told(0).is_ok(), "an empty node tells its state");
         let answers = Answers::from([(NodeId(2), told(4))]);
-        let expected = "node 2 is down: everything is served (node 4 answers at its address)";
+        let expected = "node 2 is down: all ranges available (its address is now used by node 4)";
         assert!(problems(&map(0), &answers).iter().any(|problem| problem == expected));
     }
 
@@ -230,9 +229,9 @@ mod tests {
         let led = vec![leader(0, &[3]), leader(1, &[2, 3]), leader(2, &[])];
         let answers = Answers::from([(NodeId(1), Ok(serving(led)))]);
         let expected = [
-            "range 3: no leader",
-            "node 2: replicas of 1 range behind",
-            "node 3: replicas of 2 ranges behind",
+            "range 3 has no leader",
+            "node 2 is behind in 1 range",
+            "node 3 is behind in 2 ranges",
         ];
         assert_eq!(problems(&map(4), &answers), expected);
     }
@@ -252,7 +251,7 @@ mod tests {
                         (127.0.0.1:7402: Connection refused)";
         assert_eq!(problems(&map(74), &answers), [expected]);
         let told = problems(&map(90), &answers);
-        assert!(told[0].contains("16 ranges not served"), "{told:?}");
+        assert!(told[0].contains("16 ranges unavailable"), "{told:?}");
         assert_eq!(told[1], "16 ranges: no leader (74, 75, 76, 77, 78, 79, 80, 81, …)");
         assert_eq!(told.len(), 2);
     }

@@ -81,7 +81,8 @@ impl<'a> Member<'a> {
         let answer = client.hot_keys(self.to(within(timeout, v1::HotKeysRequest::default()))).await;
         let answer = answer.map_err(|status| match status.code() {
             Code::Unimplemented => {
-                let text = format!("{address}: an earlier release, which counts no calls");
+                let text =
+                    format!("{address} runs an older version, which does not track hot keys");
                 failure("Unimplemented", Exit::Failed, text)
             }
             _ => told(address, &status),
@@ -105,7 +106,7 @@ pub async fn connect(address: &str, timeout: Duration) -> Result<ClusterClient<C
 /// Returns a connection to the node at `address`, for any service.
 pub async fn channel(address: &str, timeout: Duration) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .with_context(|| format!("{address:?} is not host:port"))?
+        .with_context(|| format!("{address:?} is not in the form host:port"))?
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
         .timeout(timeout);
     let dialled: Arc<str> = address.into();
@@ -127,7 +128,7 @@ static TOKEN: OnceLock<AsciiMetadataValue> = OnceLock::new();
 pub fn show(token: &str) -> Result<()> {
     if !token.is_empty() {
         let value = AsciiMetadataValue::try_from(token);
-        let mut value = value.map_err(|_| refused("--token contains forbidden characters"))?;
+        let mut value = value.map_err(|_| refused("--token contains invalid characters"))?;
         value.set_sensitive(true);
         TOKEN.get_or_init(|| value);
     }

@@ -47,7 +47,7 @@ impl Admission {
     pub(crate) async fn enter(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         self.topology.local.admit()?;
         // Checked before any message repeats the name.
-        at_most("bytes of a keyspace's name", NAME_BYTES_MAX, keyspace.len())?;
+        at_most("keyspace name size in bytes", NAME_BYTES_MAX, keyspace.len())?;
         // Only callers with permission may learn whether a keyspace exists.
         let access = Access::In { keyspace, verb: Verb::Any, keys: Keys::None };
         match self.authorizer.permit(&call.identity, access) {
@@ -70,7 +70,9 @@ impl Admission {
             return Ok(());
         }
         self.cluster.look_for_keyspace(call, keyspace).await.map_err(|error| {
-            ApiError::NotReady(format!("whether keyspace {keyspace:?} exists: {error}"))
+            ApiError::NotReady(format!(
+                "cannot determine whether keyspace {keyspace:?} exists: {error}"
+            ))
         })
     }
 

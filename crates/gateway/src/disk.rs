@@ -66,7 +66,7 @@ impl ReadSlots {
     /// Waits for a slot, which is taken until the returned permits are dropped.
     async fn take(&self, effort: Effort) -> Result<[OwnedSemaphorePermit; 2], ApiError> {
         let full = |_| ApiError::Overloaded {
-            what: format!("{READS_MAX} reads wait for the disk"),
+            what: format!("{READS_MAX} reads are waiting for the disk"),
             retry_after: RETRY_AFTER,
         };
         let place = self.all.clone().try_acquire_owned().map_err(full)?;
@@ -113,7 +113,7 @@ impl DiskReader {
             };
             let answer = self.pool.answer(job).await.map_err(|error| match error {
                 PoolError::Panicked => ApiError::Defect(RequestId::current_or_new()),
-                error => ApiError::NotReady(format!("reads from disk: {error}")),
+                error => ApiError::NotReady(format!("cannot read from disk: {error}")),
             })?;
             answer.map_err(engine_error)
         };

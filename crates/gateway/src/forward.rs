@@ -56,9 +56,9 @@ pub trait ForwardSender: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
     /// It never left this node: safe to send elsewhere.
-    #[error("node {} was not reached: {}", .0.0, .1)]
+    #[error("node {} is unreachable: {}", .0.0, .1)]
     NotSent(NodeId, String),
     /// It was sent; whether it was executed is unknown.
-    #[error("node {} did not answer: {}", .0.0, .1)]
+    #[error("node {} did not respond: {}", .0.0, .1)]
     Unknown(NodeId, String),
 }

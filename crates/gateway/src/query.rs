@@ -47,7 +47,7 @@ impl Proposed {
 
     /// The outcome of a command of one item, and the header at its revision.
     pub fn single(self) -> Result<(Header, kv::Outcome), ApiError> {
-        let missing = || Err(ApiError::BadResult("a command came back without its outcome".into()));
+        let missing = || Err(ApiError::BadResult("a command returned no result".into()));
         let outcome = self.items.into_iter().next().unwrap_or_else(missing)?;
         Ok((with_revision(self.header, &outcome), outcome))
     }
@@ -249,20 +249,15 @@ pub(crate) fn lock_outcome(
 ) -> Result<(Header, kv::LockOutcome), ApiError> {
     match outcome {
         kv::Outcome::Lock(lock) => Ok((header, lock)),
-        other => Err(unexpected("lock", &other)),
+        other => Err(ApiError::unexpected("lock", &other)),
     }
-}
-
-/// The error for an answer of the wrong kind, which is a defect.
-pub(crate) fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> ApiError {
-    ApiError::unexpected(what, answer)
 }
 
 /// Explains the error of a node of an earlier release, which does not know the query.
 pub(crate) fn of_later_release(what: &str, error: ApiError) -> ApiError {
     match error.info().code() {
         ErrorCode::Malformed => {
-            let text = format!("{what} (it is on a node of an earlier release)");
+            let text = format!("{what} (the range is on a node that runs an older version)");
             ApiError::Unimplemented(text)
         }
         _ => error,
@@ -288,7 +283,7 @@ mod tests {
     #[test]
     fn a_defect_tells_no_values() {
         let entry = kv::Entry { value: "secret".into(), ..kv::Entry::default() };
-        let error = unexpected("lease", &Reply::Get(Some(entry))).to_string();
-        assert!(error.ends_with("answered with Get"), "{error}");
+        let error = ApiError::unexpected("lease", &Reply::Get(Some(entry))).to_string();
+        assert!(error.ends_with("returned the unexpected result Get"), "{error}");
     }
 }

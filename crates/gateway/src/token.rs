@@ -35,7 +35,7 @@ const SEED: u64 = 0x686f_6c64;
 const HEAD_BYTES: usize = 16;
 const SPAN_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 8;
-const DAMAGED: &str = "the resume token is damaged";
+const DAMAGED: &str = "the resume token is corrupt";
 const NO_KEY: u16 = u16::MAX;
 /// Maximum number of spans of a token: the most ranges a keyspace can have, split generously.
 const SPANS_MAX: usize = 4_096;
@@ -89,7 +89,7 @@ impl WatchPosition {
     /// # Errors
     /// [`ApiError::TooLarge`]: it has more spans than any keyspace.
     pub fn token(&self) -> Result<Bytes, ApiError> {
-        at_most("spans of a token", SPANS_MAX, self.reached.len())?;
+        at_most("number of spans in the resume token", SPANS_MAX, self.reached.len())?;
         let seen = |(span, revision): &(Span, Revision)| SpanPosition {
             span: *span,
             point: Point { revision: *revision, clock_ms: 0 },
@@ -172,7 +172,7 @@ impl Token {
     pub fn within(self, asked: &Interval) -> Result<Self, ApiError> {
         match &self.last_key {
             Some(key) if !asked.contains(key) => {
-                let text = "the resume token continues at a key that was not asked for";
+                let text = "the resume token points to a key outside the requested keys";
                 Err(ApiError::Malformed(text.into()))
             }
             _ => Ok(self),

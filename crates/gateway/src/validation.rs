@@ -68,17 +68,17 @@ fn invalid(invalid: kv::Invalid) -> ApiError {
 
 /// Refuses more points than a request may carry.
 pub(crate) fn check_options(read: &ReadOptions) -> Result<(), ApiError> {
-    at_most("read points", MIN_POINTS_MAX, read.min_points.len())
+    at_most("number of read points", MIN_POINTS_MAX, read.min_points.len())
 }
 
 /// 1 … 255 bytes of `[a-z0-9._-]`, not starting with a dot.
 pub(crate) fn keyspace_name(name: &str) -> Result<(), ApiError> {
-    at_most("bytes of a keyspace's name", limits::NAME_BYTES_MAX, name.len())?;
+    at_most("keyspace name size in bytes", limits::NAME_BYTES_MAX, name.len())?;
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     if name.is_empty() || name.starts_with('.') || !name.bytes().all(letter) {
         let text = format!(
-            "name of a keyspace: 1 to {} of a-z, 0-9, '.', '_', '-', not starting with '.', \
-             given {name:?}",
+            "keyspace name must have 1 to {} characters from a-z, 0-9, '.', '_' and '-', and \
+             must not start with '.', got {name:?}",
             limits::NAME_BYTES_MAX
         );
         return Err(ApiError::Invalid(text));

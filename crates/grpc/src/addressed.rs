@@ -12,7 +12,7 @@ static CLUSTER_HEADER: HeaderName = HeaderName::from_static(KEY);
 pub(super) fn refusal(gateway: &Gateway, headers: &HeaderMap) -> Option<Status> {
     let named = headers.get(&CLUSTER_HEADER)?;
     let Some(wanted) = cluster_id::parse(named.as_bytes()) else {
-        let text = format!("{KEY} must be 32 hexadecimal digits, given {named:?}");
+        let text = format!("{KEY} must be 32 hexadecimal digits, got {named:?}");
         return Some(ApiError::Invalid(text).status());
     };
     let own = gateway.plain_header().cluster;

@@ -86,7 +86,11 @@ pub fn timeout(metadata: &MetadataMap) -> Result<Option<Duration>, ApiError> {
     let Some(value) = metadata.as_ref().get(&TIMEOUT_HEADER) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
     let parsed = parse_timeout(text);
-    let text = || format!("{TIMEOUT_HEADER}: up to 8 digits and a unit of HMSmun, given {text:?}");
+    let text = || {
+        format!(
+            "{TIMEOUT_HEADER} must be up to 8 digits followed by H, M, S, m, u or n, got {text:?}"
+        )
+    };
     parsed.map(Some).ok_or_else(|| ApiError::Invalid(text()))
 }
 

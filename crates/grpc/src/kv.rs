@@ -190,7 +190,7 @@ impl Service {
         let condition = messages::condition(request.condition.clone())?;
         if request.prefix {
             if condition.is_some() || request.return_previous {
-                let text = "prefix: not together with a condition or return_previous";
+                let text = "cannot combine prefix with a condition or return_previous";
                 return Err(ApiError::Invalid(text.into()));
             }
             return self.delete_prefix(call, request, session).await;
@@ -263,8 +263,7 @@ impl Service {
         let answer = self.gateway.write(call, Write { keyspace, operation, session }).await?;
         match answer.value {
             kv::Outcome::Txn(txn) if txn.results_lost => Err(ApiError::FailedPrecondition(
-                "the transaction was carried out before, but history no longer has its results"
-                    .into(),
+                "the transaction was already applied, but its results have been compacted".into(),
             )),
             kv::Outcome::Txn(txn) => Ok(v1::TxnResponse {
                 header: Some(convert::header(&answer.header)),
@@ -316,12 +315,12 @@ fn batch_write_item(item: v1::BatchWriteItem) -> Result<BatchWriteItem, ApiError
             Delete { key, return_previous, condition }.into()
         }
         Some(Asked::Increment(_)) if condition.is_some() => {
-            return Err(ApiError::Invalid("condition: not supported for increments".into()));
+            return Err(ApiError::Invalid("an increment cannot have a condition".into()));
         }
         Some(Asked::Increment(v1::TxnIncrement { key, delta })) => {
             Increment { key, delta, ttl_ms: 0 }.into()
         }
-        None => return Err(ApiError::Invalid("operation of a batch item: none is set".into())),
+        None => return Err(ApiError::Invalid("batch item has no operation".into())),
     };
     Ok(BatchWriteItem { operation, seq: item.seq })
 }

@@ -147,7 +147,7 @@ fn state_response(answer: Answer<Option<LeaseState>>) -> v1::LeaseTimeToLiveResp
 
 fn lease(id: u64) -> Result<LeaseId, ApiError> {
     match id {
-        0 => Err(ApiError::Invalid("lease id: at least 1, given 0".into())),
+        0 => Err(ApiError::Invalid("lease id must not be 0".into())),
         id => Ok(LeaseId(id)),
     }
 }

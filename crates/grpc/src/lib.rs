@@ -88,7 +88,7 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
         let builder = tonic_reflection::server::Builder::configure();
         described().fold(builder, |all, one| all.register_encoded_file_descriptor_set(one))
     };
-    let broken = |error| ApiError::Internal(format!("descriptors of the API: {error}"));
+    let broken = |error| ApiError::Internal(format!("cannot load the API descriptors: {error}"));
     // Tools from before 2023 know only the older of the two.
     let reflections =
         (reflection().build_v1().map_err(broken)?, reflection().build_v1alpha().map_err(broken)?);

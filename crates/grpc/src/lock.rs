@@ -103,7 +103,7 @@ impl v1::lock_server::Lock for Service {
 
 fn lock_name(keyspace: String, name: Bytes, owner: Bytes) -> Result<LockName, ApiError> {
     if owner.len() != OWNER_BYTES {
-        let text = format!("owner of a lock: {OWNER_BYTES} bytes, given {}", owner.len());
+        let text = format!("lock owner must be {OWNER_BYTES} bytes, got {}", owner.len());
         return Err(ApiError::Invalid(text));
     }
     Ok(LockName { keyspace, name, owner })

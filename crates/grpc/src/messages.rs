@@ -18,8 +18,9 @@ const TXN_RANGE_KEYS: u32 = 1_000;
 
 pub(super) fn read_options(message: Option<v1::ReadOptions>) -> Result<ReadOptions, ApiError> {
     let Some(message) = message else { return Ok(ReadOptions::default()) };
-    let level = v1::ReadLevel::try_from(message.level)
-        .map_err(|_| ApiError::Invalid(format!("read level: 0 to 3, given {}", message.level)))?;
+    let level = v1::ReadLevel::try_from(message.level).map_err(|_| {
+        ApiError::Invalid(format!("read level must be between 0 and 3, got {}", message.level))
+    })?;
     let bound = message.max_staleness_ms;
     let points = message.min_points.into_iter().map(|p| {
         let point = Point { revision: Revision(p.revision), clock_ms: p.clock_ms };
@@ -34,8 +35,9 @@ pub(super) fn read_options(message: Option<v1::ReadOptions>) -> Result<ReadOptio
 }
 
 pub(super) fn client_id(bytes: &[u8]) -> Result<ClientId, ApiError> {
-    ClientId::from_bytes(bytes)
-        .ok_or_else(|| ApiError::Invalid(format!("client id: 16 bytes, given {}", bytes.len())))
+    ClientId::from_bytes(bytes).ok_or_else(|| {
+        ApiError::Invalid(format!("client id must be 16 bytes, got {}", bytes.len()))
+    })
 }
 
 pub(super) fn session(tag: Option<v1::SessionTag>) -> Result<Option<SessionTag>, ApiError> {
@@ -49,12 +51,14 @@ pub(super) fn condition(message: Option<v1::Condition>) -> Result<Option<Conditi
     let Some(message) = message else { return Ok(None) };
     match message.kind {
         Some(Kind::IfAbsent(_)) => Ok(Some(Condition::IfAbsent(()))),
-        Some(Kind::IfRevision(0)) => {
-            Err(ApiError::Invalid("if_revision: at least 1, given 0 (use if_absent)".into()))
-        }
+        Some(Kind::IfRevision(0)) => Err(ApiError::Invalid(
+            "if_revision must not be 0; use if_absent to require a missing key".into(),
+        )),
         Some(Kind::IfRevision(revision)) => Ok(Some(Condition::IfRevision(revision))),
         Some(Kind::IfValue(value)) => Ok(Some(Condition::IfValue(value))),
-        None => Err(ApiError::Invalid("condition: none of its kinds is set".into())),
+        None => {
+            Err(ApiError::Invalid("condition must set if_absent, if_revision or if_value".into()))
+        }
     }
 }
 
@@ -69,14 +73,18 @@ pub(super) fn ttl(ttl_ms: Option<u64>) -> Result<u64, ApiError> {
 pub(super) fn txn_put(put: v1::TxnPut, condition: Option<Condition>) -> Result<Put, ApiError> {
     let v1::TxnPut { key, value, ttl_ms, lease_id, return_previous } = put;
     if ttl_ms.is_some() && lease_id != 0 {
-        return Err(ApiError::Invalid("ttl_ms and lease_id: not both".into()));
+        return Err(ApiError::Invalid("cannot combine ttl_ms with lease_id".into()));
     }
     Ok(Put { key, value, ttl_ms: ttl(ttl_ms)?, lease: lease_id, return_previous, condition })
 }
 
 pub(super) fn txn(request: v1::TxnRequest) -> Result<Txn, ApiError> {
     let count = request.compares.len() + request.success.len() + request.failure.len();
-    limits::at_most("operations of a transaction", ceiling::TRANSACTION_OPERATIONS_MAX, count)?;
+    limits::at_most(
+        "number of operations in the transaction",
+        ceiling::TRANSACTION_OPERATIONS_MAX,
+        count,
+    )?;
     let steps = |operations: Vec<v1::TxnOperation>| {
         operations.into_iter().map(txn_step).collect::<Result<Vec<_>, _>>()
     };
@@ -95,7 +103,7 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
         }
         Some(Operation::Get(get)) => {
             let limit = if get.limit == 0 { TXN_RANGE_KEYS } else { get.limit };
-            limits::at_most("keys of a read", ceiling::SCAN_PAGE_KEYS_MAX, limit as usize)?;
+            limits::at_most("number of keys to read", ceiling::SCAN_PAGE_KEYS_MAX, limit as usize)?;
             TxnOperation::Range(RangeRead {
                 start: get.key,
                 end: get.range_end,
@@ -110,7 +118,7 @@ fn txn_step(operation: v1::TxnOperation) -> Result<TxnStep, ApiError> {
         Some(Operation::Increment(v1::TxnIncrement { key, delta })) => {
             TxnOperation::Increment(Increment { key, delta, ttl_ms: 0 })
         }
-        None => return Err(ApiError::Invalid("operation of a transaction: none is set".into())),
+        None => return Err(ApiError::Invalid("transaction step has no operation".into())),
     };
     Ok(TxnStep { operation: Some(operation) })
 }
@@ -123,7 +131,8 @@ fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
         Ok(Operator::Less) => Comparison::Less,
         Ok(Operator::Greater) => Comparison::Greater,
         Ok(Operator::Unspecified) | Err(_) => {
-            let text = format!("operator of a compare: 1 to 4, given {}", message.operator);
+            let text =
+                format!("compare operator must be between 1 and 4, got {}", message.operator);
             return Err(ApiError::Invalid(text));
         }
     };
@@ -134,7 +143,7 @@ fn compare(message: v1::Compare) -> Result<Compare, ApiError> {
         Some(Target::Value(value)) => CompareTarget::Value(value),
         Some(Target::LeaseId(lease)) => CompareTarget::Lease(lease),
         Some(Target::Exists(exists)) => CompareTarget::Exists(exists),
-        None => return Err(ApiError::Invalid("target of a compare: none is set".into())),
+        None => return Err(ApiError::Invalid("compare has no target".into())),
     };
     let key = message.key;
     let end = Bytes::new();
@@ -209,6 +218,6 @@ mod tests {
             |count| v1::TxnRequest { success: vec![get.clone(); count], ..Default::default() };
         assert!(txn(request(128)).is_ok());
         let error = txn(request(129)).unwrap_err();
-        assert_eq!(error, ApiError::too_large("operations of a transaction", 128, 129));
+        assert_eq!(error, ApiError::too_large("number of operations in the transaction", 128, 129));
     }
 }

@@ -195,7 +195,8 @@ impl Multiplexer {
                 None
             }
             None => {
-                let error = ApiError::Invalid("watch request: none of its kinds is set".into());
+                let error =
+                    ApiError::Invalid("watch request must set create, cancel or progress".into());
                 Some(refused(0, &error))
             }
         }
@@ -205,11 +206,12 @@ impl Multiplexer {
         let id = create.watch_id;
         let most = self.gateway.limits().watches_per_stream_max;
         if self.watches.contains_key(&id) {
-            let error = ApiError::Invalid(format!("watch_id: {id} is in use on this stream"));
+            let error =
+                ApiError::Invalid(format!("watch_id {id} is already in use on this stream"));
             return Some(refused(id, &error));
         }
         if self.watches.len() >= most {
-            let error = ApiError::too_large("watches of a stream", most, most + 1);
+            let error = ApiError::too_large("number of watches on the stream", most, most + 1);
             return Some(refused(id, &error));
         }
         let mut call = self.call.clone();

@@ -7,13 +7,13 @@ use holdfast_model::{LogIndex, RangeEpoch, Revision};
 pub enum Error {
     // The caller asked for something that is not available; nothing is broken.
     /// The revision is compacted; read at `oldest` or later.
-    #[error("revision is compacted, the oldest readable one is {oldest}")]
+    #[error("revision is compacted: the oldest readable revision is {oldest}")]
     Compacted {
         /// The oldest readable revision.
         oldest: Revision,
     },
     /// This replica has not reached the revision or read point; wait for it or ask another replica.
-    #[error("revision lies in the future, the newest one is {newest}")]
+    #[error("revision is in the future: the newest revision is {newest}")]
     Future {
         /// The newest revision.
         newest: Revision,
@@ -25,13 +25,13 @@ pub enum Error {
         epoch: RangeEpoch,
     },
     /// The state changed during a read of all of it; try again.
-    #[error("the state changed while it was read")]
+    #[error("the state changed while it was being read")]
     Unsettled,
     /// The caller no longer waits for the read; it ended early.
     #[error("the read was canceled")]
     GivenUp,
     /// An entry does not continue the log; a bug in the caller.
-    #[error("entry {given} applied where {expected} was due")]
+    #[error("cannot apply entry {given}: expected entry {expected}")]
     OutOfOrder {
         /// The index that continues the log.
         expected: LogIndex,
@@ -41,15 +41,18 @@ pub enum Error {
 
     // The environment failed; the replica stops.
     /// The engine failed.
-    #[error("engine: {0}")]
+    #[error("storage engine: {0}")]
     Engine(#[source] holdfast_lsm::Error),
     /// An earlier `apply` failed half-way; open the state machine again.
-    #[error("an earlier apply failed; the state machine must be opened again")]
+    #[error("an earlier apply failed; the state machine must be reopened")]
     Poisoned,
 
     // The log or the state cannot be understood by this build; the replica stops.
     /// An entry needs an apply behaviour this build does not know; upgrade the node.
-    #[error("entry needs apply version {needed}, this build knows {known}")]
+    #[error(
+        "entry needs apply version {needed}, but this build supports only {known}; upgrade the \
+         node"
+    )]
     UnknownVersion {
         /// The version that the entry needs.
         needed: u32,
@@ -57,7 +60,9 @@ pub enum Error {
         known: u32,
     },
     /// An entry holds an operation this build does not know; upgrade the node.
-    #[error("entry {index} holds an operation this build does not know")]
+    #[error(
+        "entry {index} contains an operation that this build does not support; upgrade the node"
+    )]
     UnknownOperation {
         /// The entry.
         index: LogIndex,

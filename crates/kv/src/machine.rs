@@ -107,7 +107,7 @@ impl StateMachine {
         let mut published = Published { since: point.index, ..Published::default() };
         if let Some(record) = self.engine.get(Family::Meta, &RANGE_CONFIG, point)? {
             let configure: Configure = unseal("meta", record.value)?;
-            let bad = Error::MalformedRecord { family: "meta", what: "range without a span" };
+            let bad = Error::MalformedRecord { family: "meta", what: "range has no span" };
             let config = RangeConfig::of(&configure).ok_or(bad)?;
             self.tell_span(config, LogIndex(record.seq));
             published.config = Some(config);

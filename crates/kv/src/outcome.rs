@@ -289,32 +289,38 @@ pub struct LockGrant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The session was never opened, has ended, or the id was used before.
-    #[error("the session has expired; open another under a new client id")]
+    #[error("the session has expired; open a new session with a new client id")]
     SessionExpired,
     /// The seq is below the session's watermark; this item executed nothing.
-    #[error("the operation's number lies below the session's watermark {watermark}")]
+    #[error("the sequence number is below the session's watermark {watermark}")]
     SessionStale {
         /// The session's watermark.
         watermark: u64,
     },
     /// The seq was already used for another payload.
-    #[error("the operation's number was used before for another operation")]
+    #[error("the sequence number was already used for a different operation")]
     SessionPayload,
     /// The session has too many unanswered operations.
-    #[error("the session has {limit} unanswered operations; raise its watermark")]
+    #[error(
+        "the session has reached the limit of {limit} unacknowledged operations; advance its \
+         watermark"
+    )]
     SessionUnanswered {
         /// The bound.
         limit: u64,
     },
     /// The remembered answers of all sessions of the range have reached their size limit; nothing
     /// was executed, but the command's watermark was applied. Try again later.
-    #[error("the sessions of the range weigh {limit} bytes; raise their watermarks")]
+    #[error(
+        "the sessions of the range have reached the limit of {limit} bytes; advance their \
+         watermarks"
+    )]
     SessionMemory {
         /// The bound, bytes.
         limit: u64,
     },
     /// The range has reached its limit of sessions.
-    #[error("the range has {limit} sessions")]
+    #[error("the range has reached the limit of {limit} sessions")]
     SessionTableFull {
         /// The bound.
         limit: u64,
@@ -341,16 +347,16 @@ pub enum Refusal {
     #[error("the lease does not exist or has expired")]
     LeaseNotFound,
     /// The lease already exists.
-    #[error("the lease exists already")]
+    #[error("the lease already exists")]
     LeaseExists,
     /// The lease has as many keys and locks as one revoke can remove.
-    #[error("the lease has {limit} keys")]
+    #[error("the lease has reached the limit of {limit} keys")]
     LeaseFull {
         /// The bound.
         limit: u64,
     },
     /// A range delete in a transaction would exceed its limit of removed keys.
-    #[error("a range delete in a transaction removes at most {limit} keys")]
+    #[error("a range delete in a transaction cannot remove more than {limit} keys")]
     TooManyKeys {
         /// The bound.
         limit: u64,
@@ -362,13 +368,13 @@ pub enum Refusal {
         limit: u64,
     },
     /// The lock's queue is full.
-    #[error("the lock has {limit} waiters")]
+    #[error("the lock has reached the limit of {limit} waiters")]
     LockQueueFull {
         /// The bound.
         limit: u64,
     },
     /// The caller neither holds the lock under that token nor waits for it.
-    #[error("the lock is not held under this token")]
+    #[error("the lock is not held with this fencing token")]
     LockNotHeld,
     /// The revision is already compacted.
     #[error("revisions before {oldest} are compacted")]
@@ -377,21 +383,21 @@ pub enum Refusal {
         oldest: Revision,
     },
     /// The revision is in the future.
-    #[error("the newest revision is {newest}")]
+    #[error("revision is in the future: the newest revision is {newest}")]
     FutureRevision {
         /// The newest revision.
         newest: Revision,
     },
     /// An alarm reports that there is no space: operations that store something are refused until
     /// it is cleared.
-    #[error("an alarm says that there is no space")]
+    #[error("a no-space alarm is active")]
     NoSpace,
     /// An alarm reports that a replica's data differs from the others': nothing is served until
     /// it is cleared.
-    #[error("an alarm says that the data of a replica are corrupt")]
+    #[error("a corruption alarm is active: the data of a replica is corrupt")]
     Corrupt,
     /// The limit of raised alarms is reached.
-    #[error("{limit} alarms are raised")]
+    #[error("the limit of {limit} active alarms has been reached")]
     TooManyAlarms {
         /// The bound.
         limit: u64,
@@ -400,7 +406,7 @@ pub enum Refusal {
     #[error(transparent)]
     Auth(#[from] AuthRefusal),
     /// The configuration is older than the range's, or contradicts it.
-    #[error("the range is at epoch {epoch} and does not take this configuration")]
+    #[error("the configuration is outdated or conflicts with the range's epoch {epoch}")]
     StaleConfiguration {
         /// The range's epoch.
         epoch: RangeEpoch,

@@ -88,7 +88,7 @@ pub(crate) fn unseal<M: Message + Default>(family: &'static str, mut value: Byte
         return Err(Error::MalformedRecord { family, what: "unknown format" });
     }
     let body = value.split_off(1);
-    M::decode(body).map_err(|_| Error::MalformedRecord { family, what: "not a record" })
+    M::decode(body).map_err(|_| Error::MalformedRecord { family, what: "cannot be decoded" })
 }
 
 /// Returns the name of a family, for messages.
@@ -197,7 +197,7 @@ impl AlarmsRecord {
 
     /// The alarms of a record.
     pub fn alarms(&self) -> Result<Vec<Alarm>> {
-        let bad = |_| Error::MalformedRecord { family: "meta", what: "kind of an alarm" };
+        let bad = |_| Error::MalformedRecord { family: "meta", what: "unknown alarm type" };
         let alarm = |record: &AlarmRecord| {
             let kind = EtcdAlarmKind::try_from(record.kind).map_err(bad)?;
             Ok(Alarm { kind, member: record.member })
@@ -246,7 +246,7 @@ impl AuthRecord {
 
     /// Returns a store without users and roles.
     pub fn store(self) -> Result<AuthStore> {
-        const BAD: Error = Error::MalformedRecord { family: "meta", what: "key of tokens" };
+        const BAD: Error = Error::MalformedRecord { family: "meta", what: "invalid token key" };
         let key = self.token_key.map(|key| key.as_ref().try_into().map_err(|_| BAD));
         let token_key = key.transpose()?;
         Ok(AuthStore::new(self.revision, token_key))

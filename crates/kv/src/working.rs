@@ -328,7 +328,7 @@ impl<'a> Working<'a> {
             return Ok(entry.clone());
         }
         let record = self.engine.get(Family::Data, key, self.base)?;
-        let missing = Error::MalformedRecord { family: "data", what: "version without a record" };
+        let missing = Error::MalformedRecord { family: "data", what: "version has no record" };
         let entry = decode(key.clone(), record.ok_or(missing)?)?;
         *completed = Some(entry.clone());
         Ok(entry)

@@ -16,7 +16,7 @@ pub enum DurationError<'a> {
     #[error("{0:?} needs a unit: ms, s, m, h or d")]
     NoUnit(&'a str),
     /// This unit does not exist.
-    #[error("unit {0:?} is none of ms, s, m, h, d")]
+    #[error("unit {0:?} is unknown; use ms, s, m, h or d")]
     UnknownUnit(&'a str),
     /// The text stands for more than [`Duration::MAX`].
     #[error("{0:?} is too long: the limit is {limit} seconds", limit = u64::MAX)]
@@ -83,7 +83,7 @@ mod tests {
         for (texts, accepted) in [
             (&["", "s", "-1s", "1.2.3s"][..], "is not a duration like 30s or 1h30m"),
             (&["1h30", "1.5", "99999999999999999999"], "needs a unit: ms, s, m, h or d"),
-            (&["2x", "1e99s", "1 h", "1h 30m", "1h-30m"], "is none of ms, s, m, h, d"),
+            (&["2x", "1e99s", "1 h", "1h 30m", "1h-30m"], "is unknown; use ms, s, m, h or d"),
             (
                 &["999999999999999d", "99999999999999999999s", "18446744073709551615s1s"],
                 "is too long: the limit is 18446744073709551615 seconds",

@@ -217,7 +217,7 @@ pub enum MapError {
     #[error("keyspace {0:?} does not exist")]
     UnknownKeyspace(String),
     /// The keyspace has no range at this position (it is being created, or this copy is old).
-    #[error("keyspace {0:?} has no range at position {1:016x} in this copy of the map")]
+    #[error("keyspace {0:?} has no range at position {1:016x} in the cached cluster map")]
     NoRange(String, u64),
 }
 

@@ -6,13 +6,13 @@ use holdfast_model::Revision;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The requested revision is compacted; `oldest` is the first that can be watched.
-    #[error("revision is compacted, the oldest that can be watched is {oldest}")]
+    #[error("revision is compacted: the oldest revision that can be watched is {oldest}")]
     Compacted {
         /// The oldest revision a watch may begin with.
         oldest: Revision,
     },
     /// The range has reached its limit of watches.
-    #[error("the range has {limit} watches")]
+    #[error("the range has reached the limit of {limit} watches")]
     TooMany {
         /// The limit.
         limit: usize,

@@ -375,7 +375,7 @@ impl ReplicaHistory {
                 tracing::warn!(
                     range,
                     %error,
-                    "cannot read the range's history for a watch at the moment"
+                    "temporarily cannot read the range's history for a watch"
                 );
                 Err(WatchError::Failed { resume })
             }

@@ -55,7 +55,7 @@ fn check_fields(frame: &[u8], shape: Option<&'static Shape>) -> Result<(), Statu
     }
     Err(crate::status_of(ErrorInfo {
         code: ErrorCode::TooLarge.into(),
-        message: format!("fields of a request: at most {most}, given more"),
+        message: format!("request exceeds the limit of {most} fields"),
         bound: most as u64,
         ..ErrorInfo::default()
     }))

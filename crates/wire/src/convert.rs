@@ -42,7 +42,7 @@ impl TryFrom<v1::Node> for NodeDescriptor {
 
     fn try_from(n: v1::Node) -> Result<Self, WireError> {
         if n.id == 0 {
-            return Err(bad("node", "id 0"));
+            return Err(bad("node", "id must not be 0"));
         }
         Ok(Self {
             id: NodeId(n.id),
@@ -166,12 +166,12 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
 
     fn try_from(k: v1::Keyspace) -> Result<Self, WireError> {
         if k.name.is_empty() {
-            return Err(bad("keyspace", "no name"));
+            return Err(bad("keyspace", "name is missing"));
         }
-        let history = k.history.ok_or_else(|| bad("keyspace", "no history"))?;
+        let history = k.history.ok_or_else(|| bad("keyspace", "history is missing"))?;
         let compaction = k.compaction().into();
         let kind = v1::KeyspaceKind::try_from(k.kind);
-        let kind = kind.map_err(|_| bad("keyspace", "its kind is not known"))?.into();
+        let kind = kind.map_err(|_| bad("keyspace", "kind is unknown"))?.into();
         Ok(Self {
             compaction,
             kind,
@@ -216,10 +216,10 @@ impl TryFrom<v1::Range> for RangeDescriptor {
 
     fn try_from(r: v1::Range) -> Result<Self, WireError> {
         let span = Span::new(r.start, r.end)
-            .ok_or_else(|| bad("range", format!("span {:x}..{:x}", r.start, r.end)))?;
+            .ok_or_else(|| bad("range", format!("span {:x}..{:x} is invalid", r.start, r.end)))?;
         let replica = |c: v1::Replica| {
             if c.id == 0 || c.node_id == 0 {
-                return Err(bad("replica", "id 0"));
+                return Err(bad("replica", "id must not be 0"));
             }
             let role = if c.voter { ReplicaRole::Voter } else { ReplicaRole::Learner };
             Ok(ReplicaDescriptor { id: ReplicaId(c.id), node: NodeId(c.node_id), role })
@@ -256,7 +256,7 @@ impl TryFrom<v1::MapResponse> for ClusterMap {
 
     fn try_from(message: v1::MapResponse) -> Result<Self, WireError> {
         let cluster = ClusterId::from_bytes(&message.cluster_id)
-            .ok_or_else(|| bad("map", "cluster id is not 16 bytes"))?;
+            .ok_or_else(|| bad("map", "cluster id must be 16 bytes"))?;
         let mut map = Self::new(cluster, Revision(message.revision));
         (map.has_users, map.is_partial) = (message.has_users, message.partial);
         for node in message.nodes {

@@ -89,7 +89,7 @@ mod tests {
     fn a_status_gives_back_the_detail_it_was_made_of() {
         let info = ErrorInfo {
             code: ErrorCode::TooLarge.into(),
-            message: "value: at most 10485760 bytes, given 10485761".into(),
+            message: "value size in bytes: 10485761 exceeds the limit of 10485760".into(),
             bound: 10_485_760,
             ..Default::default()
         };

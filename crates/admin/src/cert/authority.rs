@@ -104,7 +104,7 @@ impl Authority {
             let path = path.display();
             let folder = word(folder.display());
             let command = format!("`holdfast cert ca --dir {folder}{force}`");
-            refused(format!("{path} {problem}: {command} makes an authority"))
+            refused(format!("{path} {problem}; run {command} to create a CA"))
         };
         let key_unusable = |problem: &str| refused(format!("{} {problem}", key_path.display()));
         let trusted = files::read(&path).map_err(|problem| unusable(&problem))?;
@@ -114,7 +114,9 @@ impl Authority {
             |(one, der): &files::Whole| Some((one.not_after_s, Name::read(der, public_key)?));
         let Some((end_s, name)) = trusted.iter().find_map(named) else {
             let path = path.display();
-            return Err(key_unusable(&format!("belongs to no certificate in {path}: {ELSEWHERE}")));
+            return Err(key_unusable(&format!(
+                "does not match any certificate in {path}; {ELSEWHERE}"
+            )));
         };
         if end_s <= now_s() {
             return Err(unusable(&format!("expired at {}", date(end_s))));
@@ -168,7 +170,8 @@ impl Authority {
         parameters.use_authority_key_identifier_extension = self.name.key_id.is_some();
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let made = parameters.signed_by(&key, &self.issuer)?;
-        let (content, algorithm) = self.name.put_into(made.der()).context("damaged certificate")?;
+        let (content, algorithm) =
+            self.name.put_into(made.der()).context("the generated certificate is malformed")?;
         let signature = self.issuer.key().sign(&content)?;
         Ok(Pair::new(&issuer::signed(&content, &algorithm, &signature), &key, end_s))
     }
@@ -183,7 +186,10 @@ fn server_name(address: &str) -> Result<SanType> {
     let host = host.trim_start_matches('[').trim_end_matches([']', '.']);
     match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
-            return Err(refused(format!("others cannot connect to {address}: give their address")));
+            return Err(refused(format!(
+                "clients cannot connect to {address}; give an address at which they can reach \
+                 the node"
+            )));
         }
         Ok(ip) => return Ok(SanType::IpAddress(ip)),
         Err(_) => {}

@@ -49,14 +49,17 @@ impl Finding {
 /// `dir` cannot be read, or holds nothing of interest.
 pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     if dir.is_file() {
-        return Err(refused(format!("{} is a file: name its folder", dir.display())));
+        return Err(refused(format!(
+            "{} is a file; pass the directory that contains it",
+            dir.display()
+        )));
     }
-    let remedy = format!("`holdfast cert ca --dir {}` makes an authority", word(dir.display()));
-    let paths = paths(dir).map_err(|problem| refused(format!("{problem}: {remedy}")))?;
+    let remedy = format!("run `holdfast cert ca --dir {}` to create a CA", word(dir.display()));
+    let paths = paths(dir).map_err(|problem| refused(format!("{problem}; {remedy}")))?;
     let folder = Folder { dir, now_s: now_s() };
     let found: Vec<Finding> = paths.iter().flat_map(|path| folder.look(path)).collect();
     if found.is_empty() {
-        return Err(refused(format!("{} holds no certificates: {remedy}", dir.display())));
+        return Err(refused(format!("{} contains no certificates; {remedy}", dir.display())));
     }
     if form == Output::Json {
         let document = |one: &Finding| {
@@ -69,7 +72,7 @@ pub fn run(form: Output, dir: &Path) -> Result<Exit> {
     } else {
         let mut table = Table::new(["file", "kind", "names", "valid until", "state"]);
         for one in &found {
-            let state = if one.problem.is_none() { "good" } else { "see below" };
+            let state = if one.problem.is_none() { "ok" } else { "see below" };
             let cells = [one.kind, &one.names, &one.until, state].map(str::to_owned);
             table.row([one.path.display().to_string()].into_iter().chain(cells).collect());
         }
@@ -124,7 +127,7 @@ impl Folder<'_> {
                 own.into_iter().collect()
             }
             Err(problem) => {
-                let problem = format!("{problem}: {}", self.maker(path));
+                let problem = format!("{problem}; {}", self.maker(path));
                 vec![Finding::new(path, "certificate", Some(problem))]
             }
         }
@@ -139,11 +142,16 @@ impl Folder<'_> {
         };
         let here = files::read(&here).unwrap_or_default();
         let is_lacking = here.iter().any(|(_, der)| trusted.iter().all(|(_, one)| one != der));
-        let mut lack =
-            is_lacking.then(|| format!("lacks an authority that {CA} has here: {remedy}"));
+        let mut lack = is_lacking.then(|| {
+            format!("is missing a CA certificate that the top-level {CA} contains; {remedy}")
+        });
         let look = |(one, _): &Whole| {
             let is_old = trusted.iter().any(|(other, _)| other.not_after_s > one.not_after_s);
-            let remedy = if is_old { "take it out, another one lasts longer" } else { &remedy };
+            let remedy = if is_old {
+                "remove this CA from the file, which also has a newer one"
+            } else {
+                &remedy
+            };
             let problem = self.problem_of_time(one, remedy).or_else(|| lack.take());
             Finding::of(path, "authority", one, problem)
         };
@@ -171,10 +179,10 @@ impl Folder<'_> {
         let files = Files { ca, certificate, key, revoked: None };
         // The same look as that of a node or client that is going to use them.
         match Keyring::load(files, Demands::default()) {
-            Err(problem) => Some(format!("cannot be used, {problem}: {remedy}")),
+            Err(problem) => Some(format!("cannot be used: {problem}; {remedy}")),
             Ok(keyring) => {
                 let refusal = keyring.judge_as_client().err()?;
-                Some(format!("{refusal}: {remedy}"))
+                Some(format!("{refusal}; {remedy}"))
             }
         }
     }
@@ -183,35 +191,39 @@ impl Folder<'_> {
         let begin_s = own.not_before_s;
         let end_s = own.not_after_s;
         if self.now_s < begin_s {
-            return Some(format!("is not valid before {}: compare the clocks", date(begin_s)));
+            return Some(format!("is not valid before {}; check the system clocks", date(begin_s)));
         }
         let verb = match end_s.saturating_sub(self.now_s) {
             0 => "expired",
             left_s if left_s < LEFT_S_MIN.min((end_s - begin_s) / 3) => "expires",
             _ => return None,
         };
-        Some(format!("{verb} at {}: {remedy}", date(end_s)))
+        Some(format!("{verb} at {}; {remedy}", date(end_s)))
     }
 
     fn problem_of_key(&self, path: &Path) -> Option<String> {
         if path == self.dir.join(CA_KEY) {
             if let Err(error) = Authority::open(self.dir) {
-                return Some(format!("cannot sign: {error:#}"));
+                return Some(format!("cannot sign certificates: {error:#}"));
             }
         } else if !path.with_extension("crt").is_file() {
-            return Some("has no certificate beside it: delete it, or make both again".to_owned());
+            return Some(
+                "has no matching certificate file; delete the key, or create both again".to_owned(),
+            );
         }
         let mode = fs::metadata(path).ok()?.permissions().mode();
         let path = word(path.display());
-        (mode & 0o077 != 0).then(|| format!("can be read by others: `chmod 600 {path}`"))
+        (mode & 0o077 != 0).then(|| format!("is readable by other users; run `chmod 600 {path}`"))
     }
 
     /// Returns the command `holdfast cert` that replaces something; `what` follows these words.
     fn remedy<'a>(&self, what: impl IntoIterator<Item = &'a str>) -> String {
         let what = what.into_iter().map(word).collect::<Vec<_>>().join(" ");
         match self.dir.join(CA_KEY).exists() {
-            true => format!("`holdfast cert {what} --dir {} --force`", word(self.dir.display())),
-            false => format!("`holdfast cert {what} --force` where {CA_KEY} is kept"),
+            true => {
+                format!("run `holdfast cert {what} --dir {} --force`", word(self.dir.display()))
+            }
+            false => format!("run `holdfast cert {what} --force` where {CA_KEY} is kept"),
         }
     }
 
@@ -222,16 +234,16 @@ impl Folder<'_> {
         match path.file_name().and_then(OsStr::to_str) {
             Some(CA) if path == here => {
                 format!(
-                    "`cp {} {}`, from a node or user",
+                    "run `cp {} {}` to restore it from the directory of a node or user",
                     word(other.display()),
                     word(here.display())
                 )
             }
-            Some(CA) => format!("`cp {} {}`", word(here.display()), word(path.display())),
+            Some(CA) => format!("run `cp {} {}`", word(here.display()), word(path.display())),
             Some("node.crt") => {
-                "`holdfast cert node NAME ADDRESS… --force` makes a good one".to_owned()
+                "run `holdfast cert node NAME ADDRESS… --force` to replace it".to_owned()
             }
-            _ => "`holdfast cert client USER --force` makes a good one".to_owned(),
+            _ => "run `holdfast cert client USER --force` to replace it".to_owned(),
         }
     }
 }
@@ -248,7 +260,7 @@ mod tests {
         let folder = Folder { dir: dir.path(), now_s: now_s() + 9 * DAY_S };
         let [old, new] = [10, 1_000].map(|days| found(days).unwrap().certificate);
         for (content, problems) in
-            [(old.clone(), vec!["cert ca --keep-old"]), (new + &old, vec!["", "take it out"])]
+            [(old.clone(), vec!["cert ca --keep-old"]), (new + &old, vec!["", "remove this CA"])]
         {
             fs::write(&path, content).unwrap();
             let found = folder.look(&path);
@@ -275,9 +287,9 @@ mod tests {
             [(365, 336, "expires at"), (9, 7, "expires at"), (365, 365, "expired at")]
         {
             let problem = told(days, after).unwrap();
-            assert!(problem.starts_with(words) && problem.ends_with(": do"), "{problem}");
+            assert!(problem.starts_with(words) && problem.ends_with("; do"), "{problem}");
         }
         let early = folder(0).problem_of_time(&of_days(365), "do").unwrap();
-        assert!(early.contains("compare the clocks"), "{early}");
+        assert!(early.contains("check the system clocks"), "{early}");
     }
 }

@@ -31,7 +31,8 @@ const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
 /// A word in every key that a password protects, and in no other.
 const LOCKED: &[u8] = b"ENCRYPTED";
 /// Advice to users who lack the key of the authority.
-pub const ELSEWHERE: &str = "it signs all others, fetch it from where it is kept";
+pub const ELSEWHERE: &str =
+    "the CA key is needed to sign certificates, so copy it from where it is kept";
 
 /// A certificate: the facts in it, and its bytes.
 pub type Whole = (Certificate, CertificateDer<'static>);
@@ -44,11 +45,11 @@ pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
     let text = text(path)?;
     let mut certificates = Vec::new();
     for der in sections::<CertificateDer<'static>>(&text, "CERTIFICATE")? {
-        let facts = Certificate::read(&der).ok_or("holds a damaged certificate")?;
+        let facts = Certificate::read(&der).ok_or("contains a corrupt certificate")?;
         certificates.push((facts, der));
     }
     if certificates.is_empty() {
-        return Err("holds no certificate in PEM format".to_owned());
+        return Err("contains no certificate in PEM format".to_owned());
     }
     Ok(certificates)
 }
@@ -58,18 +59,23 @@ pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
 /// # Errors
 /// As those of [`read`], with the remedy.
 pub fn key(path: &Path) -> Result<KeyPair, String> {
-    let text = text(path).map_err(|problem| format!("{problem}: {ELSEWHERE}"))?;
+    let text = text(path).map_err(|problem| format!("{problem}; {ELSEWHERE}"))?;
     let command = format!("`openssl pkey -in {} -out new.key`", word(path.display()));
     if text.windows(LOCKED.len()).any(|word| word == LOCKED) {
-        return Err(format!("is protected by a password: {command} makes one that is not"));
+        return Err(format!(
+            "is protected by a password; run {command} to create an unencrypted copy"
+        ));
     }
     // The error repeats lines of the file.
     let Ok(key) = PrivateKeyDer::from_pem_slice(&text) else {
-        return Err(format!("holds no key in PEM format: {ELSEWHERE}"));
+        return Err(format!("contains no key in PEM format; {ELSEWHERE}"));
     };
     KeyPair::try_from(&key).map_err(|_| {
-        let kinds = "ECDSA P-256 or P-384, Ed25519, or RSA from 2048 bits on";
-        format!("is no key of {kinds} in PKCS #8 format: {command} converts other formats")
+        let kinds = "ECDSA P-256 or P-384, Ed25519, or RSA with at least 2048 bits";
+        format!(
+            "is not a supported key ({kinds}) in PKCS #8 format; run {command} to convert other \
+             formats"
+        )
     })
 }
 
@@ -78,11 +84,11 @@ fn text(path: &Path) -> Result<Vec<u8>, String> {
     let unreadable = |error| format!("cannot be read: {}", cause(&error));
     let length = fs::metadata(path).map_err(unreadable)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(format!("has {length} bytes, more than certificates ever have"));
+        return Err(format!("is too large for a certificate or key file ({length} bytes)"));
     }
     let text = fs::read(path).map_err(unreadable)?;
     match MARKS.iter().any(|mark| text.starts_with(mark)) {
-        true => Err("begins with a byte order mark: save it as plain text without one".to_owned()),
+        true => Err("begins with a byte order mark; save it as plain text without one".to_owned()),
         false => Ok(text),
     }
 }
@@ -132,13 +138,13 @@ pub fn write(folder: &Path, files: &[(&str, String)], force: bool) -> Result<()>
 }
 
 fn taken(path: &Path) -> anyhow::Error {
-    refused(format!("{} exists: --force replaces it", path.display()))
+    refused(format!("{} already exists; use --force to replace it", path.display()))
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> anyhow::Error {
     let path = path.display();
     let cause = cause(error);
-    anyhow!("{path} cannot be written: {cause}; --dir names another folder")
+    anyhow!("{path} cannot be written: {cause}; use --dir to choose another directory")
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> io::Result<()> {
@@ -180,7 +186,10 @@ mod tests {
         assert_eq!((mode("a.key"), mode("a.crt") & 0o600), (0o600, 0o600));
         fs::write(folder.join("a.key"), "precious").unwrap();
         let refusal = write(["b.key", "a.crt"], false).unwrap_err();
-        assert!(refusal.to_string().ends_with("a.crt exists: --force replaces it"), "{refusal}");
+        assert!(
+            refusal.to_string().ends_with("a.crt already exists; use --force to replace it"),
+            "{refusal}"
+        );
         assert!(!folder.join("b.key").exists(), "all or none");
         write(["a.key", "a.crt"], true).unwrap();
         assert_eq!(fs::read_to_string(folder.join("a.key")).unwrap(), "a.key here");
@@ -206,7 +215,7 @@ mod tests {
         fs::write(dir.path().join("file"), "").unwrap();
         let refusal = write(&folder, &[("a.crt", String::new())], false).unwrap_err().to_string();
         assert!(refusal.contains("file/certs cannot be written: Not a directory"), "{refusal}");
-        assert!(refusal.ends_with("--dir names another folder"), "{refusal}");
+        assert!(refusal.ends_with("use --dir to choose another directory"), "{refusal}");
     }
 
     /// Returns the path of a file with this content.
@@ -245,15 +254,15 @@ mod tests {
             (of("ENCRYPTED PRIVATE KEY"), "password"),
             (old, command),
             (of("EC PRIVATE KEY"), command),
-            (on_one_line("PRIVATE KEY"), "holds no key"),
-            (of("CERTIFICATE"), "holds no key"),
+            (on_one_line("PRIVATE KEY"), "contains no key"),
+            (of("CERTIFICATE"), "contains no key"),
         ] {
             let refusal = key(&file(&dir, content)).unwrap_err();
             assert!(refusal.contains(words) && !refusal.contains(secret), "{refusal}");
             assert!(!refusal.contains(bytes), "{refusal}");
         }
         for (content, words) in [
-            (of("CERTIFICATE"), "damaged certificate"),
+            (of("CERTIFICATE"), "corrupt certificate"),
             (of("CERTIFICATE").replace("-----END", ""), "cut off"),
             (on_one_line("PRIVATE KEY"), "cut off"),
             (of("PRIVATE KEY"), "no certificate"),

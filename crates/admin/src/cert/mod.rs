@@ -46,8 +46,8 @@ pub fn run(form: Output, command: &Cert) -> Result<Exit> {
             let end_s = found(made, *keep_old)?;
             if is_replaced {
                 output::note(
-                    "nodes and clients with this ca.crt no longer trust the certificates that the \
-                     former authority has signed: `holdfast cert check` lists them",
+                    "nodes and clients with this ca.crt no longer trust certificates signed by \
+                     the previous CA; run `holdfast cert check` to list them",
                 );
             }
             (vec![made.dir.join(CA), made.dir.join(CA_KEY)], end_s)
@@ -66,7 +66,7 @@ pub fn run(form: Output, command: &Cert) -> Result<Exit> {
     let until = date(end_s);
     output::line(&match form {
         Output::Json => json!({ "made": names, "until": until }).to_string(),
-        _ => format!("{} made, valid until {until}", names.join(" and ")),
+        _ => format!("created {}, valid until {until}", names.join(" and ")),
     })?;
     Ok(Exit::Done)
 }
@@ -81,8 +81,9 @@ pub fn found(made: &CertArgs, keep_old: bool) -> Result<u64> {
     if path.exists() && !made.force {
         let folder = word(made.dir.display());
         return Err(refused(format!(
-            "{} exists: `holdfast cert ca --dir {folder} --force --keep-old` makes a new \
-             authority, and trusts the present one as well until all certificates are new",
+            "{} already exists; run `holdfast cert ca --dir {folder} --force --keep-old` to \
+             create a new CA and keep trusting the current one until all certificates are \
+             replaced",
             path.display()
         )));
     }
@@ -134,14 +135,16 @@ fn folder(dir: &Path, name: &str, other: &str) -> Result<PathBuf> {
     let is_printable = !name.is_empty() && !name.chars().any(char::is_control);
     if !is_file_name || !is_printable || name.len() > NAME_BYTES_MAX {
         return Err(refused(format!(
-            "{name:?} is no name: at most {NAME_BYTES_MAX} bytes, no slash, no dot or dash first"
+            "{name:?} is not a valid name: it must have 1 to {NAME_BYTES_MAX} bytes, contain no \
+             slash or control character, and not start with a dot or dash"
         )));
     }
     let folder = dir.join(name);
     if folder.join(other).exists() {
         let folder = folder.display();
         return Err(refused(format!(
-            "{folder} holds {other}, which is for others: take another name"
+            "{folder} already contains {other}, and a node and a user must not share a \
+             directory; choose another name"
         )));
     }
     Ok(folder)

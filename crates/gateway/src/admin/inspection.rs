@@ -20,7 +20,8 @@ impl AdminService {
     pub(crate) fn map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
         let map = self.map_for(&call.identity)?;
         if map.cluster.0 == 0 {
-            let text = "this node does not belong to a cluster yet (`holdfast cluster init`)";
+            let text = "this node does not belong to a cluster yet; run `holdfast cluster init` to \
+                 bootstrap one";
             return Err(ApiError::NotReady(text.into()));
         }
         Ok(map)
@@ -167,7 +168,7 @@ impl AdminService {
             service.topology.local.admit()?;
             service.administer_range(&call, range).await?;
             if !service.topology.map.peek().ranges.contains_key(&range) {
-                return Err(ApiError::Invalid(format!("there is no range {}", range.0)));
+                return Err(ApiError::Invalid(format!("range {} does not exist", range.0)));
             }
             let replica = service.topology.local.replica(range);
             if !replica.as_ref().is_some_and(|replica| replica.is_leader()) {

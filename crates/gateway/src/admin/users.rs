@@ -26,7 +26,7 @@ impl AdminService {
         self.topology.local.admit()?;
         let token =
             self.authorizer.token_of_cluster(call, name, &password).await?.ok_or_else(|| {
-                ApiError::Unauthenticated("the name or the password is wrong".into())
+                ApiError::Unauthenticated("the user name or password is incorrect".into())
             })?;
         let expires_in_ms = u64::try_from(LOGIN_TTL.as_millis()).unwrap_or(u64::MAX);
         Ok(LoginResponse { token, expires_in_ms })
@@ -84,13 +84,15 @@ impl AdminService {
     ) -> Result<v1::ChangeUsersResponse, ApiError> {
         self.topology.local.admit()?;
         self.authorizer.administer(call)?;
-        let change = request.change.ok_or_else(|| ApiError::Invalid("change: required".into()))?;
+        let change = request
+            .change
+            .ok_or_else(|| ApiError::Invalid("the request does not specify a change".into()))?;
         let password = match &change {
             Change::AddUser(add) => add.password.as_str(),
             Change::SetPassword(set) => set.password.as_str(),
             _ => "",
         };
-        at_most("bytes of a password", PASSWORD_BYTES, password.len())?;
+        at_most("password size in bytes", PASSWORD_BYTES, password.len())?;
         let password_hash = match password.is_empty() {
             true => Bytes::new(),
             false => {

@@ -14,7 +14,7 @@ const REPLICATION_FACTOR_MAX: u32 = 9;
 
 /// Checks a request to bootstrap a cluster.
 pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
-    at_most("founding nodes", FOUNDING_NODES_MAX, request.peer_addresses.len())?;
+    at_most("number of initial nodes", FOUNDING_NODES_MAX, request.peer_addresses.len())?;
     replication_factor(request.replication_factor)
 }
 
@@ -35,7 +35,8 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
             || request.replication_factor.is_some()
             || request.limits.is_some() => {}
         None => {
-            let text = "history, quota_bytes, limits or replication_factor: required";
+            let text =
+                "at least one of history, quota_bytes, limits and replication_factor must be set";
             return Err(ApiError::Invalid(text.into()));
         }
     }
@@ -45,7 +46,7 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
 /// Refuses to drop a keyspace that always exists.
 pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), ApiError> {
     if request.name == DEFAULT_KEYSPACE || request.name == ETCD_KEYSPACE {
-        let text = format!("keyspace {:?} always exists", request.name);
+        let text = format!("keyspace {:?} is built in and cannot be dropped", request.name);
         return Err(ApiError::FailedPrecondition(text));
     }
     Ok(())
@@ -66,10 +67,10 @@ pub(super) fn own_keyspace(name: &str) -> Result<(), ApiError> {
 fn ranges(ranges: u32) -> Result<(), ApiError> {
     let most = limits::RANGES_PER_KEYSPACE_MAX;
     if ranges > most {
-        return Err(ApiError::too_large("ranges of a keyspace", most as usize, ranges as usize));
+        return Err(ApiError::too_large("number of ranges", most as usize, ranges as usize));
     }
     if ranges != 0 && !ranges.is_power_of_two() {
-        let text = format!("ranges of a keyspace: a power of two up to {most}, given {ranges}");
+        let text = format!("number of ranges must be a power of two up to {most}, got {ranges}");
         return Err(ApiError::Invalid(text));
     }
     Ok(())
@@ -82,7 +83,7 @@ fn replication_factor(factor: u32) -> Result<(), ApiError> {
 /// Refuses a change to no replicas, which a creation takes for the cluster's default.
 fn check_factor(factor: u32) -> Result<(), ApiError> {
     match factor {
-        0 => Err(ApiError::Invalid("replication factor: at least 1, given 0".into())),
+        0 => Err(ApiError::Invalid("replication factor must be at least 1, got 0".into())),
         _ => replication_factor(factor),
     }
 }
@@ -90,7 +91,7 @@ fn check_factor(factor: u32) -> Result<(), ApiError> {
 /// Refuses the id that stands for no node.
 pub(super) fn node_id(id: u64) -> Result<(), ApiError> {
     match id {
-        0 => Err(ApiError::Invalid("id of a node: required".into())),
+        0 => Err(ApiError::Invalid("node id is required".into())),
         _ => Ok(()),
     }
 }
@@ -99,7 +100,7 @@ pub(super) fn node_id(id: u64) -> Result<(), ApiError> {
 fn compaction_of(compaction: i32) -> Result<(), ApiError> {
     match v1::Compaction::try_from(compaction) {
         Ok(_) => Ok(()),
-        Err(_) => Err(ApiError::Invalid("compaction: neither leveled nor tiered".into())),
+        Err(_) => Err(ApiError::Invalid("compaction must be leveled or tiered".into())),
     }
 }
 
@@ -107,10 +108,10 @@ fn compaction_of(compaction: i32) -> Result<(), ApiError> {
 fn kind_of(kind: i32, ranges: u32) -> Result<(), ApiError> {
     match v1::KeyspaceKind::try_from(kind) {
         Ok(v1::KeyspaceKind::Etcd) if ranges > 1 => Err(ApiError::Invalid(format!(
-            "ranges of a keyspace of etcd's kind: 1, given {ranges}"
+            "an etcd keyspace must have exactly 1 range, got {ranges}"
         ))),
         Ok(_) => Ok(()),
-        Err(_) => Err(ApiError::Invalid("kind of a keyspace: neither native nor etcd".into())),
+        Err(_) => Err(ApiError::Invalid("keyspace kind must be native or etcd".into())),
     }
 }
 
@@ -119,10 +120,10 @@ fn history_of(history: v1::History) -> Result<(), ApiError> {
     let history = history.map_err(|error| ApiError::Invalid(error.to_string()))?;
     match history {
         holdfast_model::History::Duration(duration) if duration.is_zero() => {
-            Err(ApiError::Invalid("history: at least 1 ms, given 0".into()))
+            Err(ApiError::Invalid("history must be at least 1 ms, got 0".into()))
         }
         holdfast_model::History::Revisions(0) => {
-            Err(ApiError::Invalid("history: at least 1 revision, given 0".into()))
+            Err(ApiError::Invalid("history must be at least 1 revision, got 0".into()))
         }
         _ => Ok(()),
     }

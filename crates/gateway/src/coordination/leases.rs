@@ -13,7 +13,7 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::memory::AnswerRoom;
-use crate::query::{Query, ReadSpec, Reply, unexpected};
+use crate::query::{Query, ReadSpec, Reply};
 use crate::topology::{Locator, keyspace_of};
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
@@ -39,7 +39,7 @@ impl CoordinationService {
             let place = Locator::Position { keyspace: &request.keyspace, position: id.position() };
             match self.router.execute_operation(call, place, request.session, operation).await {
                 Ok((header, kv::Outcome::Lease(value))) => return Ok(Answer { header, value }),
-                Ok((_, other)) => return Err(unexpected("lease", &other)),
+                Ok((_, other)) => return Err(ApiError::unexpected("lease", &other)),
                 Err(ApiError::AlreadyExists(_))
                     if request.id.0 == 0 && request.session.is_none() => {}
                 Err(error) => return Err(error),
@@ -70,7 +70,8 @@ impl CoordinationService {
             self.validator.limits.key(&request.key)?;
             let at = LeaseId::new(position(&request.key), 0).position();
             if request.id.0 != 0 && request.id.position() != at {
-                let text = "lease id: its upper half must be that of the key's hash position";
+                let text =
+                    "the upper 32 bits of the lease id must match the hash position of the key";
                 return Err(ApiError::Invalid(text.into()));
             }
             return Ok(at);
@@ -78,7 +79,10 @@ impl CoordinationService {
         let map = self.topology.map.peek();
         let ranges = keyspace_of(&map, &request.keyspace)?.ranges;
         if ranges != 1 {
-            let text = format!("key of a lease: required in a keyspace of {ranges} ranges");
+            let text = format!(
+                "a lease needs a key to select its range, because the keyspace has {ranges} \
+                 ranges"
+            );
             return Err(ApiError::Invalid(text));
         }
         Ok(match (request.id.0, request.session) {
@@ -107,7 +111,7 @@ impl CoordinationService {
                 let ttl_ms = expires.saturating_sub(header.clock_ms);
                 Ok(Answer { header, value: LeaseRemaining { id, ttl_ms, granted_ms } })
             }
-            (_, other) => Err(unexpected("renewal", &other)),
+            (_, other) => Err(ApiError::unexpected("renewal", &other)),
         }
     }
 
@@ -123,7 +127,7 @@ impl CoordinationService {
         let place = Locator::Position { keyspace, position: id.position() };
         match self.router.execute_operation(call, place, session, LeaseRevoke { id: id.0 }).await? {
             (header, kv::Outcome::Lease(value)) => Ok(Answer { header, value }),
-            (_, other) => Err(unexpected("revoke", &other)),
+            (_, other) => Err(ApiError::unexpected("revoke", &other)),
         }
     }
 
@@ -145,7 +149,7 @@ impl CoordinationService {
             let served = self.router.read(call, place, &spec, &query).await?;
             let mut value = match served.reply {
                 Reply::Lease(value) => value,
-                other => return Err(unexpected("lease", &other)),
+                other => return Err(ApiError::unexpected("lease", &other)),
             };
             let bytes = value.iter().flat_map(|lease| &lease.keys).map(Bytes::len).sum();
             let held = match room.take() {
@@ -173,13 +177,13 @@ impl CoordinationService {
     ) -> Result<Answer<Vec<ListedLease>>, ApiError> {
         self.admission.enter(call, keyspace).await?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
-        limits::at_most("leases of a list", ceiling::LEASES_LISTED_MAX, limit)?;
+        limits::at_most("number of leases to list", ceiling::LEASES_LISTED_MAX, limit)?;
         let place = self.topology.only_range(keyspace)?;
         let query = Query::Leases { after, limit };
         let served = self.router.read(call, place, &ReadSpec::default(), &query).await?;
         match served.reply {
             Reply::Leases(value) => Ok(Answer { header: served.header, value }),
-            other => Err(unexpected("list of leases", &other)),
+            other => Err(ApiError::unexpected("lease listing", &other)),
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
-use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release, unexpected};
+use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release};
 use crate::topology::Locator;
 
 /// Minimum number of locks that each range is asked for.
@@ -34,9 +34,9 @@ impl CoordinationService {
     ) -> Result<Answer<ListedLocks>, ApiError> {
         self.admission.enter(call, &request.keyspace).await?;
         let LockList { keyspace, prefix, after, limit } = request;
-        at_most("bytes of the prefix of a lock's name", NAME_BYTES_MAX, prefix.len())?;
-        at_most("bytes of a lock's name", NAME_BYTES_MAX, after.len())?;
-        at_most("locks of a list", LOCKS_LISTED_MAX, limit)?;
+        at_most("lock name prefix size in bytes", NAME_BYTES_MAX, prefix.len())?;
+        at_most("lock name size in bytes", NAME_BYTES_MAX, after.len())?;
+        at_most("number of locks to list", LOCKS_LISTED_MAX, limit)?;
         let Interval { start, end } = Interval::prefix(&prefix);
         self.authorizer.allow(
             call,
@@ -54,7 +54,7 @@ impl CoordinationService {
         });
         let mut parts = Vec::with_capacity(ranges.len());
         for served in join_all(reads).await {
-            let served = served.map_err(|error| of_later_release("a list of locks", error))?;
+            let served = served.map_err(|error| of_later_release("listing locks", error))?;
             parts.push(locks_of(served)?);
         }
         let mut value = merged(parts, part, limit);
@@ -73,7 +73,7 @@ impl CoordinationService {
         limit: usize,
     ) -> Result<Answer<(Vec<LeaseRemaining>, bool)>, ApiError> {
         self.admission.enter(call, keyspace).await?;
-        at_most("leases of a list", LEASES_LISTED_MAX, limit)?;
+        at_most("number of leases to list", LEASES_LISTED_MAX, limit)?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let ranges = self.topology.ranges_of_prefix(keyspace, &[])?;
         let spec = ReadSpec::default();
@@ -87,7 +87,9 @@ impl CoordinationService {
             });
             for served in join_all(reads).await {
                 let ReadAnswer { header, reply, .. } = served?;
-                let Reply::Leases(part) = reply else { return Err(unexpected("leases", &reply)) };
+                let Reply::Leases(part) = reply else {
+                    return Err(ApiError::unexpected("leases", &reply));
+                };
                 more |= part.len() >= limit;
                 let left = |lease: ListedLease| LeaseRemaining {
                     id: lease.id,
@@ -109,7 +111,7 @@ impl CoordinationService {
 
 fn locks_of(served: ReadAnswer) -> Result<Vec<ListedLock>, ApiError> {
     let ReadAnswer { header, reply, .. } = served;
-    let Reply::Locks(locks) = reply else { return Err(unexpected("locks", &reply)) };
+    let Reply::Locks(locks) = reply else { return Err(ApiError::unexpected("locks", &reply)) };
     let listed = |(name, state): (Bytes, holdfast_kv::LockState)| {
         let ttl_ms = state.expires_at_ms.saturating_sub(header.clock_ms);
         ListedLock { name, state, ttl_ms }

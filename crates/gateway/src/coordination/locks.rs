@@ -15,7 +15,7 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits;
 use crate::lock_owners::{NOBODY, marked, shown};
-use crate::query::{Query, Reply, lock_outcome, unexpected};
+use crate::query::{Query, Reply, lock_outcome};
 use crate::topology::Locator;
 
 /// The first cluster version in which owners have marks. Earlier nodes could not renew such a lock.
@@ -36,7 +36,8 @@ impl CoordinationService {
         self.admission.enter(call, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
         let place = self.place_of_lock(call, &request.lock)?;
-        self.topology.refuse_in_etcd(&request.lock.keyspace, "locks; use leases and keys")?;
+        self.topology
+            .refuse_in_etcd(&request.lock.keyspace, "native locks; use leases and keys instead")?;
         let user = call.identity.name();
         let operation = AcquireCommand {
             name: request.lock.name.clone(),
@@ -116,7 +117,7 @@ impl CoordinationService {
                 let value = shown(&name, state, call.identity.name());
                 Ok(Answer { header: served.header, value })
             }
-            other => Err(unexpected("lock", &other)),
+            other => Err(ApiError::unexpected("lock", &other)),
         }
     }
 
@@ -133,7 +134,7 @@ impl CoordinationService {
 
 fn lock_name(name: &[u8]) -> Result<(), ApiError> {
     if name.is_empty() {
-        return Err(ApiError::Invalid("name of a lock: at least 1 byte, given 0".into()));
+        return Err(ApiError::Invalid("lock name must not be empty".into()));
     }
-    limits::at_most("bytes of a lock's name", ceiling::NAME_BYTES_MAX, name.len())
+    limits::at_most("lock name size in bytes", ceiling::NAME_BYTES_MAX, name.len())
 }

@@ -14,7 +14,6 @@ use crate::api::{Answer, ApiError, Call, SessionOf};
 use crate::auth::{Keys, Verb};
 use crate::memory::AnswerMemory;
 use crate::permissions::Authorizer;
-use crate::query::unexpected;
 use crate::router::Router;
 use crate::topology::{Locator, Topology};
 use crate::validation::Validator;
@@ -45,7 +44,7 @@ impl CoordinationService {
             (header, kv::Outcome::Session { idle_max_ms }) => {
                 Ok(Answer { header, value: idle_max_ms })
             }
-            (_, other) => Err(unexpected("session", &other)),
+            (_, other) => Err(ApiError::unexpected("session", &other)),
         }
     }
 }

@@ -8,7 +8,7 @@ use holdfast_runtime::Deadline;
 
 use super::EtcdService;
 use crate::api::{Answer, ApiError, Call, Password, RequiredRole};
-use crate::query::{Query, ReadSpec, Reply, unexpected};
+use crate::query::{Query, ReadSpec, Reply};
 
 /// Longest time for a question that is asked only because others take as long.
 const VAIN_QUESTION_MAX: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ impl EtcdService {
         match served.reply {
             Reply::Token(Some(value)) => Ok(Answer { header: served.header, value }),
             Reply::Token(None) => Err(ApiError::Auth(kv::AuthRefusal::AuthFailed)),
-            other => Err(unexpected("password", &other)),
+            other => Err(ApiError::unexpected("password", &other)),
         }
     }
 

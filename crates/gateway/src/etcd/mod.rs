@@ -13,7 +13,7 @@ use crate::api::{Answer, ApiError, Call, EtcdRead, Header, KeyspaceStatus, Requi
 use crate::auth::{Keys, Verb};
 use crate::disk::{DiskReader, Effort};
 use crate::permissions::Authorizer;
-use crate::query::{Query, Reply, unexpected};
+use crate::query::{Query, Reply};
 use crate::router::Router;
 use crate::topology::{Topology, not_hosted};
 use crate::validation::{Validator, check_options};
@@ -45,7 +45,7 @@ impl EtcdService {
         let served = self.router.read_monotonic(call, place, &spec, &Query::Etcd(txn)).await?;
         match served.reply {
             Reply::Etcd(Ok(value)) => Ok(Answer { header: served.header, value }),
-            other => Err(unexpected("etcd", &other)),
+            other => Err(ApiError::unexpected("etcd", &other)),
         }
     }
 

@@ -8,7 +8,7 @@ use holdfast_model::{RangeId, position};
 use super::KvService;
 use crate::api::{Answer, ApiError, Call, Write};
 use crate::permissions::key_of;
-use crate::query::{Query, ReadSpec, Reply, unexpected};
+use crate::query::{Query, ReadSpec, Reply};
 use crate::topology::Locator;
 
 impl KvService {
@@ -34,7 +34,7 @@ impl KvService {
                 let current = match read.reply {
                     Reply::Get(entry) => entry,
                     Reply::GetMany(entries) => entries.into_iter().next().flatten(),
-                    other => return Err(unexpected("get", &other)),
+                    other => return Err(ApiError::unexpected("get", &other)),
                 };
                 let value = kv::Outcome::ConditionFailed { current };
                 return Ok(Answer { header: read.header, value });

@@ -12,7 +12,7 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{AnswerRoom, Room};
-use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release, unexpected};
+use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release};
 use crate::topology::Locator;
 use crate::validation::check_options;
 
@@ -45,7 +45,7 @@ impl KvService {
             let entry = match served.reply {
                 Reply::Get(entry) => entry,
                 Reply::GetMany(entries) => entries.into_iter().next().flatten(),
-                other => return Err(unexpected("get", &other)),
+                other => return Err(ApiError::unexpected("get", &other)),
             };
             let bytes = entry.as_ref().map_or(0, kv::Entry::weight);
             let held = match room.take() {
@@ -73,9 +73,13 @@ impl KvService {
         self.admission.enter(call, &request.keyspace).await?;
         let keyspace = &request.keyspace;
         let keys = &request.keys;
-        at_most("batch keys", self.validator.limits.batch_operations_max, keys.len())?;
+        at_most(
+            "number of keys in the batch",
+            self.validator.limits.batch_operations_max,
+            keys.len(),
+        )?;
         if keys.is_empty() {
-            return Err(ApiError::Invalid("batch keys: at least 1, given 0".into()));
+            return Err(ApiError::Invalid("batch must contain at least one key".into()));
         }
         check_options(&request.read)?;
         let mut positions = Vec::with_capacity(keys.len());
@@ -137,7 +141,7 @@ impl KvService {
                 results[*slot] = Some(found);
             }
         }
-        let lost = || Err(ApiError::Internal("a key of a batch has no result".into()));
+        let lost = || Err(ApiError::Internal("a key in the batch has no result".into()));
         results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
     }
 
@@ -150,20 +154,21 @@ impl KvService {
         self.admission.enter(call, &request.keyspace).await?;
         let History { keyspace, key, limit, read } = request;
         self.validator.limits.key(&key)?;
-        at_most("versions of a key", VERSIONS_LISTED_MAX, limit)?;
+        at_most("number of versions to list", VERSIONS_LISTED_MAX, limit)?;
         check_options(&read)?;
         self.authorizer.allow(call, Verb::Read, &keyspace, Keys::One(&key))?;
         let place = Locator::Position { keyspace: &keyspace, position: position(&key) };
         let spec = self.topology.spec(place, &read, None);
         let served = self.router.read(call, place, &spec, &Query::Versions { key, limit }).await;
-        let served = served.map_err(|error| of_later_release("the history of a key", error))?;
+        let served =
+            served.map_err(|error| of_later_release("reading the history of a key", error))?;
         match served.reply {
             Reply::Versions(value) => {
                 // The clock of a read point stands still while nothing is written.
                 let clock_ms = served.now_ms.max(served.header.clock_ms);
                 Ok(Answer { header: Header { clock_ms, ..served.header }, value })
             }
-            other => Err(unexpected("history", &other)),
+            other => Err(ApiError::unexpected("history", &other)),
         }
     }
 }
@@ -185,7 +190,7 @@ fn found_of(result: Result<ReadAnswer, ApiError>, count: usize) -> Vec<ItemFound
             let found = |entry| Ok(GetResult { entry, now_ms, staleness, held: None });
             entries.into_iter().map(found).collect()
         }
-        other => vec![Err(unexpected("batch", &other)); count],
+        other => vec![Err(ApiError::unexpected("batch", &other)); count],
     }
 }
 

@@ -32,7 +32,7 @@ use crate::api::{
 };
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
-use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, unexpected};
+use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery};
 use crate::token::{Kind, SpanPosition, Token, fingerprint};
 use crate::topology::{Locator, keyspace_of};
 use crate::validation::check_options;
@@ -219,7 +219,7 @@ impl Merge {
         let keys = Keys::Interval { start: &interval.start, end: &interval.end };
         service.authorizer.allow(call, Verb::Read, &request.keyspace, keys)?;
         let keys_max = service.validator.limits.scan_page_keys_max;
-        at_most("page keys", keys_max, request.page_keys)?;
+        at_most("number of keys per page", keys_max, request.page_keys)?;
         let ranges = service.topology.ranges_of_question(
             &request.keyspace,
             request.range,
@@ -433,7 +433,7 @@ impl Merge {
             self.header = Header { revision, clock_ms, ..served.header };
         }
         let Reply::Page(Page { entries, resume, next_is_long }) = served.reply else {
-            return Err(unexpected("scan", &served.reply));
+            return Err(ApiError::unexpected("scan", &served.reply));
         };
         let rest = cursor.rest.take().unwrap_or_default();
         cursor.rest = resume.map(|key| match self.reverse {
@@ -467,18 +467,18 @@ impl Merge {
 fn interval_of(service: &KvService, request: &Scan) -> Result<Interval, ApiError> {
     let limits = &service.validator.limits;
     limits.prefix(&request.prefix)?;
-    limits.bound("start key bytes", &request.start)?;
-    limits.bound("end key bytes", &request.end)?;
-    at_most("delimiter bytes", limits.key_bytes_max, request.delimiter.len())?;
+    limits.bound("start key size in bytes", &request.start)?;
+    limits.bound("end key size in bytes", &request.end)?;
+    at_most("delimiter size in bytes", limits.key_bytes_max, request.delimiter.len())?;
     let is_interval = !request.start.is_empty() || !request.end.is_empty();
     if !request.delimiter.is_empty() && is_interval {
-        return Err(ApiError::Invalid("delimiter: not together with start or end".into()));
+        return Err(ApiError::Invalid("cannot combine delimiter with start or end".into()));
     }
     if request.prefix.is_empty() {
         return Ok(Interval { start: request.start.clone(), end: request.end.clone() });
     }
     if !request.start.is_empty() || !request.end.is_empty() {
-        return Err(ApiError::Invalid("prefix: not together with start or end".into()));
+        return Err(ApiError::Invalid("cannot combine prefix with start or end".into()));
     }
     Ok(Interval::prefix(&request.prefix))
 }

@@ -22,6 +22,8 @@ use crate::permissions::{access_of, key_of, keys};
 use crate::query::{ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, with_revision};
 use crate::topology::Locator;
 
+/// Longest part of a key that an error message shows.
+const QUOTED_BYTES_MAX: usize = 64;
 /// Maximum number of attempts at the items of a batch whose range was split meanwhile.
 const BATCH_ROUNDS_MAX: usize = 3;
 /// Ranges that write a part of a batch at the same time if they may return entries: each of them
@@ -68,18 +70,20 @@ impl KvService {
         named.collect(txn);
         // An interval covers only the keys of the transaction's own range; it determines the range
         // only if there is no single key.
-        let positions = if named.keys.is_empty() { &named.intervals } else { &named.keys };
-        let Some(&first) = positions.first() else {
-            return Err(ApiError::Invalid("keys of a transaction: at least 1, given 0".into()));
+        let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
+        let Some(&first) = keys.first() else {
+            return Err(ApiError::Invalid("transaction must refer to at least one key".into()));
         };
-        let place = Locator::Position { keyspace, position: first };
+        let at = position(first);
+        let place = Locator::Position { keyspace, position: at };
         let map = self.topology.map.peek();
-        if let Ok(range) = map.lookup(keyspace, first)
-            && let Some(other) = positions.iter().find(|p| !range.span.contains(**p))
+        if let Ok(range) = map.lookup(keyspace, at)
+            && let Some(other) = keys.iter().skip(1).find(|key| !range.span.contains(position(key)))
         {
             let text = format!(
-                "keys of a transaction must lie in one range (give them the same {{tag}}): \
-                 positions {first:016x} and {other:016x} do not"
+                "transaction keys {} and {} are in different ranges; give them the same {{tag}}",
+                quoted(first),
+                quoted(other)
             );
             return Err(ApiError::Invalid(text));
         }
@@ -221,9 +225,9 @@ impl KvService {
         self.admission.enter(call, &request.keyspace).await?;
         let BatchWrite { keyspace, items, session } = request;
         let most = self.validator.rules(&call.identity).batch_operations_max;
-        at_most("batch operations", most, items.len())?;
+        at_most("number of operations in the batch", most, items.len())?;
         if items.is_empty() {
-            return Err(ApiError::Invalid("batch operations: at least 1, given 0".into()));
+            return Err(ApiError::Invalid("batch must contain at least one operation".into()));
         }
         let mut positions = Vec::with_capacity(items.len());
         for item in &items {
@@ -254,7 +258,7 @@ impl KvService {
         whole: kv::Command,
         positions: &[u64],
     ) -> Vec<ItemWritten> {
-        let lost = || Err(ApiError::Internal("an item of a batch has no result".into()));
+        let lost = || Err(ApiError::Internal("an item in the batch has no result".into()));
         let mut results: Vec<_> = positions.iter().map(|_| lost()).collect();
         let room = Room::default();
         let may_return = whole.items.iter().any(may_return_entry);
@@ -310,7 +314,8 @@ impl KvService {
                 told.map(|item| item.map(answer)).collect()
             }
             Ok(proposed) => {
-                let text = format!("{} outcomes of {} items", proposed.items.len(), members.len());
+                let text =
+                    format!("got {} results for {} items", proposed.items.len(), members.len());
                 vec![Err(ApiError::BadResult(text)); members.len()]
             }
             Err(error) => vec![Err(error); members.len()],
@@ -361,16 +366,16 @@ fn removed(answers: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
     answers.iter().map(count).fold(0, u64::saturating_add)
 }
 
-/// Positions of the keys that a transaction names.
+/// The keys that a transaction names.
 #[derive(Default)]
-struct Named {
-    keys: Vec<u64>,
-    /// Positions of the first keys of intervals.
-    intervals: Vec<u64>,
+struct Named<'a> {
+    keys: Vec<&'a [u8]>,
+    /// The first keys of intervals.
+    intervals: Vec<&'a [u8]>,
 }
 
-impl Named {
-    fn collect(&mut self, txn: &Txn) {
+impl<'a> Named<'a> {
+    fn collect(&mut self, txn: &'a Txn) {
         for compare in &txn.compares {
             self.add(keys(&compare.key, &compare.end));
         }
@@ -383,13 +388,20 @@ impl Named {
         }
     }
 
-    fn add(&mut self, keys: Keys<'_>) {
+    fn add(&mut self, keys: Keys<'a>) {
         match keys {
-            Keys::One(key) => self.keys.push(position(key)),
-            Keys::Interval { start, .. } => self.intervals.push(position(start)),
+            Keys::One(key) => self.keys.push(key.as_ref()),
+            Keys::Interval { start, .. } => self.intervals.push(start.as_ref()),
             Keys::None => {}
         }
     }
+}
+
+/// Formats a key for an error message, truncated to [`QUOTED_BYTES_MAX`].
+fn quoted(key: &[u8]) -> String {
+    let shown = key.get(..QUOTED_BYTES_MAX).unwrap_or(key);
+    let rest = if shown.len() < key.len() { "…" } else { "" };
+    format!("\"{}{rest}\"", shown.escape_ascii())
 }
 
 #[cfg(test)]

@@ -55,7 +55,10 @@ impl Leadership {
 
 /// The error that ends a stream whose replica is cut off from the others.
 pub(crate) fn leader_lost(range: RangeId) -> ApiError {
-    ApiError::NoQuorum(format!("range {}: this node has followed no leader for seconds", range.0))
+    ApiError::NoQuorum(format!(
+        "this node has had no leader for range {} for several seconds",
+        range.0
+    ))
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ impl Executor {
             [kv::Item { operation: Some(kv::Operation::LockAcquire(acquire)), .. }] => {
                 acquire.clone()
             }
-            _ => return Err(ApiError::Malformed("a lock to wait for: exactly one".into())),
+            _ => return Err(ApiError::Malformed("a wait must specify exactly one lock".into())),
         };
         let left = deadline.remaining();
         let until = Deadline::after(left - (left / 5).min(LEAVE_MAX));
@@ -56,7 +56,7 @@ impl Executor {
             let secret = acquire.owner.slice_ref(lock_secret(&acquire.owner));
             let grant = replica.wait_for_grant(name, secret).map_err(|error| match error {
                 WatchError::TooMany { .. } => ApiError::Overloaded {
-                    what: "waiters for locks of the range".into(),
+                    what: "too many clients are waiting for locks in this range".into(),
                     retry_after: LEAVE_MAX,
                 },
                 _ => stopped(replica.options().range),

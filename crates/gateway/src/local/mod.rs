@@ -62,7 +62,7 @@ impl Executor {
 }
 
 fn no_leader(range: RangeId) -> ApiError {
-    ApiError::NoQuorum(format!("range {} has no leader that reaches a quorum", range.0))
+    ApiError::NoQuorum(format!("range {} has no leader that can reach a quorum", range.0))
 }
 
 fn stopped(range: RangeId) -> ApiError {

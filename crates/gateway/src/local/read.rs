@@ -136,7 +136,7 @@ impl Executor {
                 ApiError::Deadline(format!("range {} did not confirm the read", range.0))
             }
             ReadError::Overloaded => ApiError::Overloaded {
-                what: format!("reads that wait on range {}", range.0),
+                what: format!("too many reads are waiting on range {}", range.0),
                 retry_after: Duration::from_millis(20),
             },
             ReadError::NotMember => not_hosted(range),
@@ -167,7 +167,9 @@ impl Executor {
                     return Ok(answered);
                 }
             }
-            return Err(ApiError::NotReady("history was discarded faster than it was read".into()));
+            return Err(ApiError::NotReady(
+                "the history was compacted while it was being read".into(),
+            ));
         }
         let (query, effort) = (query.clone(), query.effort());
         let read = move |reader: &kv::Reader| pinned(reader, at, |at| look(reader, at, &query));

@@ -102,7 +102,7 @@ impl Executor {
             ProposeError::DiskFull => self.no_growth(range),
             ProposeError::DiskBehind { retry_after } => self.disk_behind(range, retry_after),
             ProposeError::TooLarge { bytes, max } => ApiError::TooLarge {
-                what: "bytes of one change".to_owned(),
+                what: "write size in bytes".to_owned(),
                 limit: max as u64,
                 given: bytes as u64,
             },
@@ -135,11 +135,14 @@ impl Executor {
         // Another node may lead already: this one learns of it only when its disk answers.
         if self.topology.local.is_leaving_for_room(range) {
             return ApiError::NotReady(format!(
-                "the disk of the leader of range {} is behind; another node is taking over",
+                "the disk of the leader of range {} cannot keep up; another node is taking over",
                 range.0
             ));
         }
-        ApiError::Overloaded { what: "writes that wait for the disk".to_owned(), retry_after }
+        ApiError::Overloaded {
+            what: "too many writes are waiting for the disk".to_owned(),
+            retry_after,
+        }
     }
 
     /// The error that refuses growth in a range whose keyspace has used up its quota, which counts

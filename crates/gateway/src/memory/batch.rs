@@ -132,7 +132,7 @@ impl Drop for Attempt {
 
 /// The error of a batch whose answer has no room for all that it asks for.
 pub(crate) fn too_large() -> ApiError {
-    let what = "bytes of a batch's answer; ask for fewer keys at a time";
+    let what = "batch response size in bytes (request fewer keys at a time)";
     ApiError::too_large(what, REQUEST_BYTES_MAX, REQUEST_BYTES_MAX + 1)
 }
 

@@ -72,7 +72,7 @@ impl Authorizer {
     ) -> Result<Identity, ApiError> {
         // The users themselves come with a watch of the cluster.
         if !caller.is_system() && self.roles.revision() < users_revision {
-            let text = "this node does not know the newest users of the cluster yet";
+            let text = "this node has not received the latest changes to users and roles yet";
             return Err(ApiError::NotReady(text.into()));
         }
         Ok(self.identify(caller))

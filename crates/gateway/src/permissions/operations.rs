@@ -41,7 +41,7 @@ impl Authorizer {
                     let (verb, keys) = access_of(operation);
                     self.allow(call, verb, keyspace, keys)?;
                 }
-                None => return Err(ApiError::Invalid("operation of a transaction: none".into())),
+                None => return Err(ApiError::Invalid("transaction step has no operation".into())),
             }
         }
         Ok(())
@@ -82,7 +82,7 @@ impl Authorizer {
                     may(Verb::Write, delete.keys())?;
                 }
                 Some(EtcdOperation::Txn(nested)) => self.allow_etcd(call, keyspace, nested)?,
-                None => return Err(ApiError::Invalid("operation of a transaction: none".into())),
+                None => return Err(ApiError::Invalid("transaction step has no operation".into())),
             }
         }
         Ok(())
@@ -95,7 +95,9 @@ pub(crate) fn key_of(operation: &kv::Operation) -> Result<&Bytes, ApiError> {
         kv::Operation::Put(put) => Ok(&put.key),
         kv::Operation::Delete(delete) => Ok(&delete.key),
         kv::Operation::Increment(increment) => Ok(&increment.key),
-        _ => Err(ApiError::Invalid("operation: put, delete, increment or transaction".into())),
+        _ => Err(ApiError::Invalid(
+            "operation must be a put, delete, increment or transaction".into(),
+        )),
     }
 }
 

@@ -65,7 +65,7 @@ impl Authorizer {
         password: &Password,
     ) -> Result<Option<String>, ApiError> {
         let without_users = || {
-            let text = "users are not enabled: every caller may do everything";
+            let text = "authentication is not enabled, so every client has full access";
             ApiError::FailedPrecondition(text.into())
         };
         let rules = self.rules_of_cluster(&call.identity)?.ok_or_else(without_users)?;

@@ -58,8 +58,9 @@ impl Router {
 
     /// Decodes a command and checks it again, since the other node may be configured differently.
     fn forwarded_command(&self, who: &Identity, bytes: Bytes) -> Result<kv::Command, ApiError> {
-        let command = kv::Command::decode(bytes)
-            .map_err(|error| ApiError::Malformed(format!("forwarded command: {error}")))?;
+        let command = kv::Command::decode(bytes).map_err(|error| {
+            ApiError::Malformed(format!("cannot decode the forwarded command: {error}"))
+        })?;
         self.validator.validate(who, &command)?;
         Ok(command)
     }

@@ -107,8 +107,8 @@ fn left_in_queue(error: &ApiError, ttl_ms: u64, deadline: Deadline) -> ApiError 
     let cause = cause.strip_suffix("; nothing was proposed").unwrap_or(cause);
     ApiError::OutcomeUnknown {
         reason: format!(
-            "{cause}; the place in the lock's queue may stay until its TTL of {ttl_ms} ms ends, \
-             and be granted the lock"
+            "{cause}; the request may remain in the lock's queue until its TTL of {ttl_ms} ms \
+             expires, and may still be granted the lock"
         ),
         deadline: error.is_late() || deadline.has_passed(),
     }
@@ -160,8 +160,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_may_still_be_in_a_queue_is_not_told_that_nothing_happened() {
         let no_leader = "no leader; nothing was proposed";
-        let left = "outcome unknown: no leader; the place in the lock's queue may stay until its \
-                    TTL of 7000 ms ends, and be granted the lock";
+        let left = "outcome unknown: no leader; the request may remain in the lock's queue until \
+                    its TTL of 7000 ms expires, and may still be granted the lock";
         let expected =
             [(false, ErrorCode::NoQuorum, no_leader), (true, ErrorCode::OutcomeUnknown, left)];
         for (is_queued, code, text) in expected {

@@ -103,16 +103,16 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         }),
         Some(Asked::Lease(id)) => Query::Lease { id: LeaseId(id), keys: message.lease_keys },
         Some(Asked::Leases(peer::ForwardLeases { after, limit })) => {
-            at_most("leases of a list", LEASES_LISTED_MAX, limit as usize)?;
+            at_most("number of leases to list", LEASES_LISTED_MAX, limit as usize)?;
             Query::Leases { after: LeaseId(after), limit: limit as usize }
         }
         Some(Asked::Lock(name)) => Query::Lock(name),
         Some(Asked::Locks(peer::ForwardLocks { prefix, after, limit })) => {
-            at_most("locks of a list", LOCKS_LISTED_MAX, limit as usize)?;
+            at_most("number of locks to list", LOCKS_LISTED_MAX, limit as usize)?;
             Query::Locks { prefix, after, limit: limit as usize }
         }
         Some(Asked::Versions(peer::ForwardVersions { key, limit })) => {
-            at_most("versions of a key", VERSIONS_LISTED_MAX, limit as usize)?;
+            at_most("number of versions to list", VERSIONS_LISTED_MAX, limit as usize)?;
             Query::Versions { key, limit: limit as usize }
         }
         Some(Asked::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
@@ -246,12 +246,13 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
 
 /// Decodes the transaction of a forwarded read.
 fn etcd_from(bytes: Bytes) -> Result<kv::command::EtcdTxn, ApiError> {
-    kv::command::EtcdTxn::decode(bytes)
-        .map_err(|error| ApiError::Malformed(format!("forwarded transaction: {error}")))
+    kv::command::EtcdTxn::decode(bytes).map_err(|error| {
+        ApiError::Malformed(format!("cannot decode the forwarded transaction: {error}"))
+    })
 }
 
 fn short(what: &str) -> ApiError {
-    ApiError::Internal(format!("a forwarded read came back without {what}"))
+    ApiError::Internal(format!("the response to a forwarded read is missing {what}"))
 }
 
 /// Decodes the answer to a forwarded command.

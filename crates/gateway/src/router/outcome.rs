@@ -66,7 +66,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
         kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
-            let text = "outcome of a range's own operation was forwarded";
+            let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
     }
@@ -75,7 +75,7 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
 /// Decodes an item's result from another node.
 pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
     let Some(kind) = message.kind else {
-        return Err(ApiError::BadResult("a forwarded outcome of an unknown kind".into()));
+        return Err(ApiError::BadResult("a forwarded result has an unknown type".into()));
     };
     Ok(match kind {
         Kind::Applied(m) => kv::Outcome::Applied(kv::Mutation {
@@ -163,7 +163,9 @@ fn step_from(message: peer::ForwardTxnResult) -> Result<kv::TxnResult, ApiError>
             results: message.results.into_iter().map(step_from).collect::<Result<_, _>>()?,
         },
         Kind::Unspecified => {
-            return Err(ApiError::BadResult("a forwarded step of an unknown kind".into()));
+            return Err(ApiError::BadResult(
+                "a forwarded transaction step has an unknown type".into(),
+            ));
         }
     })
 }
@@ -235,7 +237,9 @@ fn etcd_step_from(message: peer::ForwardEtcdResult) -> Result<kv::EtcdResult, Ap
             results: message.results.into_iter().map(etcd_step_from).collect::<Result<_, _>>()?,
         },
         Kind::Unspecified => {
-            return Err(ApiError::BadResult("a forwarded step of an unknown kind".into()));
+            return Err(ApiError::BadResult(
+                "a forwarded transaction step has an unknown type".into(),
+            ));
         }
     })
 }
@@ -246,7 +250,7 @@ fn alarm_message(alarm: kv::Alarm) -> peer::ForwardAlarm {
 }
 
 fn alarm_from(message: peer::ForwardAlarm) -> Result<kv::Alarm, ApiError> {
-    let unknown = || ApiError::BadResult("a forwarded alarm of an unknown kind".into());
+    let unknown = || ApiError::BadResult("a forwarded alarm has an unknown type".into());
     let kind = i32::try_from(message.kind).ok();
     let kind = kind.and_then(|kind| EtcdAlarmKind::try_from(kind).ok()).ok_or_else(unknown)?;
     Ok(kv::Alarm { kind, member: message.member_id })
@@ -283,7 +287,7 @@ fn auth_from(message: peer::ForwardAuth) -> Result<kv::AuthAnswer, ApiError> {
         }
         Kind::Names => kv::AuthAnswer::Names(names),
         Kind::Unspecified => {
-            return Err(ApiError::BadResult("a forwarded answer of an unknown kind".into()));
+            return Err(ApiError::BadResult("a forwarded response has an unknown type".into()));
         }
     })
 }
@@ -295,7 +299,7 @@ fn permission_message(permission: AuthPermission) -> peer::ForwardPermission {
 
 fn permission_from(message: peer::ForwardPermission) -> Result<AuthPermission, ApiError> {
     let peer::ForwardPermission { verb, key, range_end } = message;
-    let unknown = |_| ApiError::BadResult("a forwarded permission of an unknown kind".into());
+    let unknown = |_| ApiError::BadResult("a forwarded permission has an unknown type".into());
     Ok(AuthPermission { verb: i32::try_from(verb).map_err(unknown)?, key, range_end })
 }
 

@@ -67,7 +67,10 @@ impl Router {
                         .voter(range)
                         .is_some_and(|replica| !lacks_point(&replica, spec));
                 if !is_local && self.reaches_no_voter(range) {
-                    return format!("this node reaches no other replica of range {}", range.0);
+                    return format!(
+                        "this node cannot reach any other replica of range {}",
+                        range.0
+                    );
                 }
             }
         };

@@ -60,7 +60,7 @@ fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<RangeId>, ApiError
         next = (range.span.end != 0).then_some(range.span.end);
     }
     if next.is_some() {
-        let text = format!("keyspace {name:?} is not completely known to this node yet");
+        let text = format!("this node does not know all ranges of keyspace {name:?} yet");
         return Err(ApiError::NotHere(text));
     }
     Ok(ranges.iter().map(|range| range.id).collect())

@@ -27,7 +27,9 @@ impl Topology {
             [range] => Ok(Locator::Range { keyspace, range: range.id }),
             several => {
                 let has = several.len();
-                let text = format!("keyspace: one range is needed, {keyspace:?} has {has}");
+                let text = format!(
+                    "this request needs a keyspace with one range, but {keyspace:?} has {has}"
+                );
                 Err(ApiError::Invalid(text))
             }
         }
@@ -38,7 +40,7 @@ impl Topology {
         match self.kind_of(keyspace)? {
             KeyspaceKind::Etcd => self.only_range(keyspace),
             KeyspaceKind::Native => {
-                let text = format!("keyspace {keyspace:?} is not one of etcd's kind");
+                let text = format!("keyspace {keyspace:?} is not an etcd keyspace");
                 Err(ApiError::FailedPrecondition(text))
             }
         }
@@ -61,7 +63,7 @@ impl Topology {
         operation: &kv::Operation,
     ) -> Result<(), ApiError> {
         if ends_by_itself(operation) {
-            return self.refuse_in_etcd(keyspace, "a TTL; use a lease");
+            return self.refuse_in_etcd(keyspace, "per-key TTLs; use a lease instead");
         }
         Ok(())
     }
@@ -71,8 +73,9 @@ impl Topology {
         match self.kind_of(keyspace)? {
             KeyspaceKind::Native => Ok(()),
             KeyspaceKind::Etcd => {
-                let text =
-                    format!("keyspace {keyspace:?} is of etcd's kind and does not take {what}");
+                let text = format!(
+                    "keyspace {keyspace:?} is an etcd keyspace and does not support {what}"
+                );
                 Err(ApiError::FailedPrecondition(text))
             }
         }

@@ -238,7 +238,7 @@ impl Arm {
                         // The token was valid when the watch began. A client that opens another
                         // watch gets another one; this one would lack the events of the range.
                         Err(error) if error.is_unauthenticated() => {
-                            let why = "the watch broke, and the token it was opened with has ended";
+                            let why = "cannot resume the watch: its token has expired";
                             return ArmItem::Failed(ApiError::NotHere(why.into()));
                         }
                         // A node that is stopping opens no source any more.
@@ -497,11 +497,14 @@ fn watch_error(range: RangeId, error: WatchError) -> ApiError {
     match error {
         WatchError::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
         WatchError::TooMany { limit } => ApiError::Overloaded {
-            what: format!("range {} has {limit} watches on this node", range.0),
+            what: format!(
+                "range {} has reached the limit of {limit} watches on this node",
+                range.0
+            ),
             retry_after: Duration::from_secs(1),
         },
         WatchError::Failed { .. } | WatchError::Stopped => {
-            ApiError::NotHere(format!("the watch of range {} broke: {error}", range.0))
+            ApiError::NotHere(format!("the watch on range {} was interrupted: {error}", range.0))
         }
     }
 }
@@ -592,7 +595,7 @@ impl Local {
         if self.is_distrusted() {
             self.has_dropped = true;
             let range = self.replica.options().range.0;
-            let why = format!("this node's replica of range {range} differs from the others");
+            let why = format!("this node's replica of range {range} has diverged from the others");
             return Err(ApiError::NotHere(why));
         }
         let found = found?;
@@ -678,7 +681,10 @@ async fn disk_falls_silent(
     while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
         holdfast_runtime::sleep(DISK_LOOK).await;
     }
-    ApiError::NotReady(format!("range {}: the disk of this node does not answer", range.0))
+    ApiError::NotReady(format!(
+        "cannot watch range {}: the disk of this node is not responding",
+        range.0
+    ))
 }
 
 /// Waits until the caller asks for progress; forever if it cannot ask any more.

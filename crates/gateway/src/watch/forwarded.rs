@@ -76,7 +76,7 @@ fn header_of(answer: ForwardWatchResponse) -> Result<Header, ApiError> {
 }
 
 fn broken(range: RangeId) -> ApiError {
-    ApiError::NotHere(format!("the watch of range {} broke", range.0))
+    ApiError::NotHere(format!("the watch on range {} was interrupted", range.0))
 }
 
 impl Remote {

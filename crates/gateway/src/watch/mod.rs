@@ -169,13 +169,13 @@ fn interval_of(limits: &Limits, request: &Watch) -> Result<Interval, ApiError> {
         limits.key(&request.key)?;
         return Ok(Interval::one(&request.key));
     };
-    limits.bound("start bytes", &request.key)?;
-    limits.bound("end bytes", end)?;
+    limits.bound("start key size in bytes", &request.key)?;
+    limits.bound("end key size in bytes", end)?;
     let interval = Interval { start: request.key.clone(), end: end.clone() };
     match interval.is_empty() {
-        true => {
-            Err(ApiError::Invalid("interval of a watch: its end is not after its start".into()))
-        }
+        true => Err(ApiError::Invalid(
+            "the end key of a watch must be greater than its start key".into(),
+        )),
         false => Ok(interval),
     }
 }

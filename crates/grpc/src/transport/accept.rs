@@ -104,7 +104,7 @@ fn counted(
         if place.is_err() {
             tracing::warn!(
                 from = %stream.ends().remote,
-                "closed a client connection: listen.connections_max is reached"
+                "closed a client connection because listen.connections_max was reached"
             );
         }
         std::future::ready(place.ok().map(|place| (stream, place)))

@@ -69,7 +69,7 @@ impl Body for Ending {
         ready!(self.poll_time(context));
         self.is_over = true;
         let mut trailers = HeaderMap::new();
-        Status::unavailable("the node is stopping; ask another one").add_header(&mut trailers)?;
+        Status::unavailable("the node is stopping; try another node").add_header(&mut trailers)?;
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
 

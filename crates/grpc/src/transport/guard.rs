@@ -126,7 +126,8 @@ impl<B> Guarded<B> {
             ready!(late.0.as_mut().poll(context));
             if self.frames.arrivals.is_scarce() {
                 let time = ARRIVAL_MIN.as_secs();
-                let text = format!("the request took over {time} s to arrive while others waited");
+                let text =
+                    format!("the request took over {time} s to arrive while others were waiting");
                 return Poll::Ready(ApiError::Deadline(text));
             }
             late.0 = Box::pin(sleep(LOOK_EVERY));
@@ -239,11 +240,14 @@ impl FrameReader {
         self.prefix_bytes = 0;
         let [flag, length @ ..] = self.prefix;
         if flag != 0 {
-            let text = format!("compression flag of a message: 0, given {flag}");
+            let text = format!(
+                "compressed messages are not supported: the compression flag must be 0, got \
+                 {flag}"
+            );
             return Err(ApiError::Malformed(text));
         }
         let length = u32::from_be_bytes(length) as usize;
-        at_most("request bytes", self.limit, length)?;
+        at_most("request size in bytes", self.limit, length)?;
         self.arrival = Some(self.arrivals.begin(length));
         self.message_bytes = length;
         Ok(rest)
@@ -258,7 +262,10 @@ impl FrameReader {
         if self.prefix_bytes == 0 && self.message_bytes == 0 {
             return Ok(());
         }
-        Err(ApiError::Malformed(format!("message ends {} bytes early", self.missing())))
+        Err(ApiError::Malformed(format!(
+            "message is truncated: {} bytes are missing",
+            self.missing()
+        )))
     }
 
     fn missing(&self) -> usize {
@@ -299,7 +306,7 @@ mod tests {
     fn a_longer_message_is_refused_by_its_prefix_alone() {
         let mut reader = reader();
         let prefix = &message(11)[..PREFIX_BYTES];
-        assert_eq!(reader.read(prefix), Err(ApiError::too_large("request bytes", 10, 11)));
+        assert_eq!(reader.read(prefix), Err(ApiError::too_large("request size in bytes", 10, 11)));
     }
 
     #[test]

@@ -188,7 +188,8 @@ impl Router {
             return Box::pin(ready(Ok(refusal.into_http())));
         }
         if !port.gateway.roles().serve(request.uri().path()) {
-            let refused = Status::unimplemented("no rule says who may call this method");
+            let refused =
+                Status::unimplemented("this method has no access rule and cannot be called");
             return Box::pin(ready(Ok(refused.into_http())));
         }
         if let Some((service, method)) = parts_of(request.uri().path()) {

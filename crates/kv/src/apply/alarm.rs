@@ -15,7 +15,7 @@ pub(crate) const ALARMS_MAX: usize = 1_024;
 impl Applier<'_> {
     pub(super) fn etcd_alarm(&mut self, asked: &EtcdAlarm) -> OrStop<Outcome> {
         self.configured()?;
-        let unknown = |_| Refusal::Malformed { what: "action or kind of an alarm" };
+        let unknown = |_| Refusal::Malformed { what: "alarm action or type is unknown" };
         let action = EtcdAlarmAction::try_from(asked.action).map_err(unknown)?;
         let kind = EtcdAlarmKind::try_from(asked.kind).map_err(unknown)?;
         let alarm = Alarm { kind, member: asked.member };

@@ -21,7 +21,7 @@ use crate::{Outcome, Refusal};
 impl Applier<'_> {
     pub(super) fn etcd_auth(&mut self, asked: &EtcdAuth, user: Option<&User>) -> OrStop<Outcome> {
         self.configured()?;
-        let unknown = Refusal::Malformed { what: "operation on users is missing" };
+        let unknown = Refusal::Malformed { what: "auth operation is missing" };
         let change = asked.change.as_ref().ok_or(unknown)?;
         self.auth.may(name_of(user), change).map_err(Refusal::Auth)?;
         if change.only_reads() {

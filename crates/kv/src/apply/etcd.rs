@@ -144,7 +144,7 @@ impl EtcdTxnState for Live<'_, '_> {
     }
 
     fn count(&mut self, _start: &Bytes, _end: &Bytes, _at: Option<Revision>) -> OrStop<u64> {
-        Err(Refusal::Malformed { what: "an entry counts the keys it visits" }.into())
+        Err(Refusal::Malformed { what: "a log entry must count keys by visiting them" }.into())
     }
 
     fn lease_of(&mut self, key: &Bytes) -> OrStop<Option<LeaseId>> {
@@ -217,7 +217,7 @@ struct Walk<'g, G> {
 impl<G: EtcdTxnState> Walk<'_, G> {
     fn choose<'t>(&mut self, txn: &'t EtcdTxn, depth: usize) -> OrStop<Path<'t>> {
         if depth > ETCD_DEPTH_MAX {
-            return Err(Refusal::Malformed { what: "transactions are nested too deep" }.into());
+            return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
         let mut succeeded = true;
         for compare in &txn.compares {
@@ -234,7 +234,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     }
 
     fn compare(&mut self, compare: &EtcdCompare) -> OrStop<bool> {
-        let malformed = Refusal::Malformed { what: "compare without target or comparison" };
+        let malformed = Refusal::Malformed { what: "compare has no target or operator" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
         let (mut holds, mut seen) = (true, false);
@@ -394,7 +394,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
     }
 
     fn range(&mut self, range: &EtcdRange) -> OrStop<EtcdResult> {
-        let unknown = |_| Refusal::Malformed { what: "order or sort of a range" };
+        let unknown = |_| Refusal::Malformed { what: "sort order or sort target is unknown" };
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);

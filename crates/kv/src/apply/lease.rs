@@ -26,7 +26,7 @@ impl Applier<'_> {
         let id = LeaseId(grant.id);
         self.own_lease(id)?;
         if id.0 == 0 || grant.ttl_ms == 0 {
-            return Err(Refusal::Malformed { what: "lease without id or TTL" }.into());
+            return Err(Refusal::Malformed { what: "lease has no id or no TTL" }.into());
         }
         if self.lease(id)?.is_some() {
             return Err(Refusal::LeaseExists.into());

@@ -20,7 +20,7 @@ impl Applier<'_> {
     pub(super) fn lock_acquire(&mut self, acquire: &LockAcquire) -> OrStop<Outcome> {
         self.own(&acquire.name)?;
         if (acquire.ttl_ms == 0) == (acquire.lease == 0) {
-            return Err(Refusal::Malformed { what: "a lock lives by a TTL or a lease" }.into());
+            return Err(Refusal::Malformed { what: "a lock needs either a TTL or a lease" }.into());
         }
         let old = self.lock(&acquire.name)?;
         self.check_party_lease(LeaseId(acquire.lease), &old)?;

@@ -324,7 +324,7 @@ impl<'a> Applier<'a> {
             Operation::LockAcquire(acquire) => self.lock_acquire(acquire),
             Operation::LockKeepAlive(keep) => self.lock_keep_alive(keep),
             Operation::LockRelease(release) => self.lock_release(release),
-            _ => Err(Refusal::Malformed { what: "this operation stands outside sessions" }.into()),
+            _ => Err(Refusal::Malformed { what: "this operation cannot run in a session" }.into()),
         }
     }
 

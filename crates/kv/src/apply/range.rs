@@ -51,7 +51,7 @@ impl Applier<'_> {
         };
         let mut config = RangeConfig::of(configure)
             .filter(|config| config.epoch.0 > 0)
-            .ok_or(Refusal::Malformed { what: "span or epoch of a range" })?;
+            .ok_or(Refusal::Malformed { what: "range span or epoch is invalid" })?;
         if let Some(current) = current {
             let same_range = (config.range, config.keyspace) == (current.range, current.keyspace);
             let newer = config.epoch > current.epoch;

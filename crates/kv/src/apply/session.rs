@@ -306,7 +306,7 @@ impl Applier<'_> {
 }
 
 fn client(bytes: &Bytes) -> std::result::Result<ClientId, Refusal> {
-    ClientId::from_bytes(bytes).ok_or(Refusal::Malformed { what: "client id is not 16 bytes" })
+    ClientId::from_bytes(bytes).ok_or(Refusal::Malformed { what: "client id must be 16 bytes" })
 }
 
 /// A remembered answer that does not fit the operation. The payload's hash rules this out.
@@ -365,6 +365,6 @@ fn refusal(answer: &Answer) -> Refusal {
         code::NO_SPACE => Refusal::NoSpace,
         code::CORRUPT => Refusal::Corrupt,
         code::PERMISSION_DENIED => AuthRefusal::PermissionDenied.into(),
-        _ => Refusal::Malformed { what: "remembered as malformed" },
+        _ => Refusal::Malformed { what: "its first attempt was rejected" },
     }
 }

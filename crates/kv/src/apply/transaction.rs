@@ -105,7 +105,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
 
     fn txn(&mut self, txn: &Txn, depth: usize) -> OrStop<(bool, Vec<TxnResult>)> {
         if depth > TXN_DEPTH_MAX {
-            return Err(Refusal::Malformed { what: "transactions are nested too deep" }.into());
+            return Err(Refusal::Malformed { what: "transactions are nested too deeply" }.into());
         }
         let mut succeeded = true;
         for compare in &txn.compares {
@@ -212,7 +212,7 @@ impl<'g, G: TxnState> Walk<'g, G> {
     }
 
     fn compare(&mut self, compare: &Compare) -> OrStop<bool> {
-        let malformed = Refusal::Malformed { what: "compare without target or comparison" };
+        let malformed = Refusal::Malformed { what: "compare has no target or operator" };
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
         if compare.end.is_empty() {
@@ -305,7 +305,9 @@ impl TxnState for Live<'_, '_> {
 
     fn put(&mut self, put: &Put) -> OrStop<Option<Entry>> {
         if put.condition.is_some() {
-            return Err(Refusal::Malformed { what: "condition inside a transaction" }.into());
+            return Err(
+                Refusal::Malformed { what: "a transaction step cannot have a condition" }.into()
+            );
         }
         self.applier.own(&put.key)?;
         self.write_once(&put.key)?;

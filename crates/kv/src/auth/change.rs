@@ -222,7 +222,7 @@ impl AuthStore {
             Ok(place) => permissions[place] = granted,
             Err(place) => {
                 let limit = AUTH_ROLE_PERMISSIONS_MAX;
-                at_most("permissions of a role", limit, permissions.len() + 1)?;
+                at_most("number of permissions in the role", limit, permissions.len() + 1)?;
                 self.room(permission_weight(&granted))?;
                 permissions.insert(place, granted);
             }
@@ -253,7 +253,10 @@ impl AuthStore {
         if self.bytes + added <= AUTH_BYTES_MAX {
             return Ok(());
         }
-        Err(AuthRefusal::Full { what: "bytes of users and roles", limit: AUTH_BYTES_MAX })
+        Err(AuthRefusal::Full {
+            what: "total size of users and roles in bytes",
+            limit: AUTH_BYTES_MAX,
+        })
     }
 
     fn store_user(&mut self, name: &str, user: Option<AuthUser>, touched: &mut BTreeSet<AuthPart>) {

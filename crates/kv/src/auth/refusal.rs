@@ -54,7 +54,7 @@ pub enum AuthRefusal {
     #[error("revision of auth store is old")]
     AuthOldRevision,
     /// A limit of the store is reached.
-    #[error("{what}: at most {limit}")]
+    #[error("{what} would exceed the limit of {limit}")]
     Full {
         /// The limited quantity, with its unit.
         what: &'static str,

@@ -11,7 +11,7 @@ use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
 
 const READ_ONLY: Refusal =
-    Refusal::Malformed { what: "a transaction that only reads has no writes" };
+    Refusal::Malformed { what: "a read-only transaction must not contain writes" };
 
 /// A reader's state, which does not change.
 struct Sight<'r> {

@@ -11,11 +11,11 @@ use crate::command::{AUTH_TOKEN_KEY_BYTES, AuthPermission, AuthVerb, EtcdAuth, E
 impl Limits {
     pub(super) fn etcd_auth(&self, auth: &EtcdAuth) -> Checked {
         match &auth.change {
-            None => rule("an operation on users is missing"),
+            None => rule("auth operation is missing"),
             Some(EtcdAuthChange::Enable(enable)) => {
                 let given = enable.token_key.len();
-                at_least("bytes of the key of tokens", AUTH_TOKEN_KEY_BYTES, given)?;
-                at_most("bytes of the key of tokens", AUTH_TOKEN_KEY_BYTES, given)
+                at_least("token key size in bytes", AUTH_TOKEN_KEY_BYTES, given)?;
+                at_most("token key size in bytes", AUTH_TOKEN_KEY_BYTES, given)
             }
             Some(EtcdAuthChange::UserAdd(add)) => {
                 name(&add.name)?;
@@ -55,21 +55,21 @@ impl Limits {
 
     fn permission(&self, permission: &AuthPermission) -> Checked {
         if AuthVerb::try_from(permission.verb).is_err() {
-            return rule("a permission is to read, to write or both");
+            return rule("permission type must be read, write or both");
         }
         self.permitted_keys(&permission.key, &permission.range_end)
     }
 
     fn permitted_keys(&self, key: &Bytes, range_end: &Bytes) -> Checked {
-        at_most("bytes of a key", self.key_bytes_max, key.len())?;
-        at_most("bytes of a key", self.key_bytes_max, range_end.len())
+        at_most("key size in bytes", self.key_bytes_max, key.len())?;
+        at_most("key size in bytes", self.key_bytes_max, range_end.len())
     }
 }
 
 fn name(name: &str) -> Checked {
-    at_most("bytes of a user's or role's name", NAME_BYTES_MAX, name.len())
+    at_most("user or role name size in bytes", NAME_BYTES_MAX, name.len())
 }
 
 fn hash(hash: &Bytes) -> Checked {
-    at_most("bytes of a password's hash", AUTH_HASH_BYTES_MAX, hash.len())
+    at_most("password hash size in bytes", AUTH_HASH_BYTES_MAX, hash.len())
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Checked, Invalid, Limits, at_least, at_most, rule};
+use super::{Checked, Invalid, Limits, at_most, not_empty, rule};
 use crate::command::{
     Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdOperation, EtcdOrder, EtcdPut, EtcdRange,
     EtcdSort, EtcdStep, EtcdTarget, EtcdTxn,
@@ -21,9 +21,9 @@ impl Limits {
     /// Checks one transaction. Its longest list counts as its number of operations; each nested
     /// transaction may use the budget that remains.
     fn etcd_part(&self, txn: &EtcdTxn, depth: usize, budget: usize) -> Checked {
-        at_most("nested transactions", ETCD_DEPTH_MAX, depth)?;
+        at_most("transaction nesting depth", ETCD_DEPTH_MAX, depth)?;
         let operations = txn.compares.len().max(txn.success.len()).max(txn.failure.len());
-        at_most("operations of a transaction", budget, operations)?;
+        at_most("number of operations in the transaction", budget, operations)?;
         for compare in &txn.compares {
             self.etcd_compare(compare)?;
         }
@@ -39,15 +39,15 @@ impl Limits {
             self.value(value)?;
         }
         match (&compare.target, Comparison::try_from(compare.comparison)) {
-            (None, _) => rule("the target of a compare is missing"),
-            (_, Err(_)) => rule("the comparison is unknown"),
+            (None, _) => rule("compare has no target"),
+            (_, Err(_)) => rule("compare operator is unknown"),
             _ => Ok(()),
         }
     }
 
     fn etcd_step(&self, step: &EtcdStep, depth: usize, budget: usize) -> Checked {
         match &step.operation {
-            None => rule("an operation is missing"),
+            None => rule("transaction step has no operation"),
             Some(EtcdOperation::Range(range)) => self.etcd_range(range),
             Some(EtcdOperation::Put(put)) => self.etcd_put(put),
             Some(EtcdOperation::DeleteRange(d)) => self.etcd_keys(&d.key, &d.range_end),
@@ -58,12 +58,12 @@ impl Limits {
     fn etcd_range(&self, range: &EtcdRange) -> Checked {
         self.etcd_keys(&range.key, &range.range_end)?;
         if EtcdOrder::try_from(range.order).is_err() || EtcdSort::try_from(range.sort).is_err() {
-            return rule("the order or sort of a range is unknown");
+            return rule("sort order or sort target is unknown");
         }
         let by_key = range.comes_sorted() && range.sort == i32::from(EtcdSort::Key);
         let is_plain = by_key && !range.is_filtered() && !range.count_only;
         if range.part_bytes > 0 && !is_plain {
-            return rule("part of a range is neither sorted nor filtered nor counted");
+            return rule("a partial range read cannot be sorted, filtered or counted");
         }
         Ok(())
     }
@@ -72,10 +72,10 @@ impl Limits {
         self.key(&put.key)?;
         self.value(&put.value)?;
         if put.ignore_value && !put.value.is_empty() {
-            return rule("a put that keeps the value brings none");
+            return rule("a put with ignore_value must not have a value");
         }
         if put.ignore_lease && put.lease != 0 {
-            return rule("a put that keeps the lease brings none");
+            return rule("a put with ignore_lease must not have a lease");
         }
         Ok(())
     }
@@ -84,7 +84,7 @@ impl Limits {
         if range_end.is_empty() {
             return self.existing_key(key);
         }
-        at_least("bytes of a key", 1, key.len())?;
+        not_empty(key)?;
         self.bound(key)?;
         self.bound(range_end)
     }

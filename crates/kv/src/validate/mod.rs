@@ -62,7 +62,7 @@ impl Default for Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// A size, count or time over its limit.
-    #[error("{what}: at most {limit}, given {given}")]
+    #[error("{what}: {given} exceeds the limit of {limit}")]
     TooLarge {
         /// The quantity that is too large, with its unit.
         what: &'static str,
@@ -72,7 +72,7 @@ pub enum Invalid {
         given: u64,
     },
     /// A size, count or time below its limit.
-    #[error("{what}: at least {limit}, given {given}")]
+    #[error("{what} must be at least {limit}, got {given}")]
     TooSmall {
         /// The quantity that is too small, with its unit.
         what: &'static str,
@@ -82,7 +82,7 @@ pub enum Invalid {
         given: u64,
     },
     /// A transaction writes a key more than once.
-    #[error("a transaction writes each key at most once")]
+    #[error("a transaction must not write the same key more than once")]
     DuplicateKey,
     /// A field is missing, or fields contradict each other.
     #[error("{0}")]
@@ -99,9 +99,13 @@ type Checked = Result<(), Invalid>;
 /// # Errors
 /// The first violated rule. Report it to the client; the command must not be proposed.
 pub fn validate(command: &Command, limits: &Limits) -> Result<(), Invalid> {
-    at_least("operations of a command", 1, command.items.len())?;
-    at_most("operations of a command", limits.batch_operations_max, command.items.len())?;
-    at_most("bytes of a command", limits.request_bytes_max, command.encoded_len())?;
+    at_least("number of operations in the request", 1, command.items.len())?;
+    at_most(
+        "number of operations in the request",
+        limits.batch_operations_max,
+        command.items.len(),
+    )?;
+    at_most("request size in bytes", limits.request_bytes_max, command.encoded_len())?;
     if let Some(tag) = &command.session {
         session_tag(command, tag)?;
     }
@@ -119,21 +123,21 @@ fn session_tag(command: &Command, tag: &SessionTag) -> Checked {
     let mut last = None;
     for item in &command.items {
         if item.seq < tag.watermark {
-            return too_small("number of an operation", tag.watermark, item.seq);
+            return too_small("sequence number", tag.watermark, item.seq);
         }
         // No watermark could pass a larger one, so its answer would be remembered forever.
         if item.seq > SESSION_SEQ_MAX {
-            return too_large("number of an operation", SESSION_SEQ_MAX, item.seq);
+            return too_large("sequence number", SESSION_SEQ_MAX, item.seq);
         }
         if let Some(last) = last.filter(|last| item.seq <= *last) {
-            return too_small("number of an operation behind another", last + 1, item.seq);
+            return too_small("next sequence number in the batch", last + 1, item.seq);
         }
         last = Some(item.seq);
         if let Some(
             Operation::SessionOpen(_) | Operation::SessionKeepAlive(_) | Operation::SessionClose(_),
         ) = &item.operation
         {
-            return rule("an operation on sessions carries no session of its own");
+            return rule("a session operation cannot itself run in a session");
         }
     }
     Ok(())
@@ -160,7 +164,7 @@ impl Limits {
                 self.ttl(grant.ttl_ms, self.lease_ttl_max)
             }
             Operation::Renew(renew) => {
-                at_most("leases of a renewal", RENEW_LEASES_MAX, renew.leases.len())
+                at_most("number of leases to renew", RENEW_LEASES_MAX, renew.leases.len())
             }
             Operation::LeaseRevoke(revoke) => lease(revoke.id),
             Operation::LockAcquire(acquire) => self.lock_acquire(acquire),
@@ -181,20 +185,20 @@ impl Limits {
 
     /// Checks a key that is stored.
     fn key(&self, key: &Bytes) -> Checked {
-        at_least("bytes of a key", 1, key.len())?;
-        at_most("bytes of a key", self.key_bytes_max, key.len())
+        not_empty(key)?;
+        at_most("key size in bytes", self.key_bytes_max, key.len())
     }
 
     /// Checks a key that is read or removed.
     fn existing_key(&self, key: &Bytes) -> Checked {
-        at_least("bytes of a key", 1, key.len())?;
-        at_most("bytes of a key", self.existing_key_bytes_max(), key.len())
+        not_empty(key)?;
+        at_most("key size in bytes", self.existing_key_bytes_max(), key.len())
     }
 
     /// A bound of an interval may be the first key after the longest possible one: a caller that
     /// reads in parts continues from there.
     fn bound(&self, key: &Bytes) -> Checked {
-        at_most("bytes of a bound of an interval", self.existing_key_bytes_max() + 1, key.len())
+        at_most("start or end key size in bytes", self.existing_key_bytes_max() + 1, key.len())
     }
 
     /// The length of the longest key that may exist: it may be older than a lowered limit.
@@ -203,7 +207,7 @@ impl Limits {
     }
 
     fn value(&self, value: &Bytes) -> Checked {
-        at_most("bytes of a value", self.value_bytes_max, value.len())
+        at_most("value size in bytes", self.value_bytes_max, value.len())
     }
 
     fn ttl(&self, ttl_ms: u64, max: Duration) -> Checked {
@@ -227,7 +231,7 @@ impl Limits {
         self.value(&put.value)?;
         self.optional_ttl(put.ttl_ms)?;
         if put.ttl_ms != 0 && put.lease != 0 {
-            return rule("a key lives by a TTL or by a lease, not by both");
+            return rule("a key cannot have both a TTL and a lease");
         }
         Ok(())
     }
@@ -248,19 +252,19 @@ impl Limits {
         self.bound(start)?;
         self.bound(end)?;
         if !end.is_empty() && end <= start {
-            return rule("an interval ends behind its start");
+            return rule("the end key must be greater than the start key");
         }
         Ok(())
     }
 
     fn lock_acquire(&self, acquire: &LockAcquire) -> Checked {
         lock(&acquire.name, &acquire.owner, 1)?;
-        at_most("bytes of a lock's value", LOCK_VALUE_BYTES_MAX, acquire.value.len())?;
+        at_most("lock value size in bytes", LOCK_VALUE_BYTES_MAX, acquire.value.len())?;
         match (acquire.ttl_ms, acquire.lease) {
-            (0, 0) => rule("a lock lives by a TTL or by a lease"),
+            (0, 0) => rule("a lock needs either a TTL or a lease"),
             (0, _) => Ok(()),
             (ttl_ms, 0) => self.ttl(ttl_ms, self.ttl_max),
-            _ => rule("a lock lives by a TTL or by a lease, not by both"),
+            _ => rule("a lock cannot have both a TTL and a lease"),
         }
     }
 
@@ -273,19 +277,23 @@ impl Limits {
     }
 
     fn txn_part(&self, txn: &Txn, depth: usize, operations: &mut usize) -> Checked {
-        at_most("nested transactions", TXN_DEPTH_MAX, depth)?;
+        at_most("transaction nesting depth", TXN_DEPTH_MAX, depth)?;
         *operations += txn.compares.len() + txn.success.len() + txn.failure.len();
-        at_most("operations of a transaction", self.transaction_operations_max, *operations)?;
+        at_most(
+            "number of operations in the transaction",
+            self.transaction_operations_max,
+            *operations,
+        )?;
         for compare in &txn.compares {
             self.existing_key(&compare.key)?;
             if !compare.end.is_empty() {
                 self.interval(&compare.key, &compare.end)?;
             }
             match (&compare.target, Comparison::try_from(compare.comparison)) {
-                (None, _) => return rule("the target of a compare is missing"),
-                (_, Err(_)) => return rule("the comparison is unknown"),
+                (None, _) => return rule("compare has no target"),
+                (_, Err(_)) => return rule("compare operator is unknown"),
                 (Some(CompareTarget::Exists(_)), Ok(Comparison::Greater | Comparison::Less)) => {
-                    return rule("existence is equal or not equal, nothing else");
+                    return rule("existence can only be compared with equal or not equal");
                 }
                 _ => {}
             }
@@ -297,7 +305,7 @@ impl Limits {
     }
 
     fn step(&self, step: &TxnStep, depth: usize, operations: &mut usize) -> Checked {
-        const CONDITION: &str = "a transaction has compares instead of conditions";
+        const CONDITION: &str = "a transaction step cannot have a condition; use a compare instead";
         match &step.operation {
             None => rule("an operation is missing"),
             Some(TxnOperation::Get(get)) => self.existing_key(&get.key),
@@ -365,19 +373,23 @@ fn writes_of(steps: &[TxnStep]) -> Result<Vec<Write<'_>>, Invalid> {
 }
 
 fn client(bytes: &Bytes) -> Checked {
-    at_least("bytes of a client id", 16, bytes.len())?;
-    at_most("bytes of a client id", 16, bytes.len())
+    at_least("client id size in bytes", 16, bytes.len())?;
+    at_most("client id size in bytes", 16, bytes.len())
+}
+
+fn not_empty(key: &Bytes) -> Checked {
+    if key.is_empty() { rule("key must not be empty") } else { Ok(()) }
 }
 
 fn lease(id: u64) -> Checked {
-    if id == 0 { rule("a lease id is not 0") } else { Ok(()) }
+    if id == 0 { rule("lease id must not be 0") } else { Ok(()) }
 }
 
 fn lock(name: &Bytes, owner: &Bytes, owner_bytes_min: usize) -> Checked {
-    at_least("bytes of a lock's name", 1, name.len())?;
-    at_most("bytes of a lock's name", limits::NAME_BYTES_MAX, name.len())?;
-    at_least("bytes of a lock's owner", owner_bytes_min, owner.len())?;
-    at_most("bytes of a lock's owner", LOCK_OWNER_BYTES_MAX, owner.len())
+    at_least("lock name size in bytes", 1, name.len())?;
+    at_most("lock name size in bytes", limits::NAME_BYTES_MAX, name.len())?;
+    at_least("lock owner size in bytes", owner_bytes_min, owner.len())?;
+    at_most("lock owner size in bytes", LOCK_OWNER_BYTES_MAX, owner.len())
 }
 
 fn at_most(what: &'static str, limit: usize, given: usize) -> Checked {

@@ -442,7 +442,7 @@ fn a_key_is_stored_once_and_never_removed_beside_it() {
         (vec![either(vec![put_of("a", "1")], vec![]), put_of("a", "2")], duplicate),
         (
             vec![put_of("a", "1"), either(vec![], vec![delete_of("", "\0")])],
-            Err(Invalid::TooSmall { what: "bytes of a key", limit: 1, given: 0 }),
+            Err(Invalid::Rule("key must not be empty")),
         ),
         (vec![put_of("a", "1"), either(vec![], vec![delete_of("\0", "\0")])], duplicate),
     ] {
@@ -461,7 +461,7 @@ fn nested_transactions_share_the_budget_of_their_parent() {
             .collect::<Vec<EtcdStep>>()
     };
     assert_eq!(valid(puts(128)), Ok(()));
-    let what = "operations of a transaction";
+    let what = "number of operations in the transaction";
     assert_eq!(valid(puts(129)), Err(Invalid::TooLarge { what, limit: 128, given: 129 }));
     assert_eq!(valid(vec![either(puts(127), puts(127))]), Ok(()));
     let over = Err(Invalid::TooLarge { what, limit: 127, given: 128 });
@@ -469,7 +469,7 @@ fn nested_transactions_share_the_budget_of_their_parent() {
     let deep = (0..33).fold(put_of("a", "1"), |step, _| either(vec![step], Vec::new()));
     assert!(matches!(
         valid(vec![deep]),
-        Err(Invalid::TooLarge { what: "nested transactions", .. })
+        Err(Invalid::TooLarge { what: "transaction nesting depth", .. })
     ));
 }
 

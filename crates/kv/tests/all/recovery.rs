@@ -95,8 +95,8 @@ fn an_entry_this_build_does_not_know_stops_the_call_before_anything_is_applied()
     let torn = vec![0x1a, 0xff];
     for (bad, expected) in [
         (newer, "entry needs apply version 3"),
-        (unknown, "an operation this build does not know"),
-        (unknown_step, "an operation this build does not know"),
+        (unknown, "an operation that this build does not support"),
+        (unknown_step, "an operation that this build does not support"),
         (torn, "cannot be decoded"),
     ] {
         let before = (world.machine.applied(), world.reader().state_hash().unwrap());

@@ -131,10 +131,10 @@ fn names_keys_and_hashes_have_bounds() {
     let unknown = AuthRoleGrant { role: "r".into(), permission: Some(unknown) };
     let long = "n".repeat(256);
     let refused = [
-        (EtcdAuthChange::Enable(short), "key of tokens"),
+        (EtcdAuthChange::Enable(short), "token key"),
         (EtcdAuthChange::UserChangePassword(long_hash), "hash"),
-        (EtcdAuthChange::RoleGrantPermission(unknown), "to read, to write or both"),
-        (grant(vec![b'z'; 4_097].into()), "bytes of a key"),
+        (EtcdAuthChange::RoleGrantPermission(unknown), "read, write or both"),
+        (grant(vec![b'z'; 4_097].into()), "key size in bytes"),
         (add(&long), "name"),
         (EtcdAuthChange::UserGrantRole(pair("ann", &long)), "name"),
         (EtcdAuthChange::RoleDelete(name(&long)), "name"),

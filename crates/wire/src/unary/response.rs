@@ -16,7 +16,7 @@ use super::PREFIX_BYTES;
 pub(super) fn prefixed(bytes: usize, bytes_max: Option<usize>) -> Result<Vec<u8>, Status> {
     let limit = bytes_max.map_or(u32::MAX, |max| u32::try_from(max).unwrap_or(u32::MAX));
     let Some(length) = u32::try_from(bytes).ok().filter(|length| *length <= limit) else {
-        let text = format!("bytes of a response: at most {limit}, given {bytes}");
+        let text = format!("response of {bytes} bytes exceeds the limit of {limit} bytes");
         return Err(Status::out_of_range(text));
     };
     let mut buffer = Vec::with_capacity(PREFIX_BYTES + bytes);
