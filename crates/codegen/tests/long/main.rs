@@ -4,6 +4,8 @@
 //! protox reads the protos: no `protoc` is needed.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod reference;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
