@@ -89,7 +89,7 @@ impl ClusterAdmin for Admin {
                 self.0.transfers.transfer(RangeId(request.range_id), NodeId(request.to_node_id));
             let moved = call.deadline.limit(moved).await;
             let leader = moved.map_err(|_| ApiError::OutcomeUnknown {
-                reason: "leadership was not handed over in time".into(),
+                reason: "the leadership transfer timed out".into(),
                 deadline: true,
             })??;
             Ok(v1::TransferLeaderResponse { leader_node_id: leader.0 })

@@ -121,9 +121,10 @@ impl Health {
             state => Err(format!("the node is {}", state.name())),
         };
         let map = match self.map.peek().revision.0 {
-            0 => Err("the cluster map has not arrived yet".to_owned()),
+            0 => Err("the node has not received the cluster map yet".to_owned()),
             _ if self.roles.is_stale(self.clock.monotonic()) => {
-                Err("the cluster's users were not confirmed for too long".to_owned())
+                Err("the node has been unable to refresh the cluster's users for too long"
+                    .to_owned())
             }
             _ => Ok(()),
         };
@@ -205,13 +206,17 @@ impl Health {
             format!("journal full ({} of {} MB)", megabytes(used), megabytes(limit))
         } else {
             let without = self.count(|h| h.leads() && !self.fitness.has_room_for(h));
-            let text =
-                || format!("{} refuse writes: most of their disks are full", ranges(without));
+            let text = || {
+                format!(
+                    "writes are rejected in {}: a majority of the replicas are on full disks",
+                    ranges(without)
+                )
+            };
             return (without > 0).then(text);
         };
         Some(match self.count(|h| h.leads() && h.replica.refuses_growth()) {
             0 => what,
-            refusing => format!("{what}, {} refuse writes", ranges(refusing)),
+            refusing => format!("{what}, writes are rejected in {}", ranges(refusing)),
         })
     }
 
@@ -221,7 +226,7 @@ impl Health {
     }
 
     fn hang(&self) -> Option<String> {
-        let text = || "the disk does not answer: writes to the journal are stalled".into();
+        let text = || "the disk is not responding: writes to the journal are stalled".into();
         self.registry.space().does_disk_hang.then(text)
     }
 

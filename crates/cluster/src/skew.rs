@@ -24,7 +24,9 @@ impl ClockSkew {
         let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
         let (others, wrong) = match from {
             None => ("the other nodes".to_owned(), "it"),
-            Some(node) => (format!("node {}, and no majority agrees", node.0), "all nodes"),
+            Some(node) => {
+                (format!("node {}, and no majority of the clocks agrees", node.0), "all nodes")
+            }
         };
         Some(format!(
             "clock skew: the wall clock is {amount} {direction} {others} \
@@ -54,7 +56,10 @@ mod tests {
                      (limit 500 ms); synchronize it with NTP";
         assert_eq!(problem(998, None).unwrap(), ahead);
         let behind = problem(-365 * 86_400_000, Some(NodeId(2))).unwrap();
-        assert!(behind.contains("365.0 days behind node 2, and no majority agrees"), "{behind}");
+        assert!(
+            behind.contains("365.0 days behind node 2, and no majority of the clocks agrees"),
+            "{behind}"
+        );
         assert!(problem(i64::MIN, None).is_some());
     }
 }

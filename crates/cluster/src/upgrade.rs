@@ -139,7 +139,7 @@ impl VersionFollower {
             let mut is_late = false;
             if wanted > versions.current() {
                 match self.raise(wanted).await {
-                    Ok(()) => tracing::info!(version = wanted, "upgraded to the cluster's version"),
+                    Ok(()) => tracing::info!(version = wanted, "upgraded to the cluster version"),
                     Err(problem) => {
                         is_late = true;
                         tracing::warn!(version = wanted, problem, "cannot upgrade yet; will retry");
@@ -161,7 +161,7 @@ impl VersionFollower {
         let announced =
             join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
         if let Some(older) = announced.iter().flatten().find(|peer| peer.newest < version) {
-            return Err(format!("another node supports up to version {}", older.newest));
+            return Err(format!("another node only supports up to version {}", older.newest));
         }
         let files = self.files.clone();
         self.pool.run(move || files.raise(version)).await.map_err(|error| error.to_string())?
@@ -203,8 +203,8 @@ fn supported_by_all(
     if let Some((node, problem)) = silent.iter().find(|(node, _)| !without.contains(node)) {
         let lost: Vec<_> = silent.iter().map(|(node, _)| node.to_string()).collect();
         return Err(ApiError::FailedPrecondition(format!(
-            "node {node} does not answer: {problem}; if it is lost for good, use \
-             `holdfast cluster upgrade --finalize --without {}`",
+            "node {node} is unreachable: {problem}; if it is permanently lost, run `holdfast \
+             cluster upgrade --finalize --without {}`",
             lost.join(",")
         )));
     }
@@ -212,8 +212,8 @@ fn supported_by_all(
     match spoken.into_iter().find(|(_, newest)| *newest < version) {
         None => Ok(version),
         Some((node, newest)) => Err(ApiError::FailedPrecondition(format!(
-            "node {node} supports up to version {newest}, others up to {version}: \
-             start it with the newer release first"
+            "node {node} supports up to version {newest}, but other nodes support version \
+             {version}; restart it with the newer binary first"
         ))),
     }
 }

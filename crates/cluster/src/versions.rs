@@ -108,14 +108,16 @@ impl Versions {
         let newest = self.newest;
         if cluster > other.newest {
             return Some(format!(
-                "the cluster is at version {cluster}, too new for a program that supports up to {}",
+                "the cluster is at version {cluster}, which is too new for a binary that supports \
+                 up to version {}",
                 other.newest
             ));
         }
         if other.oldest > newest || OLDEST > other.newest {
             let AnnouncedVersions { oldest: from, newest: to, .. } = other;
             return Some(format!(
-                "it supports versions {from} to {to}, this node {OLDEST} to {newest}"
+                "it supports cluster versions {from} to {to}, but this node supports {OLDEST} to \
+                 {newest}"
             ));
         }
         self.outdated(other.cluster)
@@ -124,7 +126,9 @@ impl Versions {
 
 /// The message that a program is too old for its cluster.
 pub fn outdated(cluster: u32, newest: u32) -> String {
-    format!("this cluster is at version {cluster}, this program supports up to version {newest}")
+    format!(
+        "this cluster is at version {cluster}, but this binary only supports up to version {newest}"
+    )
 }
 
 /// The versions that a node announces in a handshake.
@@ -177,9 +181,12 @@ mod tests {
             assert_eq!(at_1.mismatch(other), None, "{other:?}");
         }
         let other = at_1.mismatch(announced(3, 4, 2)).unwrap();
-        assert_eq!(other, "it supports versions 3 to 4, this node 1 to 2");
+        assert_eq!(other, "it supports cluster versions 3 to 4, but this node supports 1 to 2");
         let outdated = at_1.mismatch(announced(1, 4, 3)).unwrap();
-        assert_eq!(outdated, "this cluster is at version 3, this program supports up to version 2");
+        assert_eq!(
+            outdated,
+            "this cluster is at version 3, but this binary only supports up to version 2"
+        );
         at_1.reached(2);
         at_1.reached(1);
         assert!(at_1.mismatch(before).unwrap().contains("is at version 2"));

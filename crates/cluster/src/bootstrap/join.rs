@@ -58,17 +58,18 @@ impl Joiner {
             newest_version: self.versions.newest(),
         };
         let answer = holdfast_runtime::timeout(ANSWER_MAX, self.transport.join(seed, request)?);
-        answer.await.map_err(|_| format!("{seed} does not answer"))?
+        answer.await.map_err(|_| format!("{seed} is not responding"))?
     }
 }
 
 /// Returns the reason why a node on which a bootstrap was begun does not join `cluster`.
 fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
     let reason = if plan.cluster_id == cluster.to_bytes().as_slice() {
-        "founding this cluster was begun here and is not finished: repeat `holdfast cluster init`"
+        "the bootstrap of this cluster was started on this node but has not finished; run \
+         `holdfast cluster init` again"
     } else {
-        "founding another cluster was begun on this node; to let it join, start it with an empty \
-         directory"
+        "the bootstrap of another cluster was started on this node; to let the node join, start it \
+         with an empty data directory"
     };
     Refusal { reason: reason.into(), is_final: true }
 }
@@ -82,10 +83,12 @@ fn accepted(answer: JoinResponse, cluster: ClusterId) -> Result<(ClusterMap, Nod
     let map = ClusterMap::try_from(answer.map.unwrap_or_default());
     let map = map.map_err(|error| error.to_string())?;
     if answer.cluster_id != cluster.to_bytes().as_slice() || map.cluster != cluster {
-        return Err(format!("the answer is not from cluster {cluster}").into());
+        return Err(format!("the response is not from cluster {cluster}").into());
     }
     if !map.nodes.contains_key(&node) {
-        return Err(format!("the map in the answer does not have node {}", node.0).into());
+        return Err(
+            format!("the cluster map in the response does not contain node {}", node.0).into()
+        );
     }
     Ok((map, node))
 }
@@ -110,8 +113,8 @@ mod tests {
     fn a_founder_finishes_its_own_cluster_and_keeps_its_directory() {
         let cluster_id = ClusterId(7).to_bytes().to_vec().into();
         let plan = FoundingPlan { cluster_id, ..FoundingPlan::default() };
-        assert!(begun(&plan, ClusterId(7)).reason.contains("repeat `holdfast cluster init`"));
-        assert!(begun(&plan, ClusterId(8)).reason.contains("empty directory"));
+        assert!(begun(&plan, ClusterId(7)).reason.contains("run `holdfast cluster init` again"));
+        assert!(begun(&plan, ClusterId(8)).reason.contains("empty data directory"));
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl Bootstrap {
         Box::pin(async move {
             // One bootstrap at a time: two could decide on different plans.
             let Ok(guard) = self.in_progress.clone().try_lock_owned() else {
-                return Err(refused("this node is being founded or taken into a cluster"));
+                return Err(refused("this node is already bootstrapping or joining a cluster"));
             };
             let addresses = self.addresses(&request)?;
             let begun: Option<FoundingPlan> = self.load_plan().await?;
@@ -107,7 +107,7 @@ impl Bootstrap {
                 Some(plan) if same_set(&plan.peer_addresses, &addresses) => plan,
                 Some(plan) => {
                     return Err(refused(format!(
-                        "founding a cluster with {} was begun here; repeat it with the same \
+                        "a bootstrap with {} was already started on this node; retry with the same \
                          addresses",
                         plan.peer_addresses.join(", ")
                     )));
@@ -126,10 +126,12 @@ impl Bootstrap {
                 bootstrap.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await
             });
             let unfinished = |reason: &str| ApiError::OutcomeUnknown {
-                reason: format!("{reason}; founding goes on, repeat the call to see its end"),
+                reason: format!(
+                    "{reason}; the bootstrap continues, repeat the request to see its result"
+                ),
                 deadline: true,
             };
-            let done = deadline.limit(work).await.map_err(|_| unfinished("out of time"))?;
+            let done = deadline.limit(work).await.map_err(|_| unfinished("timed out"))?;
             done.map_err(|_| unfinished("the node stopped"))??;
             Ok(answer)
         })
@@ -151,13 +153,13 @@ impl Bootstrap {
         }
         if addresses.len() > BOOTSTRAP_NODES_MAX {
             let given = addresses.len();
-            return Err(ApiError::too_large("founding nodes", BOOTSTRAP_NODES_MAX, given));
+            return Err(ApiError::too_large("number of initial nodes", BOOTSTRAP_NODES_MAX, given));
         }
         let mut sorted = addresses.clone();
         sorted.sort_unstable();
         sorted.dedup();
         if sorted.len() != addresses.len() {
-            return Err(ApiError::Invalid("a peer address is given twice".into()));
+            return Err(ApiError::Invalid("a peer address is listed more than once".into()));
         }
         Ok(addresses)
     }
@@ -179,7 +181,7 @@ impl Bootstrap {
         let founders = founders(&self.system_range.peek());
         if !same_set(&known, addresses) && !same_set(&founders, addresses) {
             return Err(refused(format!(
-                "this node belongs to cluster {cluster}, which has the nodes {}",
+                "this node already belongs to cluster {cluster}, whose nodes are {}",
                 known.join(", ")
             )));
         }
@@ -201,7 +203,9 @@ impl Bootstrap {
         let own_store = self.files.store().to_bytes();
         if !answers.iter().any(|a| a.store_id == own_store.as_slice()) {
             let own = &self.description.peer_address;
-            return Err(refused(format!("this node, {own}, is not among the given addresses")));
+            return Err(refused(format!(
+                "the given addresses must include this node's peer address, {own}"
+            )));
         }
         check_empty(&addresses, &answers)?;
         let reached = addresses.iter().zip(&answers);
@@ -245,8 +249,8 @@ impl Bootstrap {
         }
         let problem = match self.transport.probe(advertised).await {
             Ok(other) if other.store_id == answer.store_id => return Ok(()),
-            Ok(_) => "but another node answers there".to_owned(),
-            Err(problem) => format!("but it cannot be reached there: {problem}"),
+            Ok(_) => "but a different node responds at that address".to_owned(),
+            Err(problem) => format!("but is unreachable at that address: {problem}"),
         };
         Err(refused(format!(
             "{address} advertises the peer address {advertised:?}, {problem}; \
@@ -265,7 +269,7 @@ impl Bootstrap {
         }
         let files = self.files.clone();
         self.blocking(move || files.end_founding()).await?;
-        tracing::info!(nodes = plan.nodes.len(), "cluster founded");
+        tracing::info!(nodes = plan.nodes.len(), "bootstrapped the cluster");
         Ok(())
     }
 
@@ -312,10 +316,9 @@ impl Bootstrap {
         let others = plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses);
         let others = others.filter(|((_, store), _)| **store != own_store.as_slice());
         let told = others.map(|((node, _), address)| self.tell(plan, node.id, address));
-        deadline
-            .limit(try_join_all(told))
-            .await
-            .map_err(|_| ApiError::NotReady("not every named node has answered".into()))??;
+        deadline.limit(try_join_all(told)).await.map_err(|_| {
+            ApiError::NotReady("not all of the listed nodes have responded".into())
+        })??;
         let own = plan.nodes.iter().zip(&plan.store_ids);
         let own = own.filter(|(_, store)| **store == own_store.as_slice()).map(|(node, _)| node);
         for node in own {
@@ -330,7 +333,7 @@ impl Bootstrap {
         let answer =
             answer.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;
         if answer.refused {
-            return Err(refused(format!("{address} refuses: {}", answer.reason)));
+            return Err(refused(format!("{address} refused the request: {}", answer.reason)));
         }
         Ok(())
     }
@@ -339,11 +342,11 @@ impl Bootstrap {
     async fn take_part(&self, request: FoundRequest) -> Result<(), String> {
         let cluster = ClusterId::from_bytes(&request.cluster_id)
             .filter(|c| c.0 != 0)
-            .ok_or("the cluster id is not 16 bytes")?;
+            .ok_or("the cluster id must be 16 bytes long")?;
         let map =
             ClusterMap::try_from(request.map.unwrap_or_default()).map_err(|e| e.to_string())?;
         if map.cluster != cluster || !map.nodes.contains_key(&NodeId(request.node_id)) {
-            return Err("the map does not fit the identity".into());
+            return Err("the cluster map does not match the given cluster id and node id".into());
         }
         if self.own.membership().is_none() {
             self.refuse_second_cluster(Some(cluster)).await.map_err(|e| e.to_string())?;
@@ -356,7 +359,7 @@ impl Bootstrap {
     pub(crate) async fn on_bootstrap_request(&self, request: FoundRequest) -> FoundResponse {
         let result = self.take_part(request).await;
         if let Err(problem) = &result {
-            tracing::warn!(problem, "refused to take part in founding a cluster");
+            tracing::warn!(problem, "refused to take part in a cluster bootstrap");
         }
         let membership = self.own.membership();
         FoundResponse {
@@ -452,14 +455,17 @@ impl Bootstrap {
             Ok(None) => return,
             Ok(Some(plan)) => plan,
             Err(error) => {
-                tracing::error!(%error, "cannot read the founding plan");
+                tracing::error!(%error, "cannot read the bootstrap plan");
                 return;
             }
         };
         let _guard = self.in_progress.clone().lock_owned().await;
-        tracing::info!("resuming the interrupted founding of the cluster");
+        tracing::info!("resuming the interrupted cluster bootstrap");
         if let Err(error) = self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await {
-            tracing::error!(%error, "cannot finish founding; repeat `holdfast cluster init`");
+            tracing::error!(
+                %error,
+                "cannot finish the bootstrap; run `holdfast cluster init` again"
+            );
         }
     }
 
@@ -512,15 +518,18 @@ fn check_empty(addresses: &[String], answers: &[HandshakeResponse]) -> Result<()
     for (address, answer) in addresses.iter().zip(answers) {
         if let Some(cluster) = ClusterId::from_bytes(&answer.cluster_id) {
             return Err(refused(format!(
-                "{address} belongs to cluster {cluster}, which cannot be founded again and goes on \
-                 without a node whose data was lost; a new cluster needs empty nodes"
+                "{address} already belongs to cluster {cluster}, which cannot be bootstrapped \
+                 again and continues without any node whose data was lost; a new cluster requires \
+                 empty nodes"
             )));
         }
     }
     for (i, answer) in answers.iter().enumerate() {
         let mut later = answers.iter().zip(addresses).skip(i + 1);
         if let Some((_, address)) = later.find(|(other, _)| other.store_id == answer.store_id) {
-            return Err(ApiError::Invalid(format!("{address} is a second address of a node")));
+            return Err(ApiError::Invalid(format!(
+                "{address} refers to the same node as another listed address"
+            )));
         }
     }
     Ok(())

@@ -133,7 +133,7 @@ impl Joiner {
         let is_any_silent = !silent.is_empty();
         if search.rounds == ROUNDS_OF_SILENCE && is_any_silent && silent.len() == answers.len() {
             let problem = silent.join("; ");
-            tracing::warn!(problem, "no node in cluster.seeds answers; check the addresses");
+            tracing::warn!(problem, "no node in cluster.seeds is reachable; check the addresses");
         }
         let found: Vec<Seed> = answers.into_iter().flatten().flatten().collect();
         let Some(seed) = search.choose(&found, is_any_silent) else { return };
@@ -162,8 +162,8 @@ fn several_clusters(found: &[Seed]) -> Option<Refusal> {
     let (first, others) = found.split_first()?;
     let other = others.iter().find(|seed| seed.cluster != first.cluster)?;
     let reason = format!(
-        "cluster.seeds names nodes of several clusters: {} belongs to {}, {} to {}; correct it and \
-         restart this node",
+        "cluster.seeds lists nodes of different clusters: {} belongs to {} and {} belongs to {}; \
+         correct the list and restart this node",
         first.address, first.cluster, other.address, other.cluster
     );
     Some(Refusal { reason, is_final: true })
@@ -172,9 +172,9 @@ fn several_clusters(found: &[Seed]) -> Option<Refusal> {
 fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
     let (Seed { address, cluster, .. }, reason) = (seed, &refusal.reason);
     format!(
-        "this node is empty and asks {address} to take it into cluster {cluster}, which fails: \
-         {reason}; if it was part of that cluster, start it with its former data directory \
-         (node.data_dir); if its data is lost, the cluster goes on without it"
+        "this node is empty and cannot join cluster {cluster} through {address}: {reason}; if it \
+         was a member of that cluster, start it with its previous data directory (node.data_dir); \
+         if its data is lost, the cluster continues without it"
     )
 }
 
@@ -204,8 +204,8 @@ impl Bootstrap {
             Some(seed) if Some(seed.cluster) != wanted && !defect!(WIPED_FOUNDER_FOUNDS_AGAIN) => {
                 let Seed { address, cluster, .. } = seed;
                 Err(ApiError::FailedPrecondition(format!(
-                    "this node is empty, and {address} belongs to cluster {cluster}: no other \
-                     cluster is founded beside it; the node joins that cluster by itself"
+                    "cannot bootstrap a new cluster: this node is empty and its seed {address} \
+                     belongs to cluster {cluster}; the node will join that cluster automatically"
                 )))
             }
             _ => Ok(()),

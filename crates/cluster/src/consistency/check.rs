@@ -100,8 +100,8 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Passed => "it does not wait for the entry",
-            Self::Busy => "it is not free now",
+            Self::Passed => "its replica is not waiting for the log entry chosen for the check",
+            Self::Busy => "it is busy",
             Self::Absent(why) => why,
         })
     }
@@ -195,8 +195,8 @@ impl Checker {
             }
         }
         Err(ApiError::NotReady(format!(
-            "other checks of range {} recorded their results during each of {COMPARISONS_MAX} \
-             comparisons; try again",
+            "concurrent checks of range {} superseded all {COMPARISONS_MAX} comparison attempts; \
+             try again",
             range.0
         )))
     }
@@ -238,7 +238,7 @@ impl Checker {
             }
             Judgement::Incomplete => Ok(Some(result)),
             Judgement::Incomparable => {
-                let obstacle = "the nodes run different versions: finish the upgrade first".into();
+                let obstacle = "the nodes run different versions; finish the upgrade first".into();
                 Ok(Some(v1::CheckResult { obstacle, ..result }))
             }
             Judgement::Different { replicas, model, remedy } => {
@@ -333,7 +333,7 @@ impl Checker {
             }
             return Ok(Compared { hosted, members, contents, absent });
         }
-        Err(ApiError::NotReady("its replicas do not wait for the same entry".into()))
+        Err(ApiError::NotReady("the replicas could not be compared at the same log entry".into()))
     }
 
     /// Has the nodes of all members read no replicas of other ranges, until the result is dropped.
@@ -358,7 +358,7 @@ impl Checker {
                 pause *= 2;
             }
         }
-        Err(ApiError::NotReady("the members' nodes compare other ranges".into()))
+        Err(ApiError::NotReady("the range's nodes are busy checking other ranges".into()))
     }
 
     /// Asks the nodes of all members for their contents after the entry at `index`.
@@ -423,7 +423,7 @@ impl Checker {
         } else if self.transport.is_connected(node) {
             self.transport.digest(node, request).map_err(Failure::Absent)?
         } else {
-            return Err(Failure::Absent("it does not answer".into()));
+            return Err(Failure::Absent("it is unreachable".into()));
         };
         let first = next(&mut later, ANSWER_MAX).await?;
         match first.state() {
@@ -475,11 +475,11 @@ async fn next(
 ) -> Result<holdfast_wire::peer::v1::DigestResponse, Failure> {
     let absent = |why: &str| Failure::Absent(why.to_owned());
     let answer = holdfast_runtime::timeout(patience, answers.next()).await;
-    let answer = answer.map_err(|_| absent("it does not answer"))?;
-    match answer.ok_or_else(|| absent("it gave up"))? {
+    let answer = answer.map_err(|_| absent("it is not responding"))?;
+    match answer.ok_or_else(|| absent("it aborted the check"))? {
         Ok(answer) => Ok(answer),
         // A node of an earlier release does not know the call, and says no more about it.
-        Err(why) if why.is_empty() => Err(absent("it runs an earlier release")),
+        Err(why) if why.is_empty() => Err(absent("it runs an older version")),
         Err(why) => Err(Failure::Absent(why)),
     }
 }
@@ -532,7 +532,9 @@ async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
     let command = Command::single(Expire { keys_max: 1 });
     while hosted.replica.reader().point().index < index {
         let proposed = hosted.replica.propose(&command, deadline).await;
-        proposed.map_err(|error| ApiError::NotReady(format!("its log stands still: {error}")))?;
+        proposed.map_err(|error| {
+            ApiError::NotReady(format!("the range's log is not advancing: {error}"))
+        })?;
     }
     Ok(())
 }

@@ -135,14 +135,14 @@ impl DigestReader {
 /// Ends a turn for which the leader has chosen no entry. Once it has, the turn goes on without it.
 async fn expire(_turn: Arc<Turn>) -> Next {
     holdfast_runtime::sleep(ENTRY_MAX).await;
-    Err("its leader has chosen no entry".into())
+    Err("the leader did not choose a log entry for the check in time".into())
 }
 
 /// Checks that there is room for the files that a held state keeps from being deleted.
 fn check_room(reader: &DigestReader) -> Result<(), String> {
     match reader.registry.room() {
         Room::Unspecified => Ok(()),
-        Room::Scarce | Room::None => Err("its disk has no room for what a check holds".into()),
+        Room::Scarce | Room::None => Err("it has too little free disk space for a check".into()),
     }
 }
 
@@ -154,7 +154,7 @@ fn begin(reader: Arc<DigestReader>, request: &DigestRequest) -> Next {
     let replica = ReplicaId(request.replica_id);
     let hosted = reader.registry.hosted().get(&range).cloned();
     let hosted = hosted.filter(|hosted| hosted.group.replica == replica);
-    let hosted = hosted.ok_or("its replica does not run")?;
+    let hosted = hosted.ok_or("its replica is not running")?;
     let answer = DigestResponse { version: VERSION.into(), ..DigestResponse::default() };
     if request.index == 0 {
         let turn = reader.turns.begin_turn(replica);
@@ -197,7 +197,9 @@ impl Reading {
         let begin = self.reader.clock.monotonic();
         check_room(&self.reader)?;
         if begin.saturating_sub(self.since) > HELD_MAX {
-            return Err("reading it takes too long: raise engine.check_bytes_per_second".into());
+            return Err(
+                "reading its replica takes too long; increase engine.check_bytes_per_second".into(),
+            );
         }
         // Memtables that are read stay in memory until the end, and new writes need the room.
         if !digester.leave_memory() {

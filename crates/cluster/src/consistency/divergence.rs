@@ -182,7 +182,9 @@ impl Verdicts {
     ) -> Result<String, Superseded> {
         let verdicts = self.clone();
         let work = async move { verdicts.record_difference(divergence, &baseline).await };
-        let unknown = |_| Ok("the consequence is unknown: the node is stopping".to_owned());
+        let unknown = |_| {
+            Ok("it is unknown whether a replica will be replaced: the node is stopping".to_owned())
+        };
         holdfast_runtime::spawn(work).await.unwrap_or_else(unknown)
     }
 
@@ -200,11 +202,12 @@ impl Verdicts {
         let consequence = match written {
             Ok(consequence) => consequence,
             Err(error) if error.is_unknown() => {
-                Some(format!("it is unknown whether a replica is replaced: {error}"))
+                Some(format!("it is unknown whether a replica will be replaced: {error}"))
             }
             Err(error) => Some(format!("no replica is replaced: {error}")),
         };
-        let superseded = "this result is not recorded: the range's records changed meanwhile";
+        let superseded =
+            "this result was not recorded because the range's metadata changed during the check";
         let sentence =
             sentence(&divergence.differences, consequence.as_deref().unwrap_or(superseded));
         tracing::error!(range = %divergence.range, sentence, "replicas of a range differ");
@@ -246,8 +249,8 @@ impl Verdicts {
             Err(error) => tracing::warn!(
                 %range,
                 %error,
-                "the replicas of the range are equal again, but are still reported as different; \
-                 the next comparison corrects it"
+                "the replicas of the range match again but are still reported as different; the \
+                 next check will correct this"
             ),
         }
         Ok(())

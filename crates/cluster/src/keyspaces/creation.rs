@@ -62,14 +62,14 @@ impl ReplicaCreator {
 /// the copy may be older than the replica, and the record stays until the id is noted.
 fn check_not_removed(records: &Records, replicas: &[ReplicaDescriptor]) -> Result<(), String> {
     if records.cluster.is_none() {
-        return Err("the node has not read range 0 yet".into());
+        return Err("the node has not read the system range (range 0) yet".into());
     }
     let is_removed = |replica: &&ReplicaDescriptor| {
         let record = records.replicas.get(&ReplicaId(replica.replica_id));
         record.is_some_and(|record| layout::is_removed(&record.value))
     };
     match replicas.iter().find(is_removed) {
-        Some(removed) => Err(format!("replica {} was removed for good", removed.replica_id)),
+        Some(removed) => Err(format!("replica {} was permanently removed", removed.replica_id)),
         None => Ok(()),
     }
 }

@@ -56,7 +56,9 @@ impl Keyspaces {
     ) -> Result<(), ApiError> {
         let name = request.name.as_str();
         if name == SYSTEM_KEYSPACE {
-            return Err(ApiError::FailedPrecondition("range 0 cannot be dropped".into()));
+            return Err(ApiError::FailedPrecondition(
+                "the system range (range 0) cannot be dropped".into(),
+            ));
         }
         self.can_see_changes()?;
         let id = self.mark_dropped(name, deadline).await?;
@@ -121,8 +123,8 @@ impl Keyspaces {
                 keyspace = name,
                 %range,
                 ?nodes,
-                "keyspace dropped by force; the range may serve requests on these nodes until they \
-                 reach the cluster"
+                "keyspace was force-dropped; the range may still serve requests on these nodes \
+                 until they reconnect to the cluster"
             );
         }
         Ok(())

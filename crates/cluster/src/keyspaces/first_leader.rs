@@ -93,7 +93,7 @@ impl KeyspaceReconciler {
                     keyspace,
                     %node,
                     ranges,
-                    "new ranges have no leader yet; asked another node to found them as well"
+                    "new ranges have no leader yet; asked another node to initialize them as well"
                 ),
                 Ok(()) => tracing::debug!(keyspace, %node, ranges, "another founder was asked"),
                 Err(problem) => tracing::debug!(keyspace, %node, problem, "cannot found ranges"),

@@ -91,7 +91,7 @@ impl Keyspaces {
     /// copy of range 0 does not advance. Another node can make them.
     fn can_see_changes(&self) -> Result<(), ApiError> {
         match self.registry.space().does_disk_hang {
-            true => Err(ApiError::NotReady("the disk of this node does not answer".into())),
+            true => Err(ApiError::NotReady("this node's disk is not responding".into())),
             false => Ok(()),
         }
     }
@@ -140,12 +140,15 @@ impl Keyspaces {
     ) -> Result<(), ApiError> {
         let version = self.system_range.peek().cluster_version();
         let has_limits = with_limits(None, limits).is_some();
-        let asked = [(quota_bytes > 0, "a quota", QUOTAS), (has_limits, "such a limit", LIMITS)];
+        let asked = [
+            (quota_bytes > 0, "a quota", QUOTAS),
+            (has_limits, "a key quota or rate limit", LIMITS),
+        ];
         match asked.into_iter().find(|(is_asked, _, needed)| *is_asked && version < *needed) {
             None => Ok(()),
             Some((_, what, needed)) => Err(ApiError::FailedPrecondition(format!(
-                "{what} needs cluster version {needed}: finish the upgrade first \
-                 (`holdfast cluster upgrade --finalize`)"
+                "{what} requires cluster version {needed}; finish the upgrade first (`holdfast \
+                 cluster upgrade --finalize`)"
             ))),
         }
     }
@@ -217,8 +220,8 @@ impl Keyspaces {
         let wanted: Vec<_> = ids.iter().map(|id| (*id, factor.max(1) as usize)).collect();
         let homes = homes(view, &wanted);
         if homes.len() < ids.len() {
-            let text = "no node takes replicas: each has node.weight 0, is leaving, does not \
-                        answer or has no room";
+            let text = "no node can accept replicas: every node has node.weight 0, is draining, is \
+                        unreachable or is out of disk space";
             return Err(ApiError::FailedPrecondition(text.into()));
         }
         let existing = leader_preferences(&self.map.load());
@@ -249,7 +252,7 @@ impl Keyspaces {
     ) -> Result<v1::Keyspace, ApiError> {
         self.check_limits(request.quota_bytes.unwrap_or_default(), request.limits)?;
         if request.replication_factor.is_some() && !self.system_range.peek().allows_moves() {
-            let text = format!("the replication factor cannot change yet: {OLD_VERSION}");
+            let text = format!("the replication factor cannot be changed yet: {OLD_VERSION}");
             return Err(ApiError::FailedPrecondition(text));
         }
         let change = |record: &mut KeyspaceRecord| -> Result<(), ApiError> {
@@ -316,8 +319,8 @@ fn with_limits(
 /// both. A keyspace that was created with two keeps them.
 fn check_factor(wanted: u32, present: u32) -> Result<(), ApiError> {
     if wanted == 2 && present != 2 {
-        let text = "a range with 2 voters stops if either of them does, so 2 replicas are less \
-                    available than 1: choose 1 or 3";
+        let text = "a range with 2 voters is unavailable if either one fails, so 2 replicas are \
+                    less available than 1; choose 1 or 3";
         return Err(ApiError::FailedPrecondition(text.into()));
     }
     Ok(())

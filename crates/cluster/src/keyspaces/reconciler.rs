@@ -319,7 +319,7 @@ impl KeyspaceReconciler {
             self.ask_to_create(node, cluster, replicas).await
         };
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
-        created.unwrap_or_else(|_| Err("no answer in time".into()))
+        created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 
     /// Logs that a node has not created its replicas of a keyspace, once per reason, and the end.
@@ -328,7 +328,7 @@ impl KeyspaceReconciler {
         let place = (node, keyspace);
         let Some(problem) = problem else {
             if uncreated.remove(&place).is_some() {
-                tracing::info!(%node, keyspace = place.1, "replicas have been created");
+                tracing::info!(%node, keyspace = place.1, "created the replicas");
             }
             return;
         };
@@ -337,7 +337,7 @@ impl KeyspaceReconciler {
                 %node,
                 keyspace = place.1,
                 problem,
-                "replicas cannot be created yet; will retry"
+                "cannot create the replicas yet; will retry"
             );
             uncreated.insert(place, problem);
         }

@@ -78,7 +78,7 @@ impl Balancer {
             .map(|(h, target)| (h.group.range, target));
         for (range, target) in may_go.take(TRANSFERS_PER_ROUND).collect::<Vec<_>>() {
             match self.transfers.hand_over(range, target).await {
-                Ok(_) => tracing::info!(%range, to = %target, "leadership moved for balance"),
+                Ok(_) => tracing::info!(%range, to = %target, "rebalanced leadership"),
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
         }

@@ -87,9 +87,15 @@ impl Evacuation {
         };
         match left {
             Ok(to) if self.fitness.is_poorly_connected(self.own.id()) => {
-                tracing::info!(%range, %to, "leadership moved because connections are broken");
+                tracing::info!(
+                    %range,
+                    %to,
+                    "transferred leadership because connections to other nodes are down"
+                );
             }
-            Ok(to) => tracing::info!(%range, %to, "leadership moved because disk space is low"),
+            Ok(to) => {
+                tracing::info!(%range, %to, "transferred leadership because disk space is low");
+            }
             Err(error) => tracing::debug!(%range, %error, "leadership stays without room"),
         }
     }

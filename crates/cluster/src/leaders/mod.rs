@@ -53,7 +53,8 @@ impl Transfers {
         if let Some(hosted) = self.registry.hosted().get(&range) {
             let refused = |why| Err(ApiError::FailedPrecondition(why));
             if self.is_changing(hosted) {
-                let why = "is moving: its leader stays until that has ended";
+                let why =
+                    "is being moved; its leader cannot be changed until the move has finished";
                 return refused(format!("range {} {why}", range.0));
             }
             if to.0 != 0 && !hosted.replica.membership().members.values().any(|node| *node == to) {
@@ -65,7 +66,7 @@ impl Transfers {
                 return refused(format!("node {} has lost its connection to other nodes", to.0));
             }
             if self.fitness.has_less_room(to) {
-                return refused(format!("node {} has no room on its disk", to.0));
+                return refused(format!("node {} is low on disk space", to.0));
             }
         }
         self.give_away(range, to).await
@@ -75,14 +76,17 @@ impl Transfers {
     /// little room `to` has.
     pub(crate) async fn give_away(&self, range: RangeId, to: NodeId) -> Result<NodeId, ApiError> {
         let hosted = self.registry.hosted().get(&range).cloned();
-        let hosted =
-            hosted.ok_or_else(|| ApiError::NotHere(format!("range {} is not here", range.0)))?;
-        let mut ended = ApiError::FailedPrecondition("no other replica was asked".to_owned());
+        let hosted = hosted.ok_or_else(|| {
+            ApiError::NotHere(format!("this node has no replica of range {}", range.0))
+        })?;
+        let mut ended = ApiError::FailedPrecondition(
+            "no other replica is available to take over leadership".to_owned(),
+        );
         for to in self.successors(&hosted, (to.0 != 0).then_some(to)) {
             let refusal = if let Some(to) = to.filter(|to| *to != self.own.id())
                 && !self.transport.can_lead_more(to).await
             {
-                let why = "does not answer, is about to stop, or waits for its disk";
+                let why = "is unreachable, is about to stop, or is waiting for its disk";
                 ApiError::FailedPrecondition(format!("node {} {why}", to.0))
             } else {
                 match hosted.replica.transfer_leader(to).await {

@@ -55,7 +55,10 @@ impl Transfers {
                 Err(error) => return Err(error),
             };
         }
-        Err(ApiError::FailedPrecondition(format!("others hand range {} over too", range.0)))
+        Err(ApiError::FailedPrecondition(format!(
+            "other leadership transfers of range {} are in progress",
+            range.0
+        )))
     }
 
     /// Returns the node that leads a range, as far as this one knows.
@@ -66,7 +69,7 @@ impl Transfers {
         let leader = leader.or_else(|| self.map.peek().ranges.get(&range).and_then(|r| r.leader));
         leader.ok_or_else(|| match self.map.peek().ranges.contains_key(&range) {
             true => leaderless(range),
-            false => ApiError::Invalid(format!("there is no range {}", range.0)),
+            false => ApiError::Invalid(format!("range {} does not exist", range.0)),
         })
     }
 
@@ -98,7 +101,7 @@ impl Transfers {
             false => ApiError::OutcomeUnknown { reason, deadline },
         };
         let answer = answer
-            .map_err(|_| unanswered(format!("node {} does not answer", leader.0), true))?
+            .map_err(|_| unanswered(format!("node {} is not responding", leader.0), true))?
             .map_err(|problem| unanswered(problem, false))?;
         decode(answer, leader, to)
     }
@@ -182,7 +185,7 @@ fn confirmation(
         // `Behind` is only returned once the quorum has answered.
         Ok(()) | Err(ReadError::Behind { .. }) => Ok(()),
         Err(error) => Err(ApiError::NoQuorum(format!(
-            "the leader of range {} is not confirmed: {error}",
+            "cannot confirm the leader of range {}: {error}",
             range.0
         ))),
     }

@@ -76,7 +76,7 @@ async fn an_older_node_is_refused_if_the_upgrade_is_finalized_meanwhile() {
         };
         *range.meanwhile.lock() = Some(finalized.boxed());
         let answer = admit_old_node(&system).await;
-        assert!(answer.is_final && answer.refusal.contains("newer release"), "{answer:?}");
+        assert!(answer.is_final && answer.refusal.contains("newer version"), "{answer:?}");
         assert_eq!(range.records().nodes.len(), 1);
     }
 }

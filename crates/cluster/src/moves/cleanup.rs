@@ -93,8 +93,8 @@ impl ReplicaCleanup {
                 Ok((Verdict::Alarm, _)) if contradictions.insert(group) => tracing::error!(
                     range = %group.range,
                     replica = %group.replica,
-                    "range 0 says that the replica was removed, but it is a member of its range; \
-                     it is kept"
+                    "the system range lists the replica as removed, but it is still a member of \
+                     its range; keeping it"
                 ),
                 Ok(_) => {}
                 Err(error) => tracing::debug!(range = %group.range, %error, "no evidence now"),

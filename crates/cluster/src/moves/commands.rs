@@ -119,7 +119,9 @@ impl MoveCommands {
         let duration = Duration::from_millis(request.duration_ms);
         if duration > MAINTENANCE_MAX {
             let days = MAINTENANCE_MAX.as_secs() / (24 * 3600);
-            return Err(ApiError::Invalid(format!("maintenance: at most {days} days")));
+            return Err(ApiError::Invalid(format!(
+                "the maintenance period must not exceed {days} days"
+            )));
         }
         let until = if duration.is_zero() { duration } else { self.clock.wall() + duration };
         let maintained_until_ms = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
@@ -144,14 +146,16 @@ impl MoveCommands {
     ) -> Result<T, ApiError> {
         let known = self.system_range.current_records(false, deadline).await?;
         if !known.allows_moves() {
-            return Err(refused(format!("the cluster cannot change its nodes yet: {OLD_VERSION}")));
+            return Err(refused(format!(
+                "the cluster's nodes cannot be changed yet: {OLD_VERSION}"
+            )));
         }
         let mut heard = NodeReports::default();
         self.reporter.gather(&known, &mut heard).await;
         for _ in 0..ATTEMPTS_MAX {
             // All of it: a move that is planned on old members ends at once.
             let records = self.system_range.current_records(true, deadline).await?;
-            let too_early = || ApiError::NotReady("the cluster is being founded".into());
+            let too_early = || ApiError::NotReady("the cluster is still bootstrapping".into());
             let view = cluster_view(&records, &heard).ok_or_else(too_early)?;
             let (transaction, answer) = plan(&records, &view)?;
             if transaction.is_empty()
@@ -169,7 +173,7 @@ fn member(records: &Records, node: NodeId) -> Result<&NodeRecord, ApiError> {
     let known = records.nodes.get(&node.0).map(|known| &known.value);
     let known = known.ok_or_else(|| refused(format!("the cluster has no node {}", node.0)))?;
     match convert::node_state(known) {
-        NodeState::Removed => Err(refused(format!("node {} was removed for good", node.0))),
+        NodeState::Removed => Err(refused(format!("node {} was permanently removed", node.0))),
         _ => Ok(known),
     }
 }
@@ -217,11 +221,11 @@ fn dismiss(
     }
     let known = member(records, node)?;
     if state != Some(NodeState::Draining) {
-        let remedy = format!("`holdfast cluster drain {}` first", node.0);
-        return Err(refused(format!("node {} is not drained: {remedy}", node.0)));
+        let remedy = format!("run `holdfast cluster drain {}` first", node.0);
+        return Err(refused(format!("node {} has not been drained; {remedy}", node.0)));
     }
     if !can_remove(view, node) || is_named(records, node) {
-        let text = "still holds replicas: wait until its drain has ended";
+        let text = "still has replicas; wait until it is fully drained";
         return Err(refused(format!("node {} {text}", node.0)));
     }
     Ok(Some(NodeRecord {
@@ -280,7 +284,10 @@ mod tests {
     fn a_node_is_drained_then_removed_and_each_command_can_be_repeated() {
         let mut records = records(4);
         let early = dismiss(&records, &seen(&records), LAST).unwrap_err().to_string();
-        assert!(early.contains("node 4 is not drained: `holdfast cluster drain 4`"), "{early}");
+        assert!(
+            early.contains("node 4 has not been drained; run `holdfast cluster drain 4`"),
+            "{early}"
+        );
         let missing = leave(&records, &seen(&records), NodeId(99)).unwrap_err().to_string();
         assert!(missing.contains("the cluster has no node 99"), "{missing}");
         let next = leave(&records, &seen(&records), LAST).unwrap();

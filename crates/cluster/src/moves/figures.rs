@@ -109,7 +109,10 @@ impl MoveStatus {
         let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
         let (range, age) = oldest.filter(|(_, age)| *age > JOINT_MAX)?;
         let seconds = age.as_secs();
-        Some(format!("range {} has had two sets of voters for {seconds} s", range.0))
+        Some(format!(
+            "range {} has been in joint consensus (two sets of voters) for {seconds} s",
+            range.0
+        ))
     }
 
     /// Returns figures about replicas that come and go. Cost: a look at all replicas here and at

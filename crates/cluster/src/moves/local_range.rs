@@ -186,7 +186,7 @@ impl<'a> LocalRange<'a> {
         };
         if let Some(problem) = self.memory.note(stepped.as_ref().err().map(ToString::to_string)) {
             let range = self.hosted.group.range;
-            tracing::info!(%range, problem, "a move of replicas cannot continue yet");
+            tracing::info!(%range, problem, "replica move cannot continue yet");
         }
     }
 
@@ -230,7 +230,7 @@ impl<'a> LocalRange<'a> {
 
     /// Runs a transaction on range 0.
     async fn transact(&self, transaction: Option<Writes>) -> Result<(), ApiError> {
-        let changed = || ApiError::FailedPrecondition("the range's records have changed".into());
+        let changed = || ApiError::FailedPrecondition("the range's metadata has changed".into());
         let (compares, steps) = transaction.ok_or_else(changed)?;
         let deadline = Deadline::after(ACCESS_TIMEOUT);
         let is_written =
@@ -240,7 +240,7 @@ impl<'a> LocalRange<'a> {
 
     /// Returns the range as its members are now.
     fn range(&self) -> Result<v1::Range, ApiError> {
-        let changing = || ApiError::FailedPrecondition("the range's members are changing".into());
+        let changing = || ApiError::FailedPrecondition("the range's membership is changing".into());
         self.hosted.copy(self.executor.own.id()).ok_or_else(changing)
     }
 
@@ -257,7 +257,7 @@ impl<'a> LocalRange<'a> {
         let creating = self.executor.transport.create_replicas(node, request)?;
         // The node goes on after a timeout, and the next attempt finds the replica.
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;
-        created.unwrap_or_else(|_| Err("no answer in time".into()))
+        created.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 }
 
@@ -324,7 +324,7 @@ impl MovingRange for LocalRange<'_> {
             let host = replica.membership().members.get(&to).copied();
             // Without a host any voter would do, even one that leaves.
             let Some(host) = host else {
-                let text = format!("replica {} is no member any more", to.0);
+                let text = format!("replica {} is no longer a member of the range", to.0);
                 return Err(ApiError::FailedPrecondition(text));
             };
             let handed_over = replica.transfer_leader(Some(host)).await.map(drop);
@@ -346,7 +346,9 @@ impl MovingRange for LocalRange<'_> {
                     Err(problem) => {
                         let node = node.0;
                         let replica = replica.0;
-                        problems.push(format!("node {node} has no replica {replica}: {problem}"));
+                        problems.push(format!(
+                            "cannot create replica {replica} on node {node}: {problem}"
+                        ));
                     }
                 }
             }

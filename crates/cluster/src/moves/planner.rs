@@ -187,7 +187,7 @@ impl MovePlanner {
             return Ok(());
         }
         for (node, _) in &arrived {
-            tracing::info!(%node, "node has joined");
+            tracing::info!(%node, "node joined the cluster");
         }
         decisions.iter().take(made).for_each(log);
         Ok(())
@@ -249,7 +249,7 @@ fn log(decision: &Decision) {
             tracing::info!(%range, ?cause, ?add, ?remove, "moving replicas of the range");
         }
         Decision::Withdraw { range, reason } => {
-            tracing::info!(%range, %reason, "withdrew the planned move of replicas");
+            tracing::info!(%range, %reason, "cancelled the planned replica move");
         }
         Decision::Forget(replica) => tracing::debug!(%replica, "replica is forgotten"),
     }

@@ -84,10 +84,10 @@ impl NodeAdmission {
     pub(crate) async fn on_join(&self, request: JoinRequest) -> JoinResponse {
         let deadline = Deadline::after(ADMISSION_MAX);
         let taken = deadline.limit(self.take_in(&request, deadline)).await;
-        match taken.unwrap_or_else(|_| Err(Refused::for_now("out of time; ask again"))) {
+        match taken.unwrap_or_else(|_| Err(Refused::for_now("timed out; try again"))) {
             Ok(answer) => answer,
             Err(Refused { reason, is_final }) => {
-                tracing::warn!(reason, "refused to admit a node");
+                tracing::warn!(reason, "rejected a node's request to join");
                 JoinResponse { refusal: reason, is_final, ..JoinResponse::default() }
             }
         }
@@ -99,7 +99,7 @@ impl NodeAdmission {
         deadline: Deadline,
     ) -> Result<JoinResponse, Refused> {
         if self.own.membership().is_none() {
-            return Err(Refused::for_now("this node belongs to no cluster itself"));
+            return Err(Refused::for_now("the seed node does not belong to a cluster"));
         }
         for attempt in 0..ATTEMPTS_MAX {
             let records = self.system_range.current_records(attempt > 0, deadline).await?;
@@ -115,7 +115,11 @@ impl NodeAdmission {
                     transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));
                     // The next attempt finds the node, even if another seed was faster.
                     if self.system_range.commit(&records, transaction, deadline).await? {
-                        tracing::info!(node = id, record = ?record.node, "admitted a node");
+                        tracing::info!(
+                            node = id,
+                            record = ?record.node,
+                            "admitted a node to the cluster"
+                        );
                     }
                 }
             }
@@ -129,11 +133,11 @@ impl NodeAdmission {
         let advertised = request.node.as_ref().map(|n| n.peer_address.as_str()).unwrap_or_default();
         let problem = match self.transport.probe(advertised).await {
             Ok(found) if found.store_id == request.store_id => return Ok(()),
-            Ok(_) => "another node answers there".to_owned(),
+            Ok(_) => "a different node responds at that address".to_owned(),
             Err(problem) => problem,
         };
         Err(Refused::for_now(format!(
-            "the node advertises the peer address {advertised:?}, where node {} does not reach it: \
+            "node {} cannot reach the new node at its advertised peer address {advertised:?}: \
              {problem}; correct advertise.peer on the new node and restart it",
             self.own.id().0
         )))
@@ -149,7 +153,7 @@ impl NodeAdmission {
 }
 
 fn removed(node: u64) -> String {
-    format!("node {node} was removed from the cluster: start it with an empty directory")
+    format!("node {node} was removed from the cluster; start it with an empty data directory")
 }
 
 /// Decides on a node that asks to be taken in, by its store id.
@@ -160,12 +164,12 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
     let version = records.cluster_version();
     if request.newest_version < version {
         let text = versions::outdated(version, request.newest_version);
-        return Err(Refused::for_good(format!("{text}: start the node with the newer release")));
+        return Err(Refused::for_good(format!("{text}; start the node with the newer version")));
     }
     let described = request.node.clone().filter(|node| !node.peer_address.is_empty());
     let is_store = StoreId::from_bytes(&request.store_id).is_some();
     let Some(described) = described.filter(|_| is_store) else {
-        return Err(Refused::for_good("the request names no store or no peer address"));
+        return Err(Refused::for_good("the request has no store id or no peer address"));
     };
     check_limits(&described)?;
     let is_same =
@@ -176,14 +180,17 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
             NodeState::Removed => Err(Refused::for_good(removed(*id))),
             // It has spoken under its id, so that was durable, and what it promised since is lost.
             NodeState::Active | NodeState::Draining => Err(Refused::for_good(format!(
-                "this directory was {} and has lost its data: start the node with an empty one",
+                "this data directory belonged to {} and has lost its data; start the node with an \
+                 empty data directory",
                 NodeId(*id)
             ))),
         };
     }
     let present = records.nodes.values().map(|known| convert::node_state(&known.value));
     if present.filter(|state| *state != NodeState::Removed).count() >= NODES_MAX {
-        return Err(Refused::for_good(format!("the cluster has {NODES_MAX} nodes, the most")));
+        return Err(Refused::for_good(format!(
+            "the cluster has reached the limit of {NODES_MAX} nodes"
+        )));
     }
     let next = records.cluster.as_ref().map_or(0, |cluster| cluster.value.next_node_id);
     let last = records.nodes.keys().next_back().copied().unwrap_or_default();
@@ -205,15 +212,15 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
 fn check_limits(node: &v1::Node) -> Result<(), Refused> {
     let addresses = [&node.client_address, &node.peer_address, &node.http_address];
     let problem = if node.weight_milli > WEIGHT_MILLI_MAX {
-        format!("a weight above {}", WEIGHT_MILLI_MAX / 1_000)
+        format!("weight exceeds the limit of {}", WEIGHT_MILLI_MAX / 1_000)
     } else if node.zone.len() > ZONE_BYTES_MAX {
-        format!("a zone of more than {ZONE_BYTES_MAX} bytes")
+        format!("zone exceeds the limit of {ZONE_BYTES_MAX} bytes")
     } else if addresses.iter().any(|address| address.len() > ADDRESS_BYTES_MAX) {
-        format!("an address of more than {ADDRESS_BYTES_MAX} bytes")
+        format!("address exceeds the limit of {ADDRESS_BYTES_MAX} bytes")
     } else {
         return Ok(());
     };
-    Err(Refused::for_good(format!("the node has {problem}")))
+    Err(Refused::for_good(format!("the node's {problem}")))
 }
 
 /// Returns the answer to the node `id` with the map that names it.
@@ -298,9 +305,9 @@ mod tests {
         assert!(asked(|node| node.weight_milli = WEIGHT_MILLI_MAX).is_ok());
         type Change = fn(&mut v1::Node);
         let refused: [(Change, &str); 3] = [
-            (|node| node.weight_milli = u32::MAX, "a weight above 100"),
-            (|node| node.zone = "z".repeat(ZONE_BYTES_MAX + 1), "a zone"),
-            (|node| node.client_address = "a".repeat(ADDRESS_BYTES_MAX + 1), "an address"),
+            (|node| node.weight_milli = u32::MAX, "weight exceeds the limit of 100"),
+            (|node| node.zone = "z".repeat(ZONE_BYTES_MAX + 1), "zone exceeds"),
+            (|node| node.client_address = "a".repeat(ADDRESS_BYTES_MAX + 1), "address exceeds"),
         ];
         for (change, reason) in refused {
             let refused = asked(change).unwrap_err();
@@ -313,7 +320,7 @@ mod tests {
         let mut records = records();
         let old = JoinRequest { newest_version: 1, ..request(1) };
         let refused = admit(&records, &old, NOW).unwrap_err();
-        assert!(refused.reason.contains("newer release"), "{refused:?}");
+        assert!(refused.reason.contains("newer version"), "{refused:?}");
         for version in [0, 2] {
             records.version.as_mut().unwrap().value.version = version;
             let refused = admit(&records, &request(1), NOW).unwrap_err();

@@ -89,8 +89,8 @@ impl RecordUpdater {
             tracing::warn!(
                 stays,
                 listens,
-                "the cluster keeps the client address that was advertised before; \
-                 set advertise.client to the one at which clients reach this node"
+                "the cluster keeps the previously advertised client address; set advertise.client \
+                 to the address at which clients can reach this node"
             );
         }
         let next = next_record(&known, node, self.versions.newest(), self.clock.wall());
@@ -101,7 +101,7 @@ impl RecordUpdater {
         let steps = vec![put_step(key, next.encode_to_vec())];
         let is_written = store.transact(compares, steps, deadline).await?;
         if is_written {
-            tracing::info!(record = ?next, "reported changed settings of this node to the cluster");
+            tracing::info!(record = ?next, "reported this node's changed settings to the cluster");
         }
         Ok(is_written && is_settled)
     }

@@ -94,7 +94,7 @@ impl LiveDataCounter {
         let bytes = usize::try_from(self.checks.bytes_in(STEP)).unwrap_or(usize::MAX);
         loop {
             if self.registry.room() != Room::Unspecified {
-                return Err("the disk has no room for what a count holds".into());
+                return Err("not enough free disk space to count the keyspace's usage".into());
             }
             let step = move || {
                 let read = count.read_on(bytes);

@@ -66,7 +66,7 @@ pub(crate) fn hosts(
     let missing = (replicas as usize).saturating_sub(hosts.len());
     hosts.extend(dead.into_iter().take(missing));
     if hosts.is_empty() {
-        let text = "no node takes replicas: node.weight is 0 on all of them";
+        let text = "no node can accept replicas: node.weight is 0 on every node";
         return Err(ApiError::FailedPrecondition(text.into()));
     }
     Ok(hosts)

@@ -120,7 +120,10 @@ impl Fitness {
             false => format!("this node cannot connect to node {}", other.0),
         };
         let links: Vec<String> = others.iter().map(describe).collect();
-        Some(format!("{}: check the network and the firewall of the peer port", links.join(", ")))
+        Some(format!(
+            "{}: check the network and the firewall rules for the peer port",
+            links.join(", ")
+        ))
     }
 }
 

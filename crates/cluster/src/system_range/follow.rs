@@ -113,7 +113,8 @@ impl Follower {
             return Ok(());
         }
         let turn = deadline.limit(self.catching_up.lock()).await;
-        let _turn = turn.map_err(|_| ApiError::NotReady("the map is being read".into()))?;
+        let _turn =
+            turn.map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
         // The previous holder of the lock may have published it.
         if self.map.peek().keyspace(name).is_err() {
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
@@ -142,9 +143,11 @@ impl Follower {
             }
             Ok(map) => tracing::error!(
                 cluster = %map.cluster,
-                "ignored the map in range 0: it belongs to another cluster"
+                "ignored the cluster map in the system range: it belongs to another cluster"
             ),
-            Err(error) => tracing::error!(%error, "cannot read the new map; keeping the old one"),
+            Err(error) => {
+                tracing::error!(%error, "cannot read the new cluster map; keeping the previous one")
+            }
         }
     }
 

@@ -115,7 +115,7 @@ pub(crate) struct Records {
 
 /// A key or value of range 0 that does not decode; written by another version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("range 0 holds a record this version cannot read: {0}")]
+#[error("the system range (range 0) contains a record that this version cannot read: {0}")]
 pub(crate) struct Unreadable(String);
 
 enum Name<'a> {

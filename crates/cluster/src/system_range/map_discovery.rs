@@ -83,7 +83,7 @@ impl MapDiscovery {
         let request = ReadMapRequest { cluster_id: cluster.to_bytes().to_vec().into() };
         let read = self.transport.read_map(&address, request)?;
         let read = holdfast_runtime::timeout(ANSWER_MAX, read).await;
-        let map = read.map_err(|_| format!("{address} does not answer"))??;
+        let map = read.map_err(|_| format!("{address} is not responding"))??;
         let map = ClusterMap::try_from(map).map_err(|error| error.to_string())?;
         if map.cluster != cluster {
             return Err(format!("{address} belongs to cluster {}", map.cluster));

@@ -29,7 +29,7 @@ use self::transaction::Transaction;
 /// Attempts to make a decision while others make theirs.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
 /// The refusal of a decision that others were always faster than.
-pub(crate) const BUSY: &str = "too many decisions at once; try again";
+pub(crate) const BUSY: &str = "too many concurrent changes to the cluster; try again";
 /// Pause between two checks while a caller waits for a change.
 pub(crate) const POLL: Duration = Duration::from_millis(25);
 /// Longest wait for other nodes to learn of a change.
@@ -60,7 +60,7 @@ impl SystemRange {
     pub(crate) fn store(&self) -> Result<SystemStore, ApiError> {
         let starting = || ApiError::NotReady("the node is starting".into());
         let kv = self.kv.get().ok_or_else(starting)?.upgrade();
-        kv.map(SystemStore::new).ok_or_else(|| ApiError::NotReady("the node has ended".into()))
+        kv.map(SystemStore::new).ok_or_else(|| ApiError::NotReady("the node has stopped".into()))
     }
 
     /// Returns this node's copy, which may lag. Cost: a reference count.
@@ -99,7 +99,7 @@ impl SystemRange {
         transaction: Transaction,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
-        let too_early = || ApiError::NotReady("the cluster is being founded".into());
+        let too_early = || ApiError::NotReady("the cluster is still bootstrapping".into());
         let known = records.cluster.as_ref().ok_or_else(too_early)?;
         let Transaction { cluster, compares, steps } = transaction;
         let next_ids = |of: &Cluster| {
@@ -121,7 +121,7 @@ pub(crate) async fn read_cluster(
             return Ok((decode(&entry.value)?, entry.revision.0));
         }
         if deadline.has_passed() {
-            return Err(ApiError::NotReady("the cluster is being founded".into()));
+            return Err(ApiError::NotReady("the cluster is still bootstrapping".into()));
         }
         holdfast_runtime::sleep(POLL).await;
     }
@@ -129,5 +129,6 @@ pub(crate) async fn read_cluster(
 
 /// Decodes a record of range 0.
 pub(crate) fn decode<M: Message + Default>(value: &[u8]) -> Result<M, ApiError> {
-    M::decode(value).map_err(|e| ApiError::Internal(format!("record of range 0: {e}")))
+    M::decode(value)
+        .map_err(|e| ApiError::Internal(format!("cannot decode a record of the system range: {e}")))
 }

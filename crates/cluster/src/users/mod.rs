@@ -80,7 +80,10 @@ impl Users {
             }
         };
         if Deadline::after(KNOWN_MAX).limit(known).await.is_err() {
-            tracing::warn!("cannot reach range 0, so this node may use outdated users and roles");
+            tracing::warn!(
+                "cannot reach the system range (range 0), so this node may use outdated users and \
+                 roles"
+            );
         }
     }
 
@@ -118,12 +121,14 @@ impl Users {
     ) -> Result<(), ApiError> {
         let records = self.system_range.load();
         if records.cluster.is_none() {
-            return Err(ApiError::NotReady("this node has not read range 0 yet".into()));
+            return Err(ApiError::NotReady(
+                "this node has not read the system range (range 0) yet".into(),
+            ));
         }
         let version = records.cluster_version();
         if version < USERS {
             return Err(ApiError::FailedPrecondition(format!(
-                "the cluster is at version {version}, users need version {USERS}: {OLD_VERSION}"
+                "the cluster is at version {version}, but users need version {USERS}; {OLD_VERSION}"
             )));
         }
         for _ in 0..ATTEMPTS_MAX {
@@ -166,7 +171,7 @@ impl Users {
                 return Ok(());
             }
         }
-        tracing::info!(users = count, "each user and role has its own record now");
+        tracing::info!(users = count, "migrated users and roles to individual records");
         Ok(())
     }
 
