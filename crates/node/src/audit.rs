@@ -138,7 +138,7 @@ impl AuditWriter {
     }
 
     async fn add(&mut self, lines: Bytes) -> io::Result<()> {
-        let no_file = || io::Error::other("its thread has ended");
+        let no_file = || io::Error::other("the audit log thread has exited");
         let mut file = self.file.take().ok_or_else(no_file)?;
         let added = self.pool.run(move || {
             let added = file.add(&lines);

@@ -166,7 +166,9 @@ impl Encryption {
             return;
         }
         if self.accept_plain {
-            tracing::warn!("unencrypted connections are accepted as well (tls.accept_plain)");
+            tracing::warn!(
+                "unencrypted connections are accepted in addition to TLS (tls.accept_plain)"
+            );
         }
         for (section, keyring) in self.keyrings() {
             if let Some(revoked) = keyring.revoked() {
@@ -184,12 +186,16 @@ impl Encryption {
                         tracing::info!(
                             section,
                             revoked,
-                            "new connections use the changed certificates"
+                            "reloaded the certificates; new connections will use them"
                         );
                         *warned_at = None;
                     }
                     Some(Ok(Err(problem))) => {
-                        tracing::error!(section, "the former certificates stay in use: {problem}");
+                        tracing::error!(
+                            section,
+                            "cannot reload the certificates; the previous ones stay in use: \
+                             {problem}"
+                        );
                     }
                     Some(Ok(Ok(false)) | Err(_)) => {}
                 }
@@ -215,7 +221,11 @@ fn warning(end: u64, now: Duration) -> Option<String> {
     if left > WARNING {
         return None;
     }
-    let ends = if left.is_zero() { "has ended, and others refuse this node," } else { "ends" };
+    let ends = if left.is_zero() {
+        "is rejected by other nodes and clients because it expired"
+    } else {
+        "expires"
+    };
     let advice = "replace the files (`holdfast cert node`); no restart is needed";
     Some(format!("the certificate {ends} at {}; {advice}", tls::date(end)))
 }
@@ -254,7 +264,7 @@ mod tests {
         let end = 20_000 * DAY_S;
         let before = |days| warning(end, Duration::from_secs(end - days * DAY_S));
         assert_eq!(before(31), None);
-        assert!(before(30).unwrap().contains("ends at 2024-10-04 00:00 UTC"));
-        assert!(before(0).unwrap().contains("has ended, and others refuse this node"));
+        assert!(before(30).unwrap().contains("expires at 2024-10-04 00:00 UTC"));
+        assert!(before(0).unwrap().contains("is rejected by other nodes and clients"));
     }
 }

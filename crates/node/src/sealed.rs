@@ -83,7 +83,7 @@ pub enum SealedError {
         source: io::Error,
     },
     /// Written by a newer version of the program.
-    #[error("{file} has format {found}; this program reads up to {VERSION}")]
+    #[error("{file} has format {found}, but this binary reads formats up to {VERSION}")]
     Newer {
         /// Its name.
         file: &'static str,
@@ -91,7 +91,7 @@ pub enum SealedError {
         found: u32,
     },
     /// The file is not what was written.
-    #[error("{file} is damaged: {problem}")]
+    #[error("{file} is corrupt: {problem}")]
     Damaged {
         /// Its name.
         file: &'static str,
@@ -135,11 +135,12 @@ pub fn seal(kind: Kind, message: &impl Message) -> Vec<u8> {
 pub fn unseal<M: Message + Default>(kind: Kind, bytes: &[u8]) -> Result<M, SealedError> {
     let file = kind.file_name();
     let damaged = |problem| SealedError::Damaged { file, problem };
-    let (head, payload) =
-        bytes.split_at_checked(HEAD_BYTES).ok_or_else(|| damaged("shorter than its header"))?;
+    let (head, payload) = bytes
+        .split_at_checked(HEAD_BYTES)
+        .ok_or_else(|| damaged("the file is shorter than its header"))?;
     let mut fields = head;
     if fields.copy_to_bytes(4) != kind.magic().as_slice() {
-        return Err(damaged("wrong magic"));
+        return Err(damaged("wrong magic number"));
     }
     let found = fields.get_u32_le();
     if is_newer(found) {
@@ -153,9 +154,9 @@ pub fn unseal<M: Message + Default>(kind: Kind, bytes: &[u8]) -> Result<M, Seale
     }
     let (seeded, _) = head.split_at(16);
     if fields.get_u64_le() != xxh3_64_with_seed(payload, seed(seeded)) {
-        return Err(damaged("wrong checksum"));
+        return Err(damaged("checksum mismatch"));
     }
-    M::decode(payload).map_err(|_| damaged("cannot be decoded"))
+    M::decode(payload).map_err(|_| damaged("the contents cannot be decoded"))
 }
 
 /// Reads the file of `kind` in `dir`; `None` if there is none.
@@ -231,7 +232,7 @@ fn replace_in_reserve(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<
     let next = vec![0; bytes.len() + RESERVE_BYTES];
     let reserved = disk.open(&reserve, OpenMode::CreateOrOpen);
     if let Err(error) = reserved.and_then(|file| file.write_all_at(&next, 0)) {
-        tracing::debug!(%error, "no room for the next identity");
+        tracing::debug!(%error, "no disk space for the next identity");
     }
     Ok(())
 }

@@ -127,7 +127,9 @@ fn check(section: &str, files: Option<Files>) -> Result<(), ConfigError> {
     match missing.iter().find(|(_, path)| path.is_none()) {
         None => Ok(()),
         Some((name, _)) => {
-            let problem = format!("must name a file, or {section}.dir a folder that has it");
+            let problem = format!(
+                "must be set to a file, unless {section}.dir is a directory that contains the file"
+            );
             Err(ConfigError::invalid(format!("{section}.{name}"), problem))
         }
     }

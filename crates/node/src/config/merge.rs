@@ -47,11 +47,11 @@ pub(super) fn parse(sources: &Sources) -> Result<(Config, Table), ConfigError> {
         let origin = format!("--set {set}");
         let (path, text) = set
             .split_once('=')
-            .ok_or_else(|| syntax(&origin, "write it as section.key=value".into()))?;
+            .ok_or_else(|| syntax(&origin, "expected section.key=value".into()))?;
         let (section, key) = path
             .trim()
             .split_once('.')
-            .ok_or_else(|| syntax(&origin, "write it as section.key=value".into()))?;
+            .ok_or_else(|| syntax(&origin, "expected section.key=value".into()))?;
         put(&mut merged, &origin, section, key, text, &known)?;
     }
     let mut others = sources.others.clone();
@@ -111,7 +111,7 @@ fn put(
     } else {
         let line: Table = format!("value = {text}")
             .parse()
-            .map_err(|_| syntax(origin, format!("`{path}`: {text:?} is not a value for it")))?;
+            .map_err(|_| syntax(origin, format!("{text:?} is not a valid value for `{path}`")))?;
         line.get("value").cloned().unwrap_or(Value::Boolean(false))
     };
     let mut table = Table::new();

@@ -131,7 +131,7 @@ impl Config {
             table.extend(self.others.clone());
             toml::to_string_pretty(&table)
         });
-        printed.unwrap_or_else(|error| format!("# not printable: {error}\n"))
+        printed.unwrap_or_else(|error| format!("# cannot print the configuration: {error}\n"))
     }
 
     /// The address other nodes and clients use for the client port.
@@ -159,8 +159,8 @@ impl Config {
         }
         let problem = match (is_encrypted, self.tls.accept_plain) {
             (true, false) => return Ok(()),
-            (true, true) => "tls.accept_plain allows connections that are not encrypted",
-            (false, _) => "connections are not encrypted; set tls.dir (`holdfast cert`)",
+            (true, true) => "tls.accept_plain allows unencrypted connections",
+            (false, _) => "TLS is not enabled; set tls.dir (`holdfast cert`)",
         };
         let problem = format!(
             "{address} is not a loopback address, and {problem}; set listen.insecure = true only \
@@ -202,12 +202,18 @@ impl Config {
                 continue;
             }
             let address: SocketAddr = text.parse().map_err(|_| {
-                ConfigError::invalid(key, format!("an address like 127.0.0.1:7401, not {text:?}"))
+                ConfigError::invalid(
+                    key,
+                    format!("must be an address such as 127.0.0.1:7401, got {text:?}"),
+                )
             })?;
             self.check_exposure(key, address)?;
             let other = listen.iter().find(|(other, a, _)| *other < key && *a == text);
             if let Some((other, ..)) = other.filter(|_| address.port() != 0) {
-                return Err(ConfigError::invalid(key, format!("{address} is {other} as well")));
+                return Err(ConfigError::invalid(
+                    key,
+                    format!("{address} is already used by {other}"),
+                ));
             }
             let unspecified = address.ip().is_unspecified();
             let (advertise, advertised) = match key {
@@ -233,7 +239,8 @@ impl Config {
         // A URL matches no host name, so requests would be refused as if it were missing.
         match self.listen.http_names.iter().find(|name| !is_host_name(name)) {
             Some(name) => {
-                let problem = format!("host names like kv.example.org, not {name:?}");
+                let problem =
+                    format!("must contain host names such as kv.example.org, got {name:?}");
                 Err(ConfigError::invalid("listen.http_names", problem))
             }
             None => Ok(()),
@@ -358,7 +365,7 @@ mod tests {
         for (sets, key) in [
             (&[client, "peer_tls.dir=certs"][..], "listen.client"),
             (&[client, "tls.dir=certs", "tls.accept_plain=true"], "tls.accept_plain"),
-            (&[client, "tls.key=node.key"], "`tls.ca`: must name a file"),
+            (&[client, "tls.key=node.key"], "`tls.ca`: must be set to a file"),
             (&["tls.client_certificates=some"], "tls.client_certificates"),
             (&["peer_tls.allowed_names=[]"], "`peer_tls.allowed_names`: must have a name"),
             (&["peer_tls.allowed_names=[\"*\"]"], "*.db.example.org, not \"*\""),

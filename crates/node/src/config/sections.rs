@@ -28,7 +28,7 @@ fn within<T: PartialOrd + std::fmt::Display>(
     if value >= least && value <= most {
         return Ok(());
     }
-    Err(ConfigError::invalid(key, format!("between {least} and {most}, given {value}")))
+    Err(ConfigError::invalid(key, format!("must be between {least} and {most}, got {value}")))
 }
 
 /// Identity of the process.
@@ -298,7 +298,7 @@ impl JournalSection {
         let segment_least = 4 * PEER_MESSAGE_BYTES_MAX as u64;
         within("journal.segment_bytes", self.segment_bytes, segment_least, GIB)?;
         if !self.segment_bytes.is_multiple_of(PAGE_BYTES) {
-            let reason = format!("a multiple of {PAGE_BYTES}, given {}", self.segment_bytes);
+            let reason = format!("must be a multiple of {PAGE_BYTES}, got {}", self.segment_bytes);
             return Err(ConfigError::invalid("journal.segment_bytes", reason));
         }
         within("journal.limit_bytes", self.limit_bytes, 4 * self.segment_bytes, 1024 * GIB)?;
@@ -450,7 +450,7 @@ impl LogSection {
         if self.level.split(',').all(known) {
             return Ok(());
         }
-        Err(ConfigError::invalid("log.level", format!("no level is called {:?}", self.level)))
+        Err(ConfigError::invalid("log.level", format!("unknown log level in {:?}", self.level)))
     }
 }
 

@@ -66,17 +66,17 @@ impl HeardEnd {
 pub enum IdentityError {
     /// A known node id now has another data directory.
     #[error(
-        "node {} has another data directory than before: its data was lost or replaced; if the \
-         former directory still exists, start the node with that; if not, the cluster goes on \
-         without it",
+        "node {} has a different data directory than before: its data was lost or replaced; if the \
+         previous directory still exists, start the node with it; otherwise the cluster continues \
+         without the node",
         .0.0
     )]
     Wiped(NodeId),
     /// The directory is older than when the node was last seen.
     #[error(
-        "node {} says it has started {given} times, but an earlier start was its {known}th: \
-         its disk was rolled back; the cluster goes on without it; keep the directory, and if a \
-         newer one still exists, start the node with that",
+        "node {} reports start number {given}, but start number {known} was already seen: its disk \
+         was rolled back; the cluster continues without it; keep the data directory, and if a \
+         newer one still exists, start the node with that one",
         .node.0
     )]
     RolledBack {
@@ -89,9 +89,9 @@ pub enum IdentityError {
     },
     /// The directory does not remember a start in which the node was met.
     #[error(
-        "node {} has no record of its {start}th start, which other nodes have seen: its disk was \
-         rolled back; the cluster goes on without it; keep the directory, and if a newer one still \
-         exists, start the node with that",
+        "node {} has no record of its start number {start}, which other nodes have seen: its disk \
+         was rolled back; the cluster continues without it; keep the data directory, and if a \
+         newer one still exists, start the node with that one",
         .node.0
     )]
     Forgot {
@@ -102,9 +102,10 @@ pub enum IdentityError {
     },
     /// The journal ended before records that were durable in it.
     #[error(
-        "node {} has started with a journal that ended at record {given}, but had {known} records \
-         before: its disk was rolled back, maybe to a snapshot; the cluster goes on without it; \
-         keep the directory, and if a newer one still exists, start the node with that",
+        "node {} started with a journal that ends at record {given}, but it previously had {known} \
+         records: its disk was rolled back, possibly to a snapshot; the cluster continues without \
+         it; keep the data directory, and if a newer one still exists, start the node with that \
+         one",
         .node.0
     )]
     Behind {
@@ -119,7 +120,7 @@ pub enum IdentityError {
     #[error("this node belongs to cluster {0}")]
     Taken(ClusterId),
     /// The identity cannot be written.
-    #[error("identity cannot be stored: {0}")]
+    #[error("cannot save the node's identity: {0}")]
     Storage(String),
 }
 

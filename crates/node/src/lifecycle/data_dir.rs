@@ -19,8 +19,8 @@ pub enum DataDirError {
     InUse(PathBuf),
     /// Written by a newer version of the program.
     #[error(
-        "{dir} has data format {found}; this program reads up to {known}: {}. If no newer program \
-         has run here, the file VERSION is damaged",
+        "{dir} has data format {found}, but this binary reads formats up to {known}: {}; if no \
+         newer binary has used this directory, its VERSION file is corrupt",
         outdated(*found, *known)
     )]
     Newer {
@@ -32,7 +32,7 @@ pub enum DataDirError {
         known: u32,
     },
     /// The directory has content, but is not a data directory.
-    #[error("{0} is not a data directory of holdfastd: {1}")]
+    #[error("{0} is not a holdfastd data directory: {1}")]
     Foreign(PathBuf, &'static str),
     /// A disk operation failed.
     #[error("{0}: {1}")]
@@ -70,7 +70,10 @@ impl DataDir {
             let is_foreign =
                 |p: &PathBuf| !p.file_name().is_some_and(|n| known.iter().any(|o| n == *o));
             if others.iter().any(is_foreign) {
-                return Err(DataDirError::Foreign(dir.to_owned(), "it has files but no VERSION"));
+                return Err(DataDirError::Foreign(
+                    dir.to_owned(),
+                    "it is not empty and has no VERSION file",
+                ));
             }
             write(disk, dir, OLDEST).map_err(io)?;
             OLDEST
@@ -110,7 +113,7 @@ fn check(dir: &Path, content: &[u8], known: u32) -> Result<u32, DataDirError> {
     let text = String::from_utf8_lossy(content);
     let found = text.strip_prefix(VERSION_PREFIX).and_then(|rest| rest.trim().parse::<u32>().ok());
     match found {
-        None => Err(DataDirError::Foreign(dir.to_owned(), "its VERSION cannot be read")),
+        None => Err(DataDirError::Foreign(dir.to_owned(), "its VERSION file cannot be parsed")),
         Some(found) if found > known => {
             Err(DataDirError::Newer { dir: dir.to_owned(), found, known })
         }
@@ -169,9 +172,9 @@ mod tests {
         drop(open(&disk, "/d").unwrap());
         put(&disk, "/d/VERSION", "holdfast data format 3\n");
         let error = open(&disk, "/d").unwrap_err().to_string();
-        let expected = "/d has data format 3; this program reads up to 2: \
-                        this cluster is at version 3, this program supports up to version 2. \
-                        If no newer program has run here, the file VERSION is damaged";
+        let expected = "/d has data format 3, but this binary reads formats up to 2: this cluster \
+                        is at version 3, but this binary only supports up to version 2; if no \
+                        newer binary has used this directory, its VERSION file is corrupt";
         assert_eq!(error, expected);
         put(&disk, "/d/VERSION", "something else\n");
         assert!(matches!(open(&disk, "/d").unwrap_err(), DataDirError::Foreign(..)));

@@ -65,7 +65,8 @@ impl Node {
             tracing::warn!(
                 known,
                 given,
-                "cannot check whether others reach this node at its new address: none answers"
+                "cannot verify that this node is reachable at its new address: no other node is \
+                 responding"
             );
             return Ok(());
         }
@@ -95,7 +96,10 @@ impl Node {
         let reason = refusal.clone();
         let remembered = self.pool.run(move || identity.refuse(&reason)).await;
         if !matches!(remembered, Ok(Ok(()))) {
-            tracing::warn!("cannot store the refusal; the next start will be refused again");
+            tracing::warn!(
+                "cannot record that the cluster refused this node; the next start will be refused \
+                 again"
+            );
         }
         refusal
     }

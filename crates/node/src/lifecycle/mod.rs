@@ -81,8 +81,8 @@ pub enum StartError {
     /// The other nodes reach this one neither at its former address nor at the new one. Start it
     /// with an address at which they do.
     #[error(
-        "the other nodes of the cluster look for this node at {known}, and do not reach it at its \
-         new peer address {given} either; correct listen.peer or advertise.peer"
+        "the other nodes know this node as {known} and cannot reach it at its new peer address \
+         {given}; correct listen.peer or advertise.peer"
     )]
     Moved {
         /// The address that the cluster has.
@@ -189,7 +189,7 @@ impl Node {
             for (i, answer) in asked.into_iter().enumerate() {
                 let answered = deadline.limit(answer).await.is_ok_and(|answer| answer.is_ok());
                 if !answered {
-                    return Err(format!("reactor {i} does not answer"));
+                    return Err(format!("reactor {i} is not responding"));
                 }
             }
             Ok(())

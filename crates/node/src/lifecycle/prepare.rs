@@ -150,13 +150,14 @@ fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<()
     if map.nodes.len() > 1 {
         // The cluster has grown, and the flag may still be in the unit file.
         tracing::warn!(
-            "--single has no effect: the node belongs to a cluster of several nodes; remove it and \
-             set cluster.seeds now, or the node founds a new cluster if its disk is ever lost"
+            "--single has no effect because the node belongs to a multi-node cluster; remove the \
+             flag and set cluster.seeds now, or the node will bootstrap a new cluster if its disk \
+             is ever lost"
         );
         return Ok(());
     }
     if !is_member && !config.cluster.seeds.is_empty() {
-        let text = "cluster.seeds names other nodes: start this one without --single, and it joins \
+        let text = "cluster.seeds lists other nodes; start this node without --single to join \
                     their cluster";
         return Err(StartError::Single(text.into()));
     }

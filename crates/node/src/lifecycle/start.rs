@@ -38,7 +38,7 @@ impl Node {
             let handle = prepared.reactors.handle(0).clone();
             // Everything spawned from here on runs on the reactors, not on the caller's runtime.
             let raised = holdfast_runtime::spawn_on(&handle, raise(prepared, single));
-            raised.await.map_err(|e| StartError::System(format!("start: {e}")))?
+            raised.await.map_err(|e| StartError::System(format!("cannot start the node: {e}")))?
         })
     }
 
@@ -113,7 +113,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let peer = prepared.peer;
     let world = prepared.world;
     let client_address = clients.first().map(|port| port.listener.local_address());
-    let no_port = || StartError::System("there is no client port".into());
+    let no_port = || StartError::System("no client port is configured".into());
     let node = Node {
         identity,
         system,

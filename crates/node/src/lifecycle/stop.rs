@@ -21,7 +21,7 @@ impl Node {
     pub async fn shutdown(&self, patience: Duration) {
         let deadline = Deadline::after(patience);
         self.system.own.set_phase(Phase::Stopping);
-        tracing::info!("stopping: handing over leaderships and completing requests");
+        tracing::info!("stopping: transferring leadership and completing in-flight requests");
         self.hand_over(deadline).await;
         self.stop_clients(deadline).await;
         self.registry.shutdown(deadline, &self.stopping).await;
@@ -69,7 +69,7 @@ impl Node {
         }
         let handed = led.map(|h| async {
             if let Err(error) = h.replica.transfer_leader(None).await {
-                tracing::info!(range = %h.group.range, %error, "cannot hand over leadership");
+                tracing::info!(range = %h.group.range, %error, "cannot transfer leadership");
             }
         });
         let all = async {
@@ -81,7 +81,7 @@ impl Node {
             }
         };
         if holdfast_runtime::timeout(deadline.remaining() / 3, all).await.is_err() {
-            tracing::warn!("some leaderships were not handed over in time");
+            tracing::warn!("some leadership transfers did not finish in time");
         }
     }
 }

@@ -170,8 +170,12 @@ impl Sources {
 
     fn audit(&self, page: &mut Page<'_>) -> Encoded {
         let counts = self.audit.as_ref().map(|audit| audit.counts()).unwrap_or_default();
-        page.counter("audit_records", "Records in the audit log", counts.made)?;
-        page.counter("audit_lost_records", "Records that the audit log has lost", counts.lost)
+        page.counter("audit_records", "Records added to the audit log", counts.made)?;
+        page.counter(
+            "audit_lost_records",
+            "Audit records lost because they could not be written in time",
+            counts.lost,
+        )
     }
 
     fn node(&self, page: &mut Page<'_>) -> Encoded {
@@ -180,25 +184,29 @@ impl Sources {
         let versions = self.transport.versions();
         let current = versions.current().into();
         let newest = versions.newest().into();
-        page.gauge("cluster_version", "Version of the cluster", current)?;
-        page.gauge("newest_version", "Newest version that the program supports", newest)?;
+        page.gauge("cluster_version", "Cluster version as known to this node", current)?;
+        page.gauge("newest_version", "Newest cluster version that this binary supports", newest)?;
         let connected = self.transport.connected().len() as u64;
-        page.gauge("connected_nodes", "Other nodes that answer now", connected)?;
+        page.gauge("connected_nodes", "Other nodes that are currently reachable", connected)?;
         let connections = self.places_max.saturating_sub(self.places.available_permits()) as u64;
-        page.gauge("client_connections", "Connections of clients", connections)?;
+        page.gauge("client_connections", "Open client connections", connections)?;
         let queued = (self.pool.queued() + self.read_pool.queued()) as u64;
-        page.gauge("blocking_queue", "Blocking jobs that wait for a thread", queued)?;
+        page.gauge("blocking_queue", "Blocking jobs waiting for a thread", queued)?;
         let usage = self.registry.usage();
-        page.gauge("in_flight_bytes", "Proposals under way", usage.in_flight_bytes)?;
+        page.gauge("in_flight_bytes", "Size of in-flight proposals", usage.in_flight_bytes)?;
         let panics = holdfast_runtime::request::panics();
         page.counter("request_panics", "Requests that failed because of a bug", panics)?;
         let full = u64::from(usage.is_disk_full);
         page.gauge("disk_full", "1 while the disk is full and only deletes are accepted", full)?;
         if let Ok(space) = self.disk.space(&self.data_dir) {
-            page.gauge("disk_total_bytes", "Size of the file system", space.total_bytes)?;
+            page.gauge(
+                "disk_total_bytes",
+                "Size of the file system that holds the data directory",
+                space.total_bytes,
+            )?;
             page.gauge(
                 "disk_available_bytes",
-                "Free space for this process",
+                "Disk space available to this process",
                 space.available_bytes,
             )?;
         }
@@ -207,7 +215,7 @@ impl Sources {
 
     fn clock_offset(&self, page: &mut Page<'_>) -> Encoded {
         let offset_ms = self.transport.clock().skew().map_or(0, |skew| skew.offset_ms);
-        let help = "Time by which the wall clock is ahead of those of the other nodes";
+        let help = "Offset of the wall clock from those of the other nodes; positive if ahead";
         page.gauge_of("clock_offset_seconds", help, None, &(offset_ms as f64 / 1_000.0))
     }
 
@@ -217,12 +225,16 @@ impl Sources {
         let left = keyrings.iter().filter_map(|(section, keyring)| {
             Some(([("section", *section)], keyring.not_after_s()?.saturating_sub(now)))
         });
-        page.gauges("certificate_left_seconds", "Time until the certificate ends", left)?;
+        page.gauges("certificate_left_seconds", "Time until the certificate expires", left)?;
         let bad_files: u64 = keyrings.iter().map(|(_, keyring)| keyring.bad_files()).sum();
-        let help = "Changed certificates that could not be used";
+        let help = "Failed attempts to reload changed certificates";
         page.counter("certificate_reload_failures", help, bad_files)?;
         let refused: u64 = keyrings.iter().map(|(_, keyring)| keyring.refused()).sum();
-        page.counter("refused_handshakes", "Connections refused before their first call", refused)
+        page.counter(
+            "refused_handshakes",
+            "Connections rejected before their first request",
+            refused,
+        )
     }
 
     fn ranges(&self, page: &mut Page<'_>) -> Encoded {
@@ -258,34 +270,43 @@ impl Sources {
         *roles.entry(role_name(Role::Stopped)).or_insert(0) += stopped.len() as u64;
         let failed = stopped.keys().map(|g| ([("range", g.range.0), ("replica", g.replica.0)], 1));
         let roles = roles.into_iter().map(|(role, count)| ([("role", role)], count));
-        page.gauges("replicas", "Replicas of this node by role", roles)?;
-        page.gauges("replica_failed", "1 for a replica that is damaged or cannot run", failed)?;
-        page.gauge("ranges_without_leader", "Replicas that know no leader", unled)?;
-        page.gauges("replication_lag_entries", "Entries that a member has not received yet", lags)?;
+        page.gauges("replicas", "Replicas on this node by role", roles)?;
+        page.gauges("replica_failed", "1 for a replica that is corrupt or cannot run", failed)?;
+        page.gauge("ranges_without_leader", "Replicas on this node with no known leader", unled)?;
+        page.gauges(
+            "replication_lag_entries",
+            "Log entries that a replica has not yet received from its leader",
+            lags,
+        )?;
         page.gauges(
             "replication_lag_bytes",
-            "Bytes of the log that a member has not received yet",
+            "Log bytes that a replica has not yet received from its leader",
             lag_bytes,
         )?;
-        let help = "Led ranges that accept only deletes for lack of room";
+        let help =
+            "Ranges led by this node that accept only deletes for lack of disk space or quota";
         page.gauge("ranges_without_room", help, without_room)?;
-        page.gauges("range_purged_index", "Last log index deleted here", purged)?;
-        page.gauges("range_applied_index", "Last log index applied here", applied)?;
-        page.gauges("range_revision", "Revision of the range here", revisions)
+        page.gauges("range_purged_index", "Last log index purged on this node", purged)?;
+        page.gauges("range_applied_index", "Last log index applied on this node", applied)?;
+        page.gauges("range_revision", "Revision of the range on this node", revisions)
     }
 
     fn moves(&self, page: &mut Page<'_>) -> Encoded {
         let figures = self.system.moves.move_figures();
         let states = [("moving", figures.moving), ("waiting", figures.waiting)];
         let states = states.map(|(state, count)| ([("state", state)], count));
-        page.gauges("moves", "Led ranges with a planned move of replicas", states)?;
-        let help = "Led ranges with fewer voters than wanted";
+        page.gauges("moves", "Ranges led by this node with a planned replica move", states)?;
+        let help = "Ranges led by this node with fewer voters than their replication factor";
         page.gauge("underreplicated_ranges", help, figures.underreplicated)?;
-        let help = "Age of the oldest membership of a led range with two sets of voters";
+        let help = "Age of the oldest joint consensus among the ranges led by this node";
         page.gauge("joint_membership_seconds", help, figures.joint_for.as_secs())?;
         let divergent = self.system.verdicts.divergent_ranges().len() as u64;
-        page.gauge("divergent_ranges", "Led ranges whose replicas differ", divergent)?;
-        let help = "Replicas here that are unknown to the cluster or were removed";
+        page.gauge(
+            "divergent_ranges",
+            "Ranges led by this node whose replicas have diverged",
+            divergent,
+        )?;
+        let help = "Replicas on this node that are unknown to the cluster or were removed";
         page.gauge("unrecorded_replicas", help, figures.unrecorded)
     }
 
@@ -298,74 +319,128 @@ impl Sources {
             let values = given.map(|(one, [_, value])| ([("keyspace", one.name.clone())], value));
             page.gauges(name, help, values)
         };
-        let help = "Newest versions of all keys in keyspaces with a quota of bytes";
+        let help = "Size of the newest versions of all keys in a keyspace with a byte quota";
         gauges("keyspace_live_bytes", help, |one| [one.usage.quota_bytes, one.usage.used_bytes])?;
-        let help = "Quota of bytes";
+        let help = "Byte quota of the keyspace";
         gauges("keyspace_quota_bytes", help, |one| [one.usage.quota_bytes; 2])?;
-        let help = "Keys in keyspaces with a quota of keys";
+        let help = "Number of keys in a keyspace with a key quota";
         gauges("keyspace_live_keys", help, |one| [one.usage.quota_keys, one.usage.used_keys])?;
-        gauges("keyspace_quota_keys", "Quota of keys", |one| [one.usage.quota_keys; 2])?;
-        let help = "Operations that all nodes together may serve per second";
+        gauges("keyspace_quota_keys", "Key quota of the keyspace", |one| {
+            [one.usage.quota_keys; 2]
+        })?;
+        let help = "Cluster-wide rate limit of the keyspace in operations per second";
         gauges("keyspace_rate_operations", help, |one| [one.limits.operations_per_second; 2])?;
-        let help = "Bytes of keys and values in them that they may transfer per second";
+        let help = "Cluster-wide rate limit of the keyspace in key and value bytes per second";
         gauges("keyspace_rate_bytes", help, |one| [one.limits.bytes_per_second; 2])
     }
 
     fn journal(&self, page: &mut Page<'_>) -> Encoded {
         let journal = self.registry.journal();
         let stats = journal.stats();
-        page.gauge("journal_usage_bytes", "Segments in use", journal.usage())?;
-        page.gauge("journal_limit_bytes", "Most bytes that segments may use", journal.limit())?;
-        page.gauge("journal_segments", "Segment files in use", stats.segments_used)?;
-        page.gauge("journal_spare_segments", "Segment files prepared", stats.segments_spare)?;
-        page.gauge("journal_groups", "Replicas with a log", stats.groups)?;
-        page.gauge("journal_live_bytes", "Records that are still needed", stats.live_bytes)?;
-        page.gauge("journal_queued_bytes", "Records that wait for the disk", stats.queued_bytes)?;
-        page.gauge("journal_cached_bytes", "Payloads kept in memory", stats.cached_bytes)?;
-        page.counter("journal_records", "Records written", stats.records_written)?;
-        page.counter("journal_batches", "Batches written", stats.batches_written)?;
-        page.counter("journal_written_bytes", "Bytes written", stats.bytes_written)?;
-        page.counter("journal_syncs", "Syncs of segments", stats.syncs)?;
-        page.times("journal_sync_duration_seconds", "Duration of syncs", &stats.sync_times)?;
-        page.counter("journal_marks", "Marks written after bursts", stats.marks_written)?;
-        page.counter("journal_freed_segments", "Segments freed", stats.segments_freed)?;
-        page.counter("journal_rewritten_records", "Live records moved", stats.rewritten_records)?;
+        page.gauge("journal_usage_bytes", "Size of the journal segments in use", journal.usage())?;
+        page.gauge(
+            "journal_limit_bytes",
+            "Maximum total size of the journal segments",
+            journal.limit(),
+        )?;
+        page.gauge("journal_segments", "Journal segment files in use", stats.segments_used)?;
+        page.gauge(
+            "journal_spare_segments",
+            "Journal segment files prepared for reuse",
+            stats.segments_spare,
+        )?;
+        page.gauge("journal_groups", "Replicas with a log in the journal", stats.groups)?;
+        page.gauge(
+            "journal_live_bytes",
+            "Size of the journal records that are still needed",
+            stats.live_bytes,
+        )?;
+        page.gauge(
+            "journal_queued_bytes",
+            "Size of the journal records waiting to be written",
+            stats.queued_bytes,
+        )?;
+        page.gauge(
+            "journal_cached_bytes",
+            "Size of the journal payloads cached in memory",
+            stats.cached_bytes,
+        )?;
+        page.counter("journal_records", "Records written to the journal", stats.records_written)?;
+        page.counter("journal_batches", "Batches written to the journal", stats.batches_written)?;
+        page.counter("journal_written_bytes", "Bytes written to the journal", stats.bytes_written)?;
+        page.counter("journal_syncs", "Journal syncs (fdatasync calls)", stats.syncs)?;
+        page.times("journal_sync_duration_seconds", "Latency of journal syncs", &stats.sync_times)?;
+        page.counter(
+            "journal_marks",
+            "Marks written to the journal after bursts of writes",
+            stats.marks_written,
+        )?;
+        page.counter(
+            "journal_freed_segments",
+            "Journal segments freed for reuse",
+            stats.segments_freed,
+        )?;
+        page.counter(
+            "journal_rewritten_records",
+            "Live records moved out of the oldest journal segment",
+            stats.rewritten_records,
+        )?;
         page.counter(
             "journal_rewritten_bytes",
-            "Bytes of live records moved",
+            "Bytes of live records moved out of the oldest journal segment",
             stats.rewritten_bytes,
         )
     }
 
     fn engines(&self, page: &mut Page<'_>) -> Encoded {
         let memory = self.registry.memory().stats();
-        page.gauge("memtable_bytes", "Memory of all memtables", memory.memtable_bytes)?;
-        page.gauge("block_cache_bytes", "Memory of cached blocks and rows", memory.cache_bytes)?;
-        page.gauge("open_table_files", "Table files held open", memory.open_files)?;
+        page.gauge("memtable_bytes", "Memory used by all memtables", memory.memtable_bytes)?;
+        page.gauge(
+            "block_cache_bytes",
+            "Memory used by cached blocks and rows",
+            memory.cache_bytes,
+        )?;
+        page.gauge("open_table_files", "Open table files", memory.open_files)?;
         page.counter(
             "blocks_read",
-            "Blocks read because they were not cached",
+            "Blocks read from disk because they were not cached",
             memory.blocks_read,
         )?;
         let EngineTotals { stats: total, table_bytes, tiered } = self.registry.engine_totals();
-        page.gauge("table_bytes", "Size of all tables", table_bytes)?;
-        page.gauge("tiered_replicas", "Replicas with tiered tables", tiered)?;
+        page.gauge("table_bytes", "Size of all tables and their blob files", table_bytes)?;
+        page.gauge("tiered_replicas", "Replicas that use tiered compaction", tiered)?;
         page.gauge("table_records", "Records in all tables", total.records)?;
-        page.gauge("table_garbage_records", "Superseded records", total.garbage_records)?;
+        page.gauge(
+            "table_garbage_records",
+            "Tombstones and superseded records in all tables",
+            total.garbage_records,
+        )?;
         page.gauge("range_tombstones", "Range tombstones in all tables", total.range_tombstones)?;
-        page.gauge("flush_queue", "Memtables that wait for a flush", total.sealed_memtables)?;
-        page.gauge("compaction_debt_bytes", "Bytes still to be compacted", total.debt_bytes)?;
-        page.gauge("filter_bytes", "Memory of filters", total.filter_bytes)?;
-        page.gauge("index_bytes", "Memory of indexes", total.index_bytes)?;
-        page.counter("filter_checks", "Lookups in filters", total.filter_checks)?;
+        page.gauge("flush_queue", "Memtables waiting to be flushed", total.sealed_memtables)?;
+        page.gauge(
+            "compaction_debt_bytes",
+            "Compaction debt: bytes to compact until every level has its target size",
+            total.debt_bytes,
+        )?;
+        page.gauge(
+            "filter_bytes",
+            "Memory used by Bloom filters outside the block cache",
+            total.filter_bytes,
+        )?;
+        page.gauge(
+            "index_bytes",
+            "Memory used by block indexes outside the block cache",
+            total.index_bytes,
+        )?;
+        page.counter("filter_checks", "Bloom filter lookups", total.filter_checks)?;
         page.counter(
             "filter_useful",
-            "Lookups that saved a search in a table",
+            "Bloom filter lookups that avoided a table search",
             total.filter_useful,
         )?;
         page.counter("flushes", "Memtables flushed", total.flushes)?;
         page.counter("flushed_bytes", "Bytes written by flushes", total.flushed_bytes)?;
-        page.counter("compactions", "Compactions done", total.compactions)?;
+        page.counter("compactions", "Completed LSM compactions", total.compactions)?;
         page.counter(
             "compaction_parts",
             "Jobs that compactions were split into",
@@ -377,6 +452,10 @@ impl Sources {
             "Bytes written by compactions",
             total.compacted_bytes_out,
         )?;
-        page.counter("dropped_records", "Records dropped by compactions", total.dropped_records)
+        page.counter(
+            "dropped_records",
+            "Records dropped by flushes and compactions",
+            total.dropped_records,
+        )
     }
 }

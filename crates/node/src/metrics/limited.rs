@@ -46,14 +46,14 @@ impl Collector for Limited {
         let mut page = Page(encoder);
         let counts = self.0.lock();
         let served = || counts.served.iter().map(|(name, of)| ([("keyspace", name.as_str())], of));
-        let help = "Operations served here of keyspaces with a rate";
+        let help = "Operations served by this node in a keyspace with a rate limit";
         page.counters("keyspace_operations", help, served().map(|(l, of)| (l, of[0])))?;
-        let help = "Keys and values in them";
+        let help = "Key and value bytes transferred by this node in a keyspace with a rate limit";
         page.counters("keyspace_transferred_bytes", help, served().map(|(l, of)| (l, of[1])))?;
         let refused = counts.refused.iter().map(|((name, limit), count)| {
             ([("keyspace", name.as_str()), ("limit", *limit)], *count)
         });
-        let help = "Operations refused here because their keyspace has reached a limit";
+        let help = "Operations rejected by this node because of a quota or rate limit";
         page.counters("keyspace_refused_operations", help, refused)
     }
 }

@@ -128,17 +128,17 @@ impl Metrics {
         }
         registry.register(
             "request_duration_seconds",
-            "Time from a request's arrival to its answer",
+            "Request latency, from arrival to response",
             family,
         );
         let errors = errors_from_zero();
-        registry.register("request_errors", "Requests that ended with an error", errors.clone());
+        registry.register("request_errors", "Requests that failed with an error", errors.clone());
         let watches = Gauge::default();
-        registry.register("open_watches", "Watches of clients under way", watches.clone());
+        registry.register("open_watches", "Open client watches", watches.clone());
         let limited = Limited::default();
         registry.register_collector(Box::new(limited.clone()));
         let build = vec![("version", VERSION.to_owned()), ("format_version", NEWEST.to_string())];
-        registry.register("build", "The program that runs", Info::new(build));
+        registry.register("build", "Version of the running binary", Info::new(build));
         registry.register_collector(Box::new(sources.clone()));
         let (reads, writes) = (Times::default(), Times::default());
         Arc::new(Self { registry, durations, errors, watches, limited, sources, reads, writes })

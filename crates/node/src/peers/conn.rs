@@ -103,7 +103,7 @@ impl Asked {
         let Self { answer, _forget } = self;
         match holdfast_runtime::timeout(limit, answer).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(PeerError::Broken("the stream ended".into())),
+            Ok(Err(_)) => Err(PeerError::Broken("the stream was closed".into())),
             Err(_) => Err(PeerError::Timeout),
         }
     }

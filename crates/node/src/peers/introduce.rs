@@ -128,7 +128,7 @@ impl Inner {
             match holdfast_runtime::timeout(self.options.connect_timeout, shaken).await {
                 Ok(Ok(_)) => return,
                 Ok(Err(problem)) => tracing::debug!(%node, problem, "not introduced"),
-                Err(_) => tracing::debug!(%node, "no answer to the introduction"),
+                Err(_) => tracing::debug!(%node, "no response to the introduction"),
             }
             holdfast_runtime::sleep(ASK_AGAIN).await;
             if *self.verdict.borrow() != PeerVerdict::Unknown {
@@ -151,7 +151,7 @@ impl Inner {
             let is_first = !matches!(verdict, PeerVerdict::Refused(_));
             if is_first {
                 *verdict =
-                    PeerVerdict::Refused(format!("node {} refuses this node: {problem}", by.0));
+                    PeerVerdict::Refused(format!("node {} refused this node: {problem}", by.0));
             }
             is_first
         });
@@ -195,7 +195,7 @@ pub(super) async fn store_known(inner: Arc<Inner>, stop: Stop) {
         let identity = inner.identity.clone();
         let kept = inner.identity_pool.run(move || identity.keep_heard()).await;
         if !matches!(kept, Ok(Ok(()))) {
-            tracing::warn!("cannot store what is known about other nodes; will retry");
+            tracing::warn!("cannot save the information about other nodes; will retry");
         }
     }
 }
@@ -262,7 +262,8 @@ pub(super) async fn shake(
     }
     let peer = Introduction {
         node,
-        store: StoreId::from_bytes(&response.store_id).ok_or("store id is not 16 bytes")?,
+        store: StoreId::from_bytes(&response.store_id)
+            .ok_or("the store id must be 16 bytes long")?,
         boot_counter: response.boot_counter,
         boot_id: response.boot_id,
         peer_address: response.node.as_ref().map(|n| n.peer_address.clone()).unwrap_or_default(),
@@ -281,14 +282,19 @@ pub(super) fn mismatch(
     to: NodeId,
 ) -> Option<String> {
     if response.cluster_id.is_empty() {
-        return Some(format!("what was node {} has an empty data directory", to.0));
+        return Some(format!(
+            "the node at the address of node {} has an empty data directory",
+            to.0
+        ));
     }
     let theirs = ClusterId::from_bytes(&response.cluster_id).unwrap_or_default();
     if theirs != cluster {
-        return Some(format!("it belongs to cluster {theirs}, this node to {cluster}"));
+        return Some(format!(
+            "it belongs to cluster {theirs}, but this node belongs to cluster {cluster}"
+        ));
     }
     (to.0 != 0 && response.node_id != to.0)
-        .then(|| format!("node {} answers at the address of node {}", response.node_id, to.0))
+        .then(|| format!("node {} is responding at the address of node {}", response.node_id, to.0))
 }
 
 /// Returns this node's introduction, with what it knows of other nodes.

@@ -200,9 +200,10 @@ async fn connect(
     let limit = inner.options.connect_timeout;
     let address = node.address();
     let mut client = inner.dial(&address)?;
-    let (cluster, _) = inner.identity.membership().ok_or("this node belongs to no cluster")?;
+    let (cluster, _) =
+        inner.identity.membership().ok_or("this node does not belong to a cluster")?;
     let shaken = holdfast_runtime::timeout(limit, shake(inner, &mut client, cluster, node.id));
-    let (answer, reading) = shaken.await.map_err(|_| format!("{address} does not answer"))??;
+    let (answer, reading) = shaken.await.map_err(|_| format!("{address} is not responding"))??;
     *node.ports.lock() = answer.ports;
     *node.sizes.lock() = answer.sizes;
     node.map_revision.store(answer.map_revision, Ordering::Relaxed);
@@ -226,7 +227,7 @@ async fn measure(inner: &Inner, node: &PeerNode, mut client: PeerClient<Channel>
         let is_known = node.wall.ahead_ms().is_some();
         holdfast_runtime::sleep(if is_known { MEASURE_INTERVAL } else { MEASURE_AGAIN }).await;
         let Some((cluster, _)) = inner.identity.membership() else {
-            return "this node belongs to no cluster".into();
+            return "this node does not belong to a cluster".into();
         };
         let shaken = shake(inner, &mut client, cluster, node.id);
         match holdfast_runtime::timeout(MEASURE_INTERVAL, shaken).await {
@@ -248,7 +249,7 @@ fn note_clock(inner: &Inner, node: &PeerNode, reading: Reading) {
         tracing::error!(
             node = %node.id,
             offset_ms,
-            "wall clocks of this node and the peer differ too much; synchronize both with NTP"
+            "the wall clocks of this node and the peer differ too much; synchronize both with NTP"
         );
     }
     inner.compare_clocks();
@@ -303,17 +304,17 @@ async fn read(
                 heard.note(frame.journal_end);
                 conn.take(frame);
             }
-            Ok(Ok(None)) => return "it closed the stream".into(),
+            Ok(Ok(None)) => return "the peer closed the stream".into(),
             Ok(Err(status)) => return status.message().to_owned(),
             Err(_) => {
                 silences += 1;
                 if is_lead && silences == 1 {
-                    tracing::warn!(node = %node.id, "the node does not answer; waiting for it");
+                    tracing::warn!(node = %node.id, "the node is not responding; waiting for it");
                     inner.set_present(node, false);
                     node.silences.send_modify(|count| *count += 1);
                 }
                 if silences >= silences_max {
-                    return "it has not answered for too long".into();
+                    return "the peer has not responded for too long".into();
                 }
             }
         }

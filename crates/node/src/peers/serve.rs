@@ -79,7 +79,8 @@ fn fitting(answer: ForwardResponse) -> ForwardResponse {
     if bytes <= ANSWER_BYTES_MAX {
         return answer;
     }
-    let reason = format!("its answer of {bytes} bytes is larger than a message between nodes");
+    let reason =
+        format!("the response of {bytes} bytes exceeds the size limit for messages between nodes");
     let lost = ApiError::OutcomeUnknown { reason, deadline: false };
     ForwardResponse { error: Some(lost.info()), ..ForwardResponse::default() }
 }
@@ -234,7 +235,10 @@ where
         if let Err(mpsc::error::TrySendError::Full(_)) = taken {
             // The channel has room for all of the session's credit: the sender broke the protocol.
             self.sessions.remove(&envelope.id);
-            self.end(envelope, "more requests than the session has credit for".into());
+            self.end(
+                envelope,
+                "the sender exceeded the flow control limit of the replication session".into(),
+            );
         }
     }
 
@@ -251,7 +255,7 @@ where
             Ok(Some(Body::Append(request))) if !is_too_large => self.append(envelope, request),
             _ => {
                 self.sessions.remove(&envelope.id);
-                self.end(envelope, "the received pieces are not a valid request".into());
+                self.end(envelope, "the received fragments do not form a valid request".into());
             }
         }
     }
@@ -272,7 +276,7 @@ where
         serve: impl FnOnce(&Self) -> BoxFuture<'static, Body>,
     ) {
         if self.requests.len() >= REQUESTS_MAX {
-            let body = Some(Body::Refusal(busy("too many requests are under way")));
+            let body = Some(Body::Refusal(busy("too many requests are in flight")));
             self.ready.push_back(Message { body, ..envelope });
             return;
         }

@@ -83,13 +83,13 @@ impl PeerService {
             .serve_with_incoming(net::incoming(listener));
         // Streams between nodes never end by themselves: stopping drops them.
         if let Some(Err(error)) = stop.or(served).await {
-            tracing::error!(%error, "the port for other nodes has closed; restart the node");
+            tracing::error!(%error, "the peer port has closed; restart the node");
         }
     }
 
     fn check_cluster(&self, cluster: &[u8]) -> Result<NodeId, Status> {
         let Some((own, node)) = self.inner.identity.membership() else {
-            return Err(Status::failed_precondition("this node belongs to no cluster"));
+            return Err(Status::failed_precondition("this node does not belong to a cluster"));
         };
         let theirs = ClusterId::from_bytes(cluster).unwrap_or_default();
         if theirs != own {
@@ -105,7 +105,9 @@ impl PeerService {
         if header.to_node == own.0 {
             return Ok(());
         }
-        Err(Status::failed_precondition(format!("this is {own}")))
+        Err(Status::failed_precondition(format!(
+            "the request reached the wrong node: this is {own}"
+        )))
     }
 
     /// Checks a node that claims to be of the same cluster, and stores it. Returns why it must
@@ -114,12 +116,12 @@ impl PeerService {
         let own = self.check_cluster(&request.cluster_id)?;
         if request.to_node != 0 && request.to_node != own.0 {
             return Err(Status::failed_precondition(format!(
-                "this is {own}, not {}",
+                "the request reached the wrong node: this is {own}, not {}",
                 NodeId(request.to_node)
             )));
         }
         let store = StoreId::from_bytes(&request.store_id)
-            .ok_or_else(|| Status::invalid_argument("store id is not 16 bytes"))?;
+            .ok_or_else(|| Status::invalid_argument("the store id must be 16 bytes long"))?;
         let peer = Introduction {
             node: NodeId(request.from_node),
             store,
@@ -129,7 +131,9 @@ impl PeerService {
             starts: request.starts.clone(),
         };
         if peer.node == own {
-            return Err(Status::failed_precondition(format!("{own} is this node itself")));
+            return Err(Status::failed_precondition(format!(
+                "the sender has the same id as this node, {own}"
+            )));
         }
         let node = peer.node;
         if let Some(reason) = self.system.refusal(node) {
@@ -154,18 +158,22 @@ impl PeerService {
     fn check_accepted(&self) -> Result<(), Status> {
         match *self.inner.verdict.borrow() {
             PeerVerdict::Accepted => Ok(()),
-            _ => Err(Status::unavailable("this node was not introduced yet")),
+            _ => Err(Status::unavailable("this node has not been accepted by its peers yet")),
         }
     }
 
     fn check_hello(&self, hello: &wire::Hello) -> Result<(NodeId, Class), Status> {
         let own = self.check_cluster(&hello.cluster_id)?;
         if hello.to_node != own.0 {
-            return Err(Status::failed_precondition(format!("this is {own}")));
+            return Err(Status::failed_precondition(format!(
+                "the request reached the wrong node: this is {own}"
+            )));
         }
         let node = NodeId(hello.from_node);
         if !self.inner.identity.knows(node, &hello.store_id, hello.boot_id) {
-            return Err(Status::failed_precondition("the node has not introduced itself yet"));
+            return Err(Status::failed_precondition(
+                "the sender has not completed the handshake yet",
+            ));
         }
         Ok((node, hello.class()))
     }
@@ -231,14 +239,15 @@ impl Peer for PeerService {
         let mut frames = request.into_inner();
         let first = holdfast_runtime::timeout(HELLO_TIMEOUT, frames.message())
             .await
-            .map_err(|_| Status::deadline_exceeded("no hello message arrived in time"))??;
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the hello message"))??;
         let hello = first
             .and_then(|frame| frame.hello)
-            .ok_or_else(|| Status::invalid_argument("a stream begins with hello"))?;
+            .ok_or_else(|| Status::invalid_argument("a stream must begin with a hello message"))?;
         let (node, class) = self.check_hello(&hello)?;
         self.inner.is_reached.store(true, Ordering::Relaxed);
         let accepted = holdfast_runtime::timeout(HELLO_TIMEOUT, self.inner.accepted()).await;
-        accepted.map_err(|_| Status::unavailable("this node was not introduced yet"))?;
+        accepted
+            .map_err(|_| Status::unavailable("this node has not been accepted by its peers yet"))?;
         let inbound = self.inner.inbound.get().cloned();
         let inbound = inbound.ok_or_else(|| Status::unavailable("this node is starting"))?;
         let reactor = hello.from_reactor as usize;

@@ -99,7 +99,7 @@ pub(super) async fn send(
     let shaken = shake(inner, &mut client, inner.cluster(), node.id);
     holdfast_runtime::timeout(inner.options.connect_timeout, shaken)
         .await
-        .map_err(|_| PeerError::Unreachable(format!("{address} does not answer")))?
+        .map_err(|_| PeerError::Unreachable(format!("{address} is not responding")))?
         .map_err(PeerError::Unreachable)?;
     let offer = client.offer_snapshot(header.clone());
     let offer = holdfast_runtime::timeout(CHUNK_TIMEOUT, offer).await;
@@ -170,7 +170,8 @@ async fn pump(
             .await
             .map_err(|e| PeerError::Broken(e.to_string()))?;
         source = back;
-        let chunk = chunk.map_err(|e| PeerError::Broken(format!("snapshot: {e}")))?;
+        let chunk =
+            chunk.map_err(|e| PeerError::Broken(format!("cannot read the snapshot: {e}")))?;
         let body = match chunk {
             None => Body::End(SnapshotEnd {}),
             Some(data) => {
@@ -194,14 +195,14 @@ pub(super) async fn receive(
         return Err(Status::resource_exhausted("too many snapshots are being received"));
     };
     let Some(Body::Header(header)) = next(&mut chunks).await? else {
-        return Err(Status::invalid_argument("a snapshot begins with its header"));
+        return Err(Status::invalid_argument("a snapshot must begin with its header"));
     };
     check(&header)?;
     let node = NodeId(header.from_node);
     let reading = reading(&header);
     let refusal = |r: holdfast_wire::peer::v1::Refusal| Status::failed_precondition(r.reason);
     // A disk that hangs may block its own transfer, but not the slots of others at both ends.
-    let late = |_| Status::deadline_exceeded("the disk did not accept a chunk in time");
+    let late = |_| Status::deadline_exceeded("timed out writing a snapshot chunk to disk");
     let begun = holdfast_runtime::timeout(CHUNK_TIMEOUT, inbound.snapshot(node, header));
     let mut sink = begun.await.map_err(late)?.map_err(refusal)?;
     loop {
@@ -227,14 +228,14 @@ pub(super) async fn receive(
     };
     holdfast_runtime::timeout(time, sink.finish())
         .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot was not installed in time"))?
+        .map_err(|_| Status::deadline_exceeded("timed out installing the snapshot"))?
         .map_err(refusal)
 }
 
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<Body>, Status> {
     let chunk = holdfast_runtime::timeout(CHUNK_TIMEOUT, chunks.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("no chunk arrived in time"))??;
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for a snapshot chunk"))??;
     Ok(chunk.and_then(|c| c.body))
 }
 
@@ -246,7 +247,7 @@ async fn write(
     pool.run(move || sink.write(data).map(|()| sink))
         .await
         .map_err(|e| Status::unavailable(e.to_string()))?
-        .map_err(|e| Status::aborted(format!("chunk refused: {e}")))
+        .map_err(|e| Status::aborted(format!("snapshot chunk rejected: {e}")))
 }
 
 #[cfg(test)]

@@ -117,7 +117,10 @@ impl Registry {
             let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };
             self.check_new(group, &descriptor, &range)?;
             if checked.insert(range.id, (group, descriptor)).is_some() {
-                return Err(RegistryError::Invalid(format!("range {} is named twice", range.id.0)));
+                return Err(RegistryError::Invalid(format!(
+                    "range {} is listed more than once",
+                    range.id.0
+                )));
             }
         }
         let registry = self.clone();
@@ -188,17 +191,14 @@ impl Registry {
         descriptor: &ReplicaDescriptor,
         range: &RangeDescriptor,
     ) -> Result<(), RegistryError> {
-        let (cluster, node) = self
-            .inner
-            .deps
-            .identity
-            .membership()
-            .ok_or_else(|| RegistryError::Invalid("this node belongs to no cluster".into()))?;
+        let (cluster, node) = self.inner.deps.identity.membership().ok_or_else(|| {
+            RegistryError::Invalid("this node does not belong to a cluster".into())
+        })?;
         let is_ours = descriptor.node_id == node.0
             && descriptor.cluster_id == cluster.to_bytes().as_slice()
             && range.replicas.iter().any(|r| r.id == group.replica && r.node == node);
         if !is_ours {
-            let text = format!("replica {} is not for node {}", group.replica.0, node.0);
+            let text = format!("replica {} is not assigned to node {}", group.replica.0, node.0);
             return Err(RegistryError::Invalid(text));
         }
         if self.inner.retired.lock().contains_key(&group) {
@@ -284,7 +284,8 @@ impl Registry {
                 tracing::warn!(
                     range = %group.range,
                     %error,
-                    "cannot close the engine of a removed replica; deleting its files anyway"
+                    "cannot close the storage engine of a removed replica; deleting its files \
+                     anyway"
                 );
             }
         }
@@ -300,7 +301,7 @@ impl Registry {
         self.inner.unopened.lock().remove(&group);
         self.inner.range_locks.note_destroyed(group);
         holdfast_env::sometimes!(REPLICA_DESTROYED);
-        tracing::info!(range = %group.range, replica = %group.replica, "replica destroyed");
+        tracing::info!(range = %group.range, replica = %group.replica, "deleted the replica");
         Ok(())
     }
 }

@@ -99,7 +99,7 @@ fn note(failing: &mut BTreeSet<PathBuf>, path: &Path, error: &RegistryError) {
         tracing::warn!(
             path = %path.display(),
             %error,
-            "cannot free the space of a removed replica; will retry every few seconds"
+            "cannot free the disk space of a removed replica; will retry every few seconds"
         );
     }
 }

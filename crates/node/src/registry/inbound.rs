@@ -49,7 +49,7 @@ async fn serve(replica: Replica, from: ReplicaId, body: Body) -> Body {
         Body::ReadIndex(_) => {
             Ok(Body::ReadIndexResponse(replica.handle_read_index(from).await.into()))
         }
-        _ => return Body::Refusal(busy("this is not a request")),
+        _ => return Body::Refusal(busy("the message is not a request")),
     };
     served.unwrap_or_else(|error| Body::Refusal(busy(error.to_string())))
 }
@@ -61,7 +61,7 @@ struct Inbound(Weak<Inner>);
 
 impl Inbound {
     fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
-        self.registry().ok_or_else(|| busy("the node has ended"))?.addressed(route)
+        self.registry().ok_or_else(|| busy("the node has stopped"))?.addressed(route)
     }
 
     fn registry(&self) -> Option<Registry> {
@@ -88,7 +88,7 @@ impl InboundHandler for Inbound {
                 Some(registry) => {
                     Body::SharedHeartbeatResponse(registry.take_heartbeat(route.node, shared))
                 }
-                None => Body::Refusal(busy("the node has ended")),
+                None => Body::Refusal(busy("the node has stopped")),
             };
             return Box::pin(async { answer });
         }

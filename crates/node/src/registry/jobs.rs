@@ -284,7 +284,7 @@ impl JobsShared {
         if error.is_fatal() {
             // The files of a replica that was taken out may be deleted during its last job.
             if self.engines.lock().contains_key(&group) {
-                (self.fatal)(&format!("engine of range {}: {error}", group.range.0));
+                (self.fatal)(&format!("storage engine of range {}: {error}", group.range.0));
             }
         } else if error.is_corruption() && !error.is_bad_sector() {
             self.give_up(group, &error);
@@ -309,14 +309,19 @@ impl JobsShared {
         *times += 1;
         if *times == 1 {
             let range = group.range;
-            tracing::warn!(%range, ?kind, %error, "engine job failed; will retry");
+            tracing::warn!(%range, ?kind, %error, "storage engine job failed; will retry");
         }
     }
 
     fn note_success(&self, group: GroupId, kind: JobKind) {
         if let Some(times) = self.failing.lock().remove(&(group, kind)) {
             let range = group.range;
-            tracing::info!(%range, ?kind, failures = times, "engine job succeeded again");
+            tracing::info!(
+                %range,
+                ?kind,
+                failures = times,
+                "storage engine job succeeded after earlier failures"
+            );
         }
     }
 
@@ -328,7 +333,7 @@ impl JobsShared {
                 range = %group.range,
                 replica = %group.replica,
                 %error,
-                "files of the replica are damaged; it will be retired"
+                "the replica's files are corrupt; it will be retired"
             );
             self.corrupt.lock().insert(group, error.to_string());
         }

@@ -79,10 +79,10 @@ const WATCH_HISTORY_BYTES: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     /// The descriptor of a replica is invalid.
-    #[error("replica descriptor: {0}")]
+    #[error("invalid replica descriptor: {0}")]
     Invalid(String),
     /// The replica lost something durable and must be replaced under another id.
-    #[error("replica {} of range {} is damaged and retired", .0.replica.0, .0.range.0)]
+    #[error("replica {} of range {} is corrupt and has been retired", .0.replica.0, .0.range.0)]
     Retired(GroupId),
     /// The replica must not be created here, or not yet.
     #[error("replica {} of range {}: {}", .0.replica.0, .0.range.0, .1)]
@@ -91,7 +91,7 @@ pub enum RegistryError {
     #[error("the node is stopping")]
     Stopped,
     /// The destruction takes long and continues in the background.
-    #[error("replica {} of range {} is still being destroyed", .0.replica.0, .0.range.0)]
+    #[error("replica {} of range {} is still being deleted", .0.replica.0, .0.range.0)]
     Slow(GroupId),
     /// A disk operation failed.
     #[error(transparent)]
@@ -100,7 +100,7 @@ pub enum RegistryError {
     #[error("journal: {0}")]
     Journal(#[from] holdfast_journal::Error),
     /// The engine returned an error.
-    #[error("engine: {0}")]
+    #[error("storage engine: {0}")]
     Engine(#[from] holdfast_lsm::Error),
     /// The replica returned an error.
     #[error("replica: {0}")]
@@ -110,7 +110,7 @@ pub enum RegistryError {
     File(#[from] SealedError),
     /// The journal's record of a replica cannot be read.
     #[error(
-        "the journal's description of replica {} of range {} cannot be read",
+        "cannot read the descriptor of replica {} of range {} from the journal",
         .0.replica.0,
         .0.range.0
     )]
@@ -208,7 +208,10 @@ impl Registry {
         let inner = Inner {
             landings: Landing::on(&store.journal, reactors),
             apply_pools: apply_pools(&deps.workers)?,
-            admission: Admission::new("bytes under way on the node", options.node_bytes_max),
+            admission: Admission::new(
+                "too many bytes are in flight on the node",
+                options.node_bytes_max,
+            ),
             watch_history: WatchHistory::new(WATCH_HISTORY_BYTES),
             replicas: ArcSwap::default(),
             retired: holdfast_env::lock::Mutex::default(),
@@ -237,7 +240,7 @@ impl Registry {
             range = %group.range,
             replica = %group.replica,
             reason,
-            "replica is damaged or cannot be opened; it will not be started"
+            "replica is corrupt or cannot be opened; it will not be started"
         );
         self.inner.retired.lock().insert(group, reason.to_owned());
     }
@@ -287,7 +290,7 @@ impl Registry {
         descriptor: &ReplicaDescriptor,
     ) -> Result<ReplicaOptions, RegistryError> {
         let cluster = ClusterId::from_bytes(&descriptor.cluster_id)
-            .ok_or_else(|| RegistryError::Invalid("cluster id is not 16 bytes".into()))?;
+            .ok_or_else(|| RegistryError::Invalid("the cluster id must be 16 bytes long".into()))?;
         let node = NodeId(descriptor.node_id);
         let dir = self.inner.store.replica_dir(group);
         let options = ReplicaOptions::new(cluster, node, group.range, group.replica, dir);
@@ -390,7 +393,7 @@ impl Registry {
                     hosted.replica.report_damage(&reason);
                 }
                 if retired.contains(&hosted.group) {
-                    hosted.replica.report_damage("its log in the journal is damaged");
+                    hosted.replica.report_damage("its log in the journal is corrupt");
                 }
                 if let Some(failure) = hosted.replica.failure() {
                     self.take_out(hosted, &failure);
@@ -432,7 +435,9 @@ impl Registry {
             registry.inner.store.stop();
         });
         if ended.await.is_err() {
-            tracing::warn!("storage did not stop cleanly; it is recovered at the next start");
+            tracing::warn!(
+                "storage did not shut down cleanly; it will be recovered at the next start"
+            );
         }
     }
 

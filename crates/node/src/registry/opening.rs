@@ -101,7 +101,7 @@ impl Registry {
         if opening.await.is_err() {
             tracing::error!(
                 range = %group.range,
-                "opening a replica has panicked, which is a bug; it stays closed; will retry"
+                "opening a replica panicked, which is a bug; the replica stays closed; will retry"
             );
         }
     }

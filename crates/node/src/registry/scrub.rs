@@ -87,8 +87,8 @@ impl Scrub {
             state.next_line = now + LOG_INTERVAL;
             tracing::error!(
                 %error,
-                "the disk cannot read a file; the process will end when it needs that data: drain \
-                 this node and replace its disk"
+                "cannot read a file from the disk; the process will exit when it needs that data; \
+                 drain this node and replace its disk"
             );
         }
     }

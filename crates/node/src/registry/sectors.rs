@@ -51,8 +51,8 @@ impl Sectors {
                 range = %group.range,
                 replica = %group.replica,
                 reason,
-                "the replica has a bad sector, and is replaced once its range can do without it; \
-                 if this recurs, drain the node and replace its disk"
+                "the replica has a bad sector and will be replaced as soon as its range can spare \
+                 it; if this recurs, drain the node and replace its disk"
             );
             reason.to_owned()
         });

@@ -203,8 +203,8 @@ impl Registry {
             Room::None => {
                 tracing::error!(
                     available,
-                    "the disk is almost full: only deletes are accepted; make room until \
-                     disk.recover_above_bytes are free"
+                    "the disk is almost full: only deletes are accepted; free up space until \
+                     disk.recover_above_bytes are available"
                 );
             }
             Room::Scarce if before == Room::None => {
@@ -213,12 +213,15 @@ impl Registry {
             Room::Scarce => {
                 tracing::warn!(
                     available,
-                    "disk space is low: leaderships are handed over; make room until \
-                     disk.recover_above_bytes are free"
+                    "disk space is low: transferring leadership to other nodes; free up space \
+                     until disk.recover_above_bytes are available"
                 );
             }
             Room::Unspecified => {
-                tracing::info!(available, "disk space is no longer low: leaderships are accepted");
+                tracing::info!(
+                    available,
+                    "disk space is no longer low: this node can lead ranges again"
+                );
             }
         }
     }

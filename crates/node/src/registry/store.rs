@@ -195,7 +195,7 @@ impl Store {
         let ranges = self.ranges_dir();
         create_durably(&*self.environment.disk, &ranges)?;
         if let Err(error) = abandon_staged(&*self.environment.disk, &ranges, |_| true) {
-            tracing::warn!(%error, "cannot remove snapshots that had not arrived completely");
+            tracing::warn!(%error, "cannot remove partially received snapshots");
         }
         let groups = self.journal.groups().into_iter().chain(retired.iter().copied());
         let known: Vec<_> = groups.map(|group| self.replica_dir(group)).collect();
@@ -203,7 +203,7 @@ impl Store {
             if !known.contains(&path) && !holdfast_lsm::is_remains(&path) {
                 tracing::warn!(
                     path = %path.display(),
-                    "directory belongs to no known replica; it is left in place"
+                    "directory does not belong to any known replica; leaving it in place"
                 );
             }
         }
@@ -233,7 +233,7 @@ fn log_damage(file: &Path, offset: u64) {
     tracing::error!(
         file = %file.display(),
         offset,
-        "the journal is damaged; replicas that have lost entries will not be started"
+        "the journal is corrupt; replicas that have lost entries will not be started"
     );
 }
 

@@ -81,10 +81,8 @@ async fn a_file_of_a_newer_format_ends_the_start_by_its_name_before_anything_is_
         assert!(files(&dir) == before, "{name}: something was written");
         assert!(error.contains(if kind == "VERSION" { "data" } else { &name }), "{error}");
         let (found, known) = if kind == "VERSION" { (NEWEST + 1, NEWEST) } else { (2, 1) };
-        assert!(
-            error.contains(&format!("format {found}; this program reads up to {known}")),
-            "{error}"
-        );
+        assert!(error.contains(&format!("format {found}")), "{error}");
+        assert!(error.contains(&format!("up to {known}")), "{error}");
         std::fs::write(&path, content).unwrap();
     }
     rare.iter().for_each(|name| std::fs::remove_file(dir.join(name)).unwrap());

@@ -288,7 +288,7 @@ async fn refused(first: Person, second: Person, words: &str) {
         let PeerVerdict::Refused(reason) = verdict else {
             panic!("it calls: {calls}: {verdict:?}")
         };
-        assert!(reason.starts_with("node 1 refuses") && reason.contains(words), "{reason}");
+        assert!(reason.starts_with("node 1 refused") && reason.contains(words), "{reason}");
     }
 }
 
@@ -311,7 +311,7 @@ async fn a_node_restored_from_a_snapshot_of_its_running_machine_is_told_so_whoev
 #[tokio::test(start_paused = true)]
 async fn a_node_with_another_directory_under_an_old_id_is_told_so_whoever_calls_first() {
     let first = Person::node(2);
-    refused(first, Person { seed: 77, boots: 9, ..first }, "another data directory").await;
+    refused(first, Person { seed: 77, boots: 9, ..first }, "a different data directory").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -323,7 +323,7 @@ async fn a_removed_node_is_told_so_by_whoever_it_calls() {
     holdfast_runtime::sleep(WHILE).await;
     assert_eq!((one.transport.connected(), removed.transport.connected()), (vec![], vec![]));
     let verdict = removed.transport.verdict().borrow().clone();
-    let reason = "node 1 refuses this node: node 66 was removed".to_owned();
+    let reason = "node 1 refused this node: node 66 was removed".to_owned();
     assert_eq!(verdict, PeerVerdict::Refused(reason));
 }
 

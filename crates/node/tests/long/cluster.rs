@@ -101,7 +101,7 @@ async fn a_node_with_a_full_disk_leads_nothing_and_the_others_serve_everything()
     let transfer = v1::TransferLeaderRequest { range_id: 1, to_node_id };
     let error = cluster.transfer_leader(transfer).await.unwrap_err();
     refused(&error, Code::FailedPrecondition, ErrorCode::FailedPrecondition);
-    assert!(error.message().contains("no room on its disk"), "{error:?}");
+    assert!(error.message().contains("is low on disk space"), "{error:?}");
     let problems = status(full).problems;
     assert!(problems.iter().any(|problem| problem.starts_with("disk full (")), "{problems:?}");
     let is_well = || async { status(&nodes[0]).problems.is_empty() };
@@ -114,7 +114,7 @@ async fn a_node_with_a_full_disk_leads_nothing_and_the_others_serve_everything()
     let before = held();
     eventually("the replicas on the others are compared", || async {
         let result = check(&nodes, RangeId(1)).await.unwrap_or_default();
-        result.replicas == 2 && result.obstacle.contains("no room")
+        result.replicas == 2 && result.obstacle.contains("too little free disk space")
     })
     .await;
     assert_eq!(held(), before);

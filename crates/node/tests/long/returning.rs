@@ -115,7 +115,7 @@ async fn a_founder_is_to_get_more_replicas_after_its_weight_was_doubled() {
     // The first replica moves only after minutes, since more weights may change.
     let waits = |node: &Running| node.node.status().waits;
     let is_planned = || async {
-        nodes.iter().flat_map(waits).any(|wait| wait.reason.starts_with("balance begins in "))
+        nodes.iter().flat_map(waits).any(|wait| wait.reason.starts_with("rebalancing starts in "))
     };
     eventually("a range is to move for balance", is_planned).await;
     for node in nodes {

@@ -44,7 +44,7 @@ impl ForwardSender for Transport {
             inbound.forwarding(RangeId(request.range_id));
         }
         // The range soon has another leader, where the caller can repeat the operation.
-        let silent = move || Err(ForwardError::Unknown(to, "it stopped answering".into()));
+        let silent = move || Err(ForwardError::Unknown(to, "it stopped responding".into()));
         if let Some(conn) = self.stream(&node, &request) {
             let asked = conn.forward(request, timeout);
             return Box::pin(async move {
@@ -66,7 +66,7 @@ impl ForwardSender for Transport {
                 () = silence(silences) => return silent(),
             };
             match answer {
-                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+                Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
                 Ok(Err(status)) => Err(forward_error(to, &status)),
                 Ok(Ok(response)) => Ok(response.into_inner()),
             }
@@ -89,7 +89,7 @@ impl ForwardSender for Transport {
             let (mut client, silences) = client?;
             let opened = holdfast_runtime::timeout(limit, client.forward_watch(request)).await;
             match opened {
-                Err(_) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+                Err(_) => Err(ForwardError::Unknown(to, "the request timed out".into())),
                 Ok(Err(status)) => Err(forward_error(to, &status)),
                 Ok(Ok(response)) => {
                     // The watch can continue elsewhere long before this connection times out.
@@ -186,10 +186,10 @@ fn forwarded(
 ) -> Result<wire::ForwardResponse, ForwardError> {
     match answer {
         Ok(Body::ForwardResponse(response)) => Ok(*response),
-        Ok(_) => Err(ForwardError::Unknown(to, "the answer is of another kind".into())),
+        Ok(_) => Err(ForwardError::Unknown(to, "the response has an unexpected type".into())),
         // The operation was not begun.
         Err(PeerError::Refused(reason)) => Err(ForwardError::NotSent(to, reason)),
-        Err(PeerError::Timeout) => Err(ForwardError::Unknown(to, "no answer in time".into())),
+        Err(PeerError::Timeout) => Err(ForwardError::Unknown(to, "the request timed out".into())),
         Err(error) => Err(ForwardError::Unknown(to, error.to_string())),
     }
 }

@@ -176,7 +176,7 @@ impl Inner {
         [stream_bytes, connection_bytes]: [u32; 2],
     ) -> Result<PeerClient<Channel>, String> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|_| format!("{address:?} is not an address"))?
+            .map_err(|_| format!("{address:?} is not a valid address"))?
             .initial_stream_window_size(stream_bytes)
             .initial_connection_window_size(connection_bytes)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -229,7 +229,7 @@ impl Inner {
     pub(super) fn node(&self, id: NodeId) -> Result<Arc<PeerNode>, PeerError> {
         let node = self.nodes.load().get(&id).cloned();
         node.ok_or_else(|| {
-            PeerError::Unreachable(format!("the address of node {} is not known", id.0))
+            PeerError::Unreachable(format!("the address of node {} is unknown", id.0))
         })
     }
 
@@ -505,7 +505,7 @@ impl Transport {
         let call = client.handshake(request);
         let answer = holdfast_runtime::timeout(self.inner.options.connect_timeout, call).await;
         let response = answer
-            .map_err(|_| format!("{address} does not answer"))?
+            .map_err(|_| format!("{address} is not responding"))?
             .map_err(|status| format!("{address}: {}", status.message()))?
             .into_inner();
         match self.inner.versions.mismatch(AnnouncedVersions::from(&response)) {

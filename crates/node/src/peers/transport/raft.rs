@@ -145,8 +145,9 @@ impl Inner {
             Ok(conn) => {
                 let answer = conn.call(to, body, urgency, limit);
                 Box::pin(async move {
-                    pick(answer.await?)
-                        .ok_or_else(|| PeerError::Broken("the answer is of another kind".into()))
+                    pick(answer.await?).ok_or_else(|| {
+                        PeerError::Broken("the response has an unexpected type".into())
+                    })
                 })
             }
         }
