@@ -53,7 +53,7 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Removed => f.write_str("the replica was removed from this node for good"),
+            Self::Removed => f.write_str("the replica was permanently removed from this node"),
             Self::Occupied(ReplicaId(other)) => {
                 write!(f, "the node still has replica {other} of the same range")
             }

@@ -31,10 +31,10 @@ impl fmt::Display for CannotLeave {
         match self {
             Self::Unknown(NodeId(node)) => write!(f, "the cluster has no node {node}"),
             Self::LastNode => {
-                f.write_str("no other node can take what the node holds: add a node first")
+                f.write_str("no other node can take over this node's replicas; add a node first")
             }
             Self::Range { range: RangeId(range), reason } => {
-                write!(f, "range {range} cannot leave: {reason}")
+                write!(f, "range {range} cannot be moved off the node: {reason}")
             }
         }
     }

@@ -32,23 +32,34 @@ pub enum CannotMove {
 impl fmt::Display for CannotMove {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoRange(RangeId(range)) => write!(f, "there is no range {range} that could move"),
+            Self::NoRange(RangeId(range)) => {
+                write!(f, "range {range} does not exist or cannot be moved")
+            }
             Self::Moves(RangeId(range)) => {
-                write!(f, "range {range} is moving already: wait for its end")
+                write!(f, "range {range} is already being moved; wait until that move has finished")
             }
             Self::NoReplica(RangeId(range), NodeId(node)) => {
                 write!(f, "range {range} has no voter on node {node}")
             }
             Self::Occupied(RangeId(range), NodeId(node)) => {
-                write!(f, "node {node} already has a replica of range {range}: choose another")
+                write!(f, "node {node} already has a replica of range {range}; choose another node")
             }
             Self::TakesNone(NodeId(node)) => {
-                write!(f, "node {node} takes no replicas now: choose an active one that answers")
+                write!(
+                    f,
+                    "node {node} cannot accept replicas now; choose an active, reachable node"
+                )
             }
             Self::FewerZones(RangeId(range), NodeId(node)) => {
-                write!(f, "on node {node}, range {range} would be in fewer zones: choose another")
+                write!(
+                    f,
+                    "moving range {range} to node {node} would leave it in fewer zones; choose \
+                     another node"
+                )
             }
-            Self::Range(RangeId(range), reason) => write!(f, "range {range} cannot move: {reason}"),
+            Self::Range(RangeId(range), reason) => {
+                write!(f, "range {range} cannot be moved: {reason}")
+            }
         }
     }
 }

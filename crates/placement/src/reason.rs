@@ -6,8 +6,8 @@ use std::time::Duration;
 use holdfast_model::{NodeId, ReplicaId};
 
 /// The end of the sentence for [`Reason::Stalled`].
-const STALLED_REMEDY: &str =
-    "its replica cannot be moved: free disk space on it, or add a node if most other voters work";
+const STALLED_REMEDY: &str = "its replica cannot be moved; free up disk space on it, or add a node \
+                              if most other voters are healthy";
 
 /// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,72 +88,65 @@ pub enum Reason {
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sentence = match self {
-            Self::NoRoom(NodeId(node)) => {
-                return write!(f, "node {node} has no room for the range");
-            }
+        let sentence: &str = match self {
+            Self::NoRoom(NodeId(node)) => &format!("node {node} lacks disk space for the range"),
             Self::Stalled(NodeId(node)) => {
-                return write!(f, "node {node} has stopped replicating, and {STALLED_REMEDY}");
+                &format!("node {node} has stopped replicating, and {STALLED_REMEDY}")
             }
             Self::TargetIsBusy(NodeId(node)) => {
-                return write!(f, "node {node} receives other snapshots first");
+                &format!("node {node} is busy receiving other snapshots")
             }
             Self::TargetIsSilent(NodeId(node)) => {
-                return write!(f, "node {node} could take the replica, but does not answer");
+                &format!("node {node} could take the replica but is unreachable")
             }
-            Self::Disconnected(ReplicaId(id)) => return write!(f, "replica {id} is not connected"),
-            Self::CatchingUp(ReplicaId(id)) => {
-                return write!(f, "replica {id} is still catching up");
-            }
+            Self::Disconnected(ReplicaId(id)) => &format!("replica {id} is not connected"),
+            Self::CatchingUp(ReplicaId(id)) => &format!("replica {id} is still catching up"),
             Self::Unproven(ReplicaId(id)) => {
-                return write!(f, "replica {id} votes after a minute of connection");
+                &format!("replica {id} becomes a voter once it has been connected for a minute")
             }
-            Self::VotersAreSilent { answering, needed } => {
-                let counts = format!("{answering} of the voters that stay answer, {needed} must");
-                return write!(f, "{counts}: bring the silent nodes back");
-            }
+            Self::VotersAreSilent { answering, needed } => &format!(
+                "only {answering} of the remaining voters can be reached, but the move requires \
+                 {needed}; bring the unreachable nodes back"
+            ),
             Self::TooFewNodes { replicas, nodes } => {
-                let counts = format!("{replicas} replicas need {replicas} nodes, {nodes} can");
                 // An even number survives no more failures than the odd one below it.
                 let fewer = nodes.saturating_sub(1) | 1;
-                let remedy = format!("add a node, or lower the replication factor to {fewer}");
-                return write!(f, "{counts} hold one: {remedy}");
+                &format!(
+                    "{replicas} replicas require {replicas} nodes, but only {nodes} can hold one; \
+                     add a node, or lower the replication factor to {fewer}"
+                )
             }
-            Self::OthersReach(NodeId(node)) => {
-                let sentence = "is silent here and others reach it: check the network";
-                return write!(f, "node {node} {sentence}");
-            }
-            Self::Maintained(NodeId(node)) => return write!(f, "node {node} is under maintenance"),
-            Self::Slow(age) => return write!(f, "the move has taken {} s so far", age.as_secs()),
+            Self::OthersReach(NodeId(node)) => &format!(
+                "node {node} is unreachable from this node but not from others; check the network"
+            ),
+            Self::Maintained(NodeId(node)) => &format!("node {node} is under maintenance"),
+            Self::Slow(age) => &format!("the move has been running for {} s", age.as_secs()),
             Self::WeightsMayChange(left) => {
-                let seconds = left.as_secs();
-                return write!(f, "balance begins in {seconds} s, unless more weights change");
+                &format!("rebalancing starts in {} s, unless more weights change", left.as_secs())
             }
-            Self::NewcomerLeaves(NodeId(node)) => {
-                return write!(f, "node {node} was to take it and is leaving");
-            }
-            Self::NewcomerIsLost(NodeId(node)) => {
-                return write!(f, "node {node} was to take it and is silent");
-            }
-            Self::Uncommitted => "the last change of members is not committed yet",
-            Self::LeaderIsBehind => "the leader knows older members than the planned move",
-            Self::NoSuccessor => "no other replica can lead the range now",
-            Self::SourceIsBusy => "the leader's node sends other snapshots first",
+            Self::NewcomerLeaves(NodeId(node)) => &format!("target node {node} is leaving"),
+            Self::NewcomerIsLost(NodeId(node)) => &format!("target node {node} is unreachable"),
+            Self::Uncommitted => "the last membership change is not committed yet",
+            Self::LeaderIsBehind => "the leader has not seen the latest membership yet",
+            Self::NoSuccessor => "no other replica can take over leadership of the range now",
+            Self::SourceIsBusy => "the leader's node is busy sending other snapshots",
             Self::ThirdNodeIsMissing => {
-                "the second replica votes once there is a third: add a node"
+                "the second replica becomes a voter once there is a third; add a node"
             }
-            Self::NoMajority => "most voters are gone: bring their nodes back",
-            Self::NoOtherNode => "no other node can take the replica: add a node",
-            Self::NoRoomAnywhere => "no node has room for the range: add a node or a larger disk",
-            Self::Queued => "other ranges are moved first",
-            Self::CleaningUp => "the remains of an earlier move are being removed",
+            Self::NoMajority => "a majority of the voters is unavailable; bring their nodes back",
+            Self::NoOtherNode => "no other node can take the replica; add a node",
+            Self::NoRoomAnywhere => {
+                "no node has enough disk space for the range; add a node or a larger disk"
+            }
+            Self::Queued => "queued behind the moves of other ranges",
+            Self::CleaningUp => "cleaning up after an earlier move",
             Self::ReplicasDiffer => {
-                "its replicas differ, and it is unknown which are right: run holdfast check"
+                "its replicas differ, and it is unknown which are correct; run `holdfast check`"
             }
-            Self::MostNodesAreSilent => "most nodes are silent: check the network",
-            Self::AnotherIsReplacedFirst => "another silent node or zone is replaced first",
-            Self::NotNeeded => "the reason for the move has gone",
-            Self::LessUrgent => "a more urgent move takes its place",
+            Self::MostNodesAreSilent => "most nodes are unreachable; check the network",
+            Self::AnotherIsReplacedFirst => "another unreachable node or zone is replaced first",
+            Self::NotNeeded => "the move is no longer needed",
+            Self::LessUrgent => "a more urgent move replaces it",
         };
         f.write_str(sentence)
     }

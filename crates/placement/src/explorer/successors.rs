@@ -206,7 +206,7 @@ impl Successors<'_> {
         let is_last = self.world.phase + 1 == self.scenario.phases.len();
         for node in view.nodes.keys().filter(|_| self.scenario.removes_nodes && is_last) {
             if can_remove(&view, *node) {
-                self.add(format_args!("{node} is removed for good"), |next| {
+                self.add(format_args!("{node} is permanently removed"), |next| {
                     next.removed.insert(*node);
                 });
             }

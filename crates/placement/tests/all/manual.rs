@@ -48,7 +48,7 @@ fn an_order_that_cannot_succeed_is_refused() {
     cluster.node_mut(4).room_bytes = GIB;
     let refusal = ordered(&cluster, 1, 4);
     assert_eq!(refusal, CannotMove::Range(RANGE, Reason::NoRoom(NodeId(4))));
-    let expected = "range 1 cannot move: node 4 has no room for the range";
+    let expected = "range 1 cannot be moved: node 4 lacks disk space for the range";
     assert_eq!(refusal.to_string(), expected, "numbers as in the tables");
     cluster.node_mut(4).state = NodeState::Draining;
     assert_eq!(ordered(&cluster, 1, 4), CannotMove::TakesNone(NodeId(4)));

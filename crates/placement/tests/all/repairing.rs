@@ -366,15 +366,16 @@ fn a_drain_that_cannot_succeed_is_refused_with_the_remedy() {
     let refusal = can_drain(&one_range(3).view, NodeId(2)).unwrap_err().to_string();
     assert_eq!(
         refusal,
-        "range 1 cannot leave: 3 replicas need 3 nodes, 2 can hold one: add a node, or lower \
-         the replication factor to 1"
+        "range 1 cannot be moved off the node: 3 replicas require 3 nodes, but only 2 can hold \
+         one; add a node, or lower the replication factor to 1"
     );
     let mut full = one_range(4);
     full.node_mut(4).room_bytes = GIB;
     let refusal = can_drain(&full.view, NodeId(2)).unwrap_err().to_string();
     assert_eq!(
         refusal,
-        "range 1 cannot leave: no node has room for the range: add a node or a larger disk"
+        "range 1 cannot be moved off the node: no node has enough disk space for the range; add a \
+         node or a larger disk"
     );
 }
 
