@@ -94,7 +94,9 @@ impl Admission {
     /// [`Self::look_for_room`] finds that the wait is over.
     pub(crate) fn note_wait(&self, waited: Duration) {
         if waited >= WAIT_LOGGED_AFTER && !self.is_wait_logged.swap(true, Ordering::AcqRel) {
-            tracing::warn!("the journal is full: replicas accept no entries from their leaders");
+            tracing::warn!(
+                "the journal is full: replicas cannot accept entries from their leaders"
+            );
         }
     }
 
@@ -108,7 +110,7 @@ impl Admission {
     pub(crate) fn look_for_room(&self, journal: &Journal) {
         let is_over = self.is_wait_logged.load(Ordering::Acquire) && journal.accepts_writes();
         if is_over && self.is_wait_logged.swap(false, Ordering::AcqRel) {
-            tracing::info!("the journal has space again: replicas accept entries");
+            tracing::info!("the journal has space again: replicas are accepting entries");
         }
     }
 

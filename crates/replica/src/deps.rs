@@ -82,7 +82,7 @@ impl FatalHook {
 
     /// Reports that the process cannot go on.
     pub(crate) fn call(&self, reason: &str) {
-        tracing::error!(reason, "unrecoverable error; the process will end");
+        tracing::error!(reason, "unrecoverable error; the process will exit");
         (self.0)(reason);
     }
 }

@@ -46,9 +46,9 @@ const TRANSFER_POLL: Duration = Duration::from_millis(20);
 /// Interval at which a leader that hands over asks the other voters whether one of them leads.
 const SUCCESSOR_POLL: Duration = Duration::from_millis(100);
 /// The problem of a transfer after which this replica still leads, or none does.
-const NOT_TAKEN: &str = "the successor did not take over";
+const NOT_TAKEN: &str = "the new leader did not take over";
 /// The problem of a transfer that openraft's core cannot begin, because it waits for its log.
-const DISK_HANGS: &str = "the disk does not answer";
+const DISK_HANGS: &str = "the disk is not responding";
 
 /// The nodes whose connection is lost. Numbers tell one loss of a node from the next.
 #[derive(Default)]
@@ -103,7 +103,7 @@ pub(crate) async fn follow(inner: Arc<Inner>) {
     let ended = inner.raft.metrics().borrow_watched().running_state.clone();
     inner.health.failed(match ended {
         Err(fatal) => format!("Raft core: {fatal}"),
-        Ok(()) => "Raft core ended".into(),
+        Ok(()) => "the Raft core has stopped".into(),
     });
     let stopped = LeaderInfo { role: Role::Stopped, ..inner.leadership.info() };
     inner.leadership.update(stopped, &Default::default());
@@ -244,7 +244,7 @@ async fn follow_if_leader(inner: &Inner, id: ReplicaId, node: NodeId) {
 }
 
 async fn hand_over(inner: &Inner, to: Option<NodeId>) -> Result<ReplicaId> {
-    let late = |_| Error::Timeout("no other voter has caught up and answers");
+    let late = |_| Error::Timeout("no other voter is both reachable and caught up");
     let chosen = timeout(TRANSFER_MAX, choose(inner, to)).await.map_err(late)??;
     inner.sleep.leave();
     let _hold = inner.sleep.timers.hold_for_transfer();
@@ -353,7 +353,7 @@ async fn ask(inner: &Inner, to: Option<NodeId>, mut chosen: ReplicaId) -> Result
                 let next = info.leader.map(|(replica, _)| replica).filter(|next| *next != own);
                 return next.ok_or(Error::Timeout(NOT_TAKEN));
             }
-            Ok(Err(_)) => return Err(Error::Stopped("while leadership was handed over".into())),
+            Ok(Err(_)) => return Err(Error::Stopped("during a leadership transfer".into())),
             // The core takes up nothing. Usually it has to save its vote for the successor, and
             // learns of it only then.
             Err(_) if inner.waiting.is_long() => {
@@ -390,7 +390,7 @@ fn successor(
         .filter(|id| host(id).is_some_and(|node| !inner.is_lost(node)))
         .collect();
     if candidates.is_empty() {
-        return Err(Error::Membership("there is no other voter to hand over to".into()));
+        return Err(Error::Membership("no other voter can take over leadership".into()));
     }
     let last = metrics.last_log_index.unwrap_or(0);
     let Some(replication) = &metrics.replication else { return Ok(None) };

@@ -9,7 +9,7 @@ use holdfast_model::{LogIndex, NodeId, ReplicaId, Revision};
 pub enum Error {
     // Caller: the request does not fit; nothing changed.
     /// An option is out of its bounds.
-    #[error("option {option} is out of bounds: {reason}")]
+    #[error("option {option} is out of range: {reason}")]
     Option {
         /// Name of the option.
         option: &'static str,
@@ -29,10 +29,10 @@ pub enum Error {
         leader: Option<(ReplicaId, NodeId)>,
     },
     /// The operation did not finish in time; it may still take effect.
-    #[error("not done in time: {0}")]
+    #[error("timed out: {0}")]
     Timeout(&'static str),
     /// Another voter was asked to lead, and this replica has not heard of it since. It may lead.
-    #[error("not done in time: {0}")]
+    #[error("timed out: {0}")]
     Unconfirmed(&'static str),
     /// The membership is not the one the change was planned on, or another change is under way.
     #[error("membership change refused: {0}")]
@@ -43,7 +43,7 @@ pub enum Error {
     #[error("journal: {0}")]
     Journal(#[source] holdfast_journal::Error),
     /// The engine failed.
-    #[error("engine: {0}")]
+    #[error("storage engine: {0}")]
     Engine(#[source] holdfast_lsm::Error),
     /// The state machine failed; the replica stops.
     #[error("state machine: {0}")]
@@ -75,7 +75,7 @@ pub enum ProposeError {
         leader: Option<(ReplicaId, NodeId)>,
     },
     /// Not appended: the bytes under way have reached their bound.
-    #[error("overloaded: {budget} is used up; retry after {retry_after:?}")]
+    #[error("overloaded: {budget}; retry after {retry_after:?}")]
     Overloaded {
         /// The budget that is used up.
         budget: &'static str,
@@ -86,13 +86,13 @@ pub enum ProposeError {
     #[error("disk is full; only deletes are accepted")]
     DiskFull,
     /// Not appended: the disk is slow or hangs, and too much waits to be written to it.
-    #[error("too many writes wait for the disk; retry after {retry_after:?}")]
+    #[error("too many writes are waiting for the disk; retry after {retry_after:?}")]
     DiskBehind {
         /// Time to wait before the next attempt.
         retry_after: Duration,
     },
     /// Not appended: the log has no entries of that size.
-    #[error("a command of {bytes} bytes is larger than the {max} bytes that the log accepts")]
+    #[error("a command of {bytes} bytes exceeds the log entry limit of {max} bytes")]
     TooLarge {
         /// The size of the command.
         bytes: usize,
@@ -100,7 +100,7 @@ pub enum ProposeError {
         max: usize,
     },
     /// Not appended: the deadline passed first.
-    #[error("deadline passed before the command was proposed")]
+    #[error("deadline exceeded before the command was proposed")]
     Deadline,
     /// The command may have been carried out, or may still be. Retry only in a session.
     #[error("outcome unknown: {0}")]
@@ -126,13 +126,13 @@ pub enum ReadError {
     #[error("no quorum: {0}")]
     NoQuorum(String),
     /// The staleness this replica can prove is larger than the request allows.
-    #[error("too stale: the proven bound is {bound:?}")]
+    #[error("replica is too stale: its staleness bound is {bound:?}")]
     TooStale {
         /// The bound that can be proven; `None` if there is none.
         bound: Option<Duration>,
     },
     /// The replica has not reached the read point the request names.
-    #[error("behind: applied revision {revision} at index {index}")]
+    #[error("replica is behind: it has applied revision {revision} at index {index}")]
     Behind {
         /// The revision it has reached.
         revision: Revision,
@@ -140,10 +140,10 @@ pub enum ReadError {
         index: LogIndex,
     },
     /// The deadline passed first.
-    #[error("deadline passed")]
+    #[error("deadline exceeded")]
     Deadline,
     /// The bound on waiting reads of this range is reached.
-    #[error("overloaded: too many reads wait")]
+    #[error("overloaded: too many reads are waiting")]
     Overloaded,
     /// The replica is stopping or has stopped.
     #[error("replica has stopped")]

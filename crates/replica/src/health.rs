@@ -29,7 +29,7 @@ pub struct Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.is_damage {
-            true => write!(f, "damaged and retired: {}", self.reason),
+            true => write!(f, "corrupt and retired: {}", self.reason),
             false => write!(f, "stopped: {}", self.reason),
         }
     }
@@ -146,8 +146,8 @@ impl Health {
                 %range,
                 %replica,
                 %failure,
-                "replica has failed and was stopped; its range goes on if most of its voters still \
-                 run; see `holdfast cluster status`"
+                "replica has failed and was stopped; its range stays available if a majority of \
+                 its voters is still running; see `holdfast cluster status`"
             );
             self.is_over.store(true, Ordering::Release);
             self.ended.notify_one();

@@ -120,11 +120,13 @@ impl Replica {
             let is_transfer = vote.leadership_transfer_from == Some(own);
             if !inner.may_campaign() && !is_transfer {
                 holdfast_env::sometimes!(VOTE_REFUSED_BY_BOOT_DELAY);
-                return Err(Error::Stopped("its vote waits until old leases have run out".into()));
+                return Err(Error::Stopped(
+                    "it cannot vote until earlier leader leases have expired".into(),
+                ));
             }
             let is_kept = inner.supports_sleeper() && !defect!(SLEEPER_DEPOSED);
             if is_kept && !is_transfer {
-                return Err(Error::Stopped("the leader sleeps, and is there".into()));
+                return Err(Error::Stopped("the leader is idle but still alive".into()));
             }
             if request.pre_vote && defect!(PRE_VOTE_STUB) {
                 let granted = VoteResponse::new(vote.vote, vote.last_log_id, true);
@@ -183,8 +185,9 @@ impl Replica {
                 true => timeout(READ_INDEX_MAX, inner.rounds.join()).await,
                 false => Ok(Err(ReadError::NotLeader { leader: inner.leadership.leader() })),
             };
-            let found =
-                found.unwrap_or_else(|_| Err(ReadError::NoQuorum("round timed out".into())));
+            let found = found.unwrap_or_else(|_| {
+                Err(ReadError::NoQuorum("timed out confirming leadership".into()))
+            });
             let clock_ms = inner.reader.point().clock_ms;
             let leader_replica = inner.options.replica.0;
             let (log_id, error) = match found {
@@ -250,10 +253,10 @@ impl Replica {
         inner.check_health()?;
         let options = &inner.options;
         if header.cluster_id[..] != options.cluster.to_bytes() {
-            return Err(Error::Misdirected("snapshot of another cluster"));
+            return Err(Error::Misdirected("the snapshot belongs to another cluster"));
         }
         if header.range_id != options.range.0 || header.to_replica != options.replica.0 {
-            return Err(Error::Misdirected("snapshot for another replica"));
+            return Err(Error::Misdirected("the snapshot is addressed to another replica"));
         }
         Incoming::from_header(header)
     }
@@ -334,7 +337,9 @@ impl SnapshotReceiver {
             let checked = checked.inspect_err(|error| inner.log_staging(error))?;
             inner.heard();
             if !fits_log(&inner, &incoming) {
-                return Err(Error::Malformed("snapshot contradicts what is committed here"));
+                return Err(Error::Malformed(
+                    "the snapshot conflicts with this replica's committed log",
+                ));
             }
             let (staged, received_bytes) = checked.take()?;
             let payload = snapshot::SnapshotPayload::Staged(staged);
@@ -373,7 +378,7 @@ impl Inner {
             tracing::error!(
                 range = %self.options.range,
                 %error,
-                "the disk fails to store a snapshot; if that goes on, replace the disk"
+                "cannot write a snapshot to disk; if this persists, replace the disk"
             );
         }
     }

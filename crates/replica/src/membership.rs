@@ -30,7 +30,7 @@ const NEWCOMER_DELAY_MAX: Duration = Duration::from_secs(1);
 const NEWCOMER_POLL: Duration = Duration::from_millis(50);
 
 /// The reason to refuse a change while another one needs to be finished.
-const UNFINISHED: &str = "a change of voters is under way; finish it first";
+const UNFINISHED: &str = "a membership change is in progress; finish it first";
 
 /// The members of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -190,7 +190,7 @@ impl Replica {
         Box::pin(async move {
             let membership = self.planned(planned_on)?;
             let [_, .., voters] = membership.voters.as_slice() else {
-                return Err(refused("no change of voters is under way"));
+                return Err(refused("no membership change is in progress"));
             };
             self.check_stays(voters)?;
             self.change(ChangeMembers::ReplaceAllVoters(voters.clone()), planned_on).await
@@ -206,7 +206,7 @@ impl Replica {
         let membership = self.membership();
         match membership.position == Some(planned_on) {
             true => Ok(membership),
-            false => Err(refused("the members have changed since it was planned")),
+            false => Err(refused("the membership has changed since the change was planned")),
         }
     }
 
@@ -215,7 +215,9 @@ impl Replica {
     fn check_stays(&self, voters: &BTreeSet<ReplicaId>) -> Result<()> {
         match voters.contains(&self.inner.options.replica) {
             true => Ok(()),
-            false => Err(refused("this replica leaves; hand leadership to one that stays first")),
+            false => Err(refused(
+                "this replica is being removed; first transfer leadership to a remaining replica",
+            )),
         }
     }
 
@@ -265,7 +267,8 @@ impl Replica {
         let asked = self.close_learners(newcomers)?.into_iter().map(|(id, node)| async move {
             let to = inner.network.address(id, node);
             let reached = timeout(NEWCOMER_DELAY_MAX, reached(inner, to, clock_ms)).await;
-            let late = format!("replica {} does not answer, or is more than a second behind", id.0);
+            let late =
+                format!("replica {} is not responding or is more than one second behind", id.0);
             reached.map_err(|_| Error::Membership(late))
         });
         try_join_all(asked).await.map(drop)
@@ -341,7 +344,7 @@ fn settle(changed: Changed) -> Result<LogPosition> {
             Error::NotLeader { leader: crate::proposer::leader_of(&forward) }
         }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            Error::Timeout("leadership was lost while the change was under way")
+            Error::Timeout("leadership was lost during the membership change")
         }
         RaftError::APIError(error) => Error::Membership(error.to_string()),
         RaftError::Fatal(fatal) => Error::Stopped(fatal.to_string()),

@@ -148,23 +148,31 @@ impl ReplicaOptions {
         let t = &self.timings;
         let spare = t.heartbeat * 13 / 64;
         let checks = [
-            (self.replica.0 != 0, "replica", "not 0"),
-            (self.node.0 != 0, "node", "not 0"),
-            (t.heartbeat >= Duration::from_millis(10), "heartbeat", "at least 10 ms"),
+            (self.replica.0 != 0, "replica", "must not be 0"),
+            (self.node.0 != 0, "node", "must not be 0"),
+            (t.heartbeat >= Duration::from_millis(10), "heartbeat", "must be at least 10 ms"),
             (
                 t.heartbeat + t.heartbeat_min + spare < t.election_min,
                 "election_min",
-                "more than heartbeat and heartbeat_min together, with a fifth to spare",
+                "must exceed the sum of heartbeat and heartbeat_min by a fifth of heartbeat",
             ),
-            (t.election_max > t.election_min, "election_max", "more than election_min"),
-            (t.session_idle_max >= t.election_max, "session_idle_max", "at least election_max"),
-            (self.in_flight_bytes_max >= 64 << 10, "in_flight_bytes_max", "at least 64 KiB"),
-            (self.watches_max > 0, "watches_max", "more than 0"),
-            (self.watch_buffer_bytes >= 4 << 10, "watch_buffer_bytes", "at least 4 KiB"),
+            (t.election_max > t.election_min, "election_max", "must be greater than election_min"),
+            (
+                t.session_idle_max >= t.election_max,
+                "session_idle_max",
+                "must be at least election_max",
+            ),
+            (
+                self.in_flight_bytes_max >= 64 << 10,
+                "in_flight_bytes_max",
+                "must be at least 64 KiB",
+            ),
+            (self.watches_max > 0, "watches_max", "must be greater than 0"),
+            (self.watch_buffer_bytes >= 4 << 10, "watch_buffer_bytes", "must be at least 4 KiB"),
             (
                 self.watch_total_bytes >= self.watch_buffer_bytes,
                 "watch_total_bytes",
-                "at least watch_buffer_bytes",
+                "must be at least watch_buffer_bytes",
             ),
         ];
         for (holds, option, reason) in checks {
@@ -207,7 +215,7 @@ impl ReplicaOptions {
             install_snapshot_timeout: 600_000,
             ..Default::default()
         };
-        let reason = "openraft refuses the timings";
+        let reason = "Raft rejects these timings";
         config.validate().map(Arc::new).map_err(|_| Error::Option { option: "timings", reason })
     }
 }

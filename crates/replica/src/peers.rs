@@ -159,12 +159,12 @@ pub enum PeerError {
     #[error("peer is unreachable: {0}")]
     Unreachable(String),
     /// No answer in time; the message may or may not have been delivered.
-    #[error("peer did not answer in time")]
+    #[error("peer did not respond in time")]
     Timeout,
     /// The peer is connected but does not serve the message (unknown replica, stopping, busy).
-    #[error("peer refused: {0}")]
+    #[error("peer refused the request: {0}")]
     Refused(String),
     /// The stream broke; the message may or may not have been delivered.
-    #[error("stream to the peer broke: {0}")]
+    #[error("stream to the peer failed: {0}")]
     Broken(String),
 }

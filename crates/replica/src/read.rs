@@ -270,7 +270,7 @@ fn unsettled(error: ReadError) -> ReadError {
     match error {
         ReadError::NotLeader { leader: None } => ReadError::NoQuorum("no leader is known".into()),
         ReadError::NotLeader { leader: Some((_, node)) } => {
-            ReadError::NoQuorum(format!("the leader on node {} does not answer", node.0))
+            ReadError::NoQuorum(format!("the leader on node {} is not responding", node.0))
         }
         other => other,
     }

@@ -224,7 +224,8 @@ impl RoundTask {
     /// answer, for a defect that tests switch on.
     fn unconfirmed(&self) -> Result<ReadIndex, ReadError> {
         let committed = self.raft.data_metrics().borrow_watched().local_committed;
-        let log_id = committed.ok_or_else(|| ReadError::NoQuorum("nothing is committed".into()))?;
+        let log_id =
+            committed.ok_or_else(|| ReadError::NoQuorum("no log entry is committed yet".into()))?;
         let leader = self.network.replica;
         Ok(ReadIndex { term: log_id.leader_id.term, leader, index: log_id.index })
     }
@@ -249,7 +250,7 @@ impl RoundTask {
         }
         match answer.log_id {
             Some(log_id) => Ok(ReadIndex { term: log_id.term, leader, index: log_id.index }),
-            None => unreachable("leader answered without a read index".into()),
+            None => unreachable("the leader responded without a read index".into()),
         }
     }
 }

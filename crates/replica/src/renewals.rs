@@ -148,7 +148,7 @@ impl Replica {
             let renewing = Renewing { leases, answer: Some(answer) };
             inner.renewals.waiting.try_send(Box::new(renewing)).map_err(|error| match error {
                 mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded {
-                    budget: "waiting renewals of the range",
+                    budget: "too many lease renewals are queued for the range",
                     retry_after: COLLECT,
                 },
                 mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -156,7 +156,9 @@ impl Replica {
             match deadline.limit(renewed).await {
                 Ok(Ok(renewed)) => renewed,
                 Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
-                Err(_) => Err(ProposeError::Unknown("the deadline passed while it was under way")),
+                Err(_) => Err(ProposeError::Unknown(
+                    "the deadline expired while the request was in flight",
+                )),
             }
         })
     }
@@ -277,7 +279,9 @@ async fn renew_batch(inner: &Inner, batch: Vec<Renewing>) {
         let epoch = committed.epoch;
         match committed.outcomes.into_iter().next() {
             Some(Outcome::Renewed(renewals)) => Ok(Renewed { renewals, point, term, epoch }),
-            _ => Err(ProposeError::Unknown("the range did not answer a renewal as one")),
+            _ => Err(ProposeError::Unknown(
+                "the range returned an unexpected response to a lease renewal",
+            )),
         }
     });
     inner.renewals.attempted(&batch);

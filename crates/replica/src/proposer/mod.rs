@@ -159,7 +159,9 @@ impl Proposer {
             answer,
         };
         self.queue.try_send(Box::new(proposal)).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => overloaded("waiting commands of the range"),
+            mpsc::error::TrySendError::Full(_) => {
+                overloaded("too many commands are queued for the range")
+            }
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
         })?;
         match deadline.limit(outcome).await {
@@ -172,7 +174,9 @@ impl Proposer {
             Ok(Err(_)) if claim.withdraw() => Err(ProposeError::Stopped),
             Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
             Err(_) if claim.withdraw() => Err(ProposeError::Deadline),
-            Err(_) => Err(ProposeError::Unknown("the deadline passed while it was under way")),
+            Err(_) => {
+                Err(ProposeError::Unknown("the deadline expired while the request was in flight"))
+            }
         }
     }
 
@@ -185,7 +189,9 @@ impl Proposer {
         deadline: Deadline,
     ) -> Result<(), ProposeError> {
         let overload = found.map_err(|why| match why {
-            NoGrowth::Overrun => overloaded("flushes and compactions of the range"),
+            NoGrowth::Overrun => {
+                overloaded("flushes and compactions of the range are falling behind")
+            }
             NoGrowth::Unwritten => ProposeError::DiskBehind { retry_after: RETRY_AFTER },
             NoGrowth::Full => ProposeError::DiskFull,
         })?;

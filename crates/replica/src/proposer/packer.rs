@@ -332,10 +332,10 @@ fn error_of_write(error: &ClientWriteError<TypeConfig>) -> ProposeError {
             ProposeError::NotLeader { leader: leader_of(forward) }
         }
         ClientWriteError::LogEntryDiscarded(_) => {
-            ProposeError::Unknown("leadership was lost while it was under way")
+            ProposeError::Unknown("leadership was lost while the request was in flight")
         }
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
-            ProposeError::Unknown("openraft answered for a membership")
+            ProposeError::Unknown("Raft returned an unexpected membership error")
         }
     }
 }

@@ -22,7 +22,7 @@ pub(crate) fn vote_to_wire(vote: &Vote) -> peer::Vote {
 }
 
 pub(crate) fn vote_from_wire(vote: Option<&peer::Vote>) -> Result<Vote> {
-    let vote = vote.ok_or(Error::Malformed("vote is missing"))?;
+    let vote = vote.ok_or(Error::Malformed("the vote is missing"))?;
     let leader_id = LeaderId { term: vote.term, node_id: ReplicaId(vote.node) };
     Ok(Vote { leader_id, committed: vote.committed })
 }
@@ -60,12 +60,12 @@ pub(crate) fn append_from_wire(request: peer::AppendRequest) -> Result<AppendEnt
     let first = prev_log_id.map_or(0, |id| id.index + 1);
     let mut entries = Vec::with_capacity(request.entries.len());
     for (next, entry) in (first..).zip(request.entries) {
-        let log_id = entry.log_id.as_ref().ok_or(Error::Malformed("entry without a log id"))?;
+        let log_id = entry.log_id.as_ref().ok_or(Error::Malformed("an entry has no log id"))?;
         if log_id.index != next {
-            return Err(Error::Malformed("entries with a gap"));
+            return Err(Error::Malformed("the entries are not consecutive"));
         }
         let payload = codec::decode_payload(entry.payload)
-            .map_err(|_| Error::Malformed("entry with a malformed membership"))?;
+            .map_err(|_| Error::Malformed("an entry has a malformed membership"))?;
         entries.push(Entry { log_id: log_id_from_wire(log_id), payload });
     }
     let leader_commit = request.commit.as_ref().map(log_id_from_wire);
@@ -98,12 +98,12 @@ pub(crate) fn append_result_from_wire(response: &peer::AppendResponse) -> Result
     Ok(match response.kind() {
         Kind::Matched => Ok(log_id),
         Kind::Conflict => {
-            let log_id = log_id.ok_or(Error::Malformed("conflict without a log id"))?;
+            let log_id = log_id.ok_or(Error::Malformed("a conflict response has no log id"))?;
             Err(AppendError::Conflict { log_id, hint: None })
         }
         Kind::HigherVote => Err(AppendError::HigherVote(vote_from_wire(response.vote.as_ref())?)),
         Kind::Fatal => return Err(Error::Stopped(response.detail.clone())),
-        Kind::Unspecified => return Err(Error::Malformed("append answer of no kind")),
+        Kind::Unspecified => return Err(Error::Malformed("an append response has no type")),
     })
 }
 
@@ -179,7 +179,7 @@ pub(crate) fn membership_from_header(header: &peer::SnapshotHeader) -> Result<St
     let membership = match header.membership.is_empty() {
         true => Membership::default(),
         false => codec::decode_membership(&header.membership)
-            .map_err(|_| Error::Malformed("snapshot with a malformed membership"))?,
+            .map_err(|_| Error::Malformed("the snapshot has a malformed membership"))?,
     };
     Ok(StoredMembership::new(log_id, membership))
 }

@@ -386,7 +386,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                     // they come here (`admission.rs`), so this is rare and short.
                     if waits.is_none() {
                         let group = self.group;
-                        tracing::warn!(%group, %error, "entries wait until the journal has space");
+                        tracing::warn!(
+                            %group,
+                            %error,
+                            "log entries are waiting for space in the journal"
+                        );
                         waits = Some(self.waiting.begin());
                     }
                     sleep(FULL_RETRY).await;

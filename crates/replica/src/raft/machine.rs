@@ -533,7 +533,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         payload: SnapshotPayload,
     ) -> io::Result<()> {
         let SnapshotPayload::Staged(staged) = payload else {
-            return Err(io::Error::other("only what was staged can be installed"));
+            return Err(io::Error::other("only a staged snapshot can be installed"));
         };
         let before = self.state.with(|state| state.applied().position.map(codec::from_kv))?;
         assert!(meta.last_log_id > before, "a snapshot takes back nothing that is applied");
@@ -550,7 +550,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.state.with(StateMachine::replaced)?.map_err(|e| self.failed(e))?;
         let installed = meta_of(&self.state.with(|state| state.applied())?)?;
         if installed.last_log_id != meta.last_log_id {
-            return Err(io::Error::other("the snapshot holds another state than its header says"));
+            return Err(io::Error::other("the snapshot's state does not match its header"));
         }
         self.progress.reset(&self.reader);
         self.progress.snapshots_installed.fetch_add(1, Ordering::AcqRel);
@@ -603,7 +603,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotPayload;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        std::mem::replace(&mut self.0, Err(io::Error::other("built already")))
+        std::mem::replace(&mut self.0, Err(io::Error::other("the snapshot was already built")))
     }
 }
 

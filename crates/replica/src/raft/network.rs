@@ -295,7 +295,9 @@ impl NetStreamAppend<TypeConfig> for Network {
                 return Ok(answers);
             }
             if !self.shared.answers.may_speak(self.known_at) {
-                let error = PeerError::Refused("a leader without answers is silent".into());
+                let error = PeerError::Refused(
+                    "the leader has stopped sending because it receives no responses".into(),
+                );
                 return Err(self.failed(&error, action, ttl));
             }
             let request = convert::append_to_wire(&request, (self.shared.time)());
@@ -421,7 +423,7 @@ impl NetSnapshot<TypeConfig> for Network {
             return Err(self.failed(&error, action, ttl).into());
         }
         if self.shared.leadership.is_distrusted() {
-            let error = PeerError::Refused("this replica differs from the others".into());
+            let error = PeerError::Refused("this replica has diverged from the others".into());
             return Err(self.failed(&error, action, ttl).into());
         }
         let mut next_turn = self.shared.peers.snapshot_turn();
@@ -449,7 +451,7 @@ impl NetSnapshot<TypeConfig> for Network {
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),
             () = unaffordable(shared) => {
-                Err(NetworkError::from_string("the log has no room for a slow snapshot").into())
+                Err(NetworkError::from_string("no log space is left for a slow snapshot").into())
             }
             sent = sending => {
                 let sent = sent.map_err(|e| self.failed(&e, action, ttl))?;

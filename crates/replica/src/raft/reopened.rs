@@ -27,7 +27,9 @@ pub(crate) fn reopen(disk: &Arc<dyn Disk>, dir: &Path, manifest: &Bytes) -> Resu
         paths.retain(|path| !is_named(path));
         paths.iter().try_for_each(|path| disk.remove_file(path))
     });
-    others.map_err(|error| Error::Stopped(format!("staged files cannot be kept: {error}")))?;
+    others.map_err(|error| {
+        Error::Stopped(format!("cannot keep the staged snapshot files: {error}"))
+    })?;
     Ok(staging)
 }
 

@@ -221,7 +221,9 @@ impl<S: Stream<Item = AppendEntries> + Unpin> SessionStream<S> {
                 self.end_input();
                 return Poll::Ready(None);
             }
-            true => PeerError::Broken("session ended with answers due".into()),
+            true => PeerError::Broken(
+                "the replication session closed with responses outstanding".into(),
+            ),
             false if self.is_given_up(context) => PeerError::Timeout,
             false => return Poll::Pending,
         };

@@ -98,7 +98,7 @@ pub(crate) fn outgoing(
     health: &Arc<Health>,
 ) -> Result<(peer::SnapshotHeader, Box<dyn SnapshotSource>)> {
     let SnapshotPayload::Pinned(pin) = snapshot.snapshot else {
-        return Err(Error::Corrupt { what: "snapshot that is not the engine's own" });
+        return Err(Error::Corrupt { what: "snapshot: it was not created by this storage engine" });
     };
     let membership = &snapshot.meta.last_membership;
     let header = peer::SnapshotHeader {
@@ -151,7 +151,7 @@ impl PinnedSource {
         if self.check.take().is_none_or(|check| check.matches()) {
             return Ok(());
         }
-        let reason = format!("file {name} of a snapshot is not what was written");
+        let reason = format!("snapshot file {name} is corrupt");
         self.health.retire(reason.clone());
         Err(io::Error::other(reason))
     }
@@ -203,9 +203,9 @@ impl Incoming {
     pub(crate) fn from_header(header: &peer::SnapshotHeader) -> Result<Self> {
         let vote = convert::vote_from_wire(header.vote.as_ref())?;
         let last = header.last_log_id.as_ref().map(convert::log_id_from_wire);
-        let last = last.ok_or(Error::Malformed("snapshot without a last log id"))?;
+        let last = last.ok_or(Error::Malformed("the snapshot has no last log id"))?;
         if last.leader_id > vote.leader_id {
-            return Err(Error::Malformed("snapshot from beyond its sender's leadership"));
+            return Err(Error::Malformed("the snapshot is from a later term than its sender's"));
         }
         let last_membership = convert::membership_from_header(header)?;
         let meta = SnapshotMeta { last_log_id: Some(last), last_membership };

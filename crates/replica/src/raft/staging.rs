@@ -133,11 +133,11 @@ impl Partial {
 
     fn write(&mut self, data: &peer::SnapshotData) -> Result<()> {
         if xxh3_64(&data.bytes) != data.checksum {
-            return Err(Error::Malformed("snapshot chunk with a wrong checksum"));
+            return Err(Error::Malformed("a snapshot chunk has a wrong checksum"));
         }
         let due = self.files.get(&data.file).copied().unwrap_or(0);
         if data.offset != due || data.bytes.is_empty() {
-            return Err(Error::Malformed("snapshot chunk that does not follow the one before"));
+            return Err(Error::Malformed("a snapshot chunk is out of order"));
         }
         self.staging.write(&data.file, data.offset, &data.bytes).map_err(Error::Engine)?;
         *self.files.entry(data.file.clone()).or_default() += data.bytes.len() as u64;
@@ -192,7 +192,8 @@ pub(crate) struct Checked {
 impl Checked {
     /// Returns the files, to be installed, and their size in bytes.
     pub(crate) fn take(mut self) -> Result<(Staged, u64)> {
-        let (staged, _) = self.staged.take().ok_or(Error::Malformed("snapshot taken twice"))?;
+        let (staged, _) =
+            self.staged.take().ok_or(Error::Malformed("the snapshot was already consumed"))?;
         Ok((staged, self.bytes))
     }
 }
@@ -293,7 +294,7 @@ impl StagingArea {
             }
         };
         if partial.total_bytes() != total_bytes {
-            return Err(Error::Malformed("snapshot whose size is not that of its files"));
+            return Err(Error::Malformed("the snapshot's size does not match its files"));
         }
         state.partial = Some(partial);
         state.touched = self.clock.monotonic();
@@ -324,7 +325,7 @@ impl StagingArea {
             path = %path.display(),
             needed,
             available,
-            "refused a snapshot: the disk has too little free space; the replica stays behind"
+            "rejected a snapshot: not enough free disk space; the replica cannot catch up"
         );
         let path = path.to_owned();
         let source = io::ErrorKind::StorageFull.into();
@@ -338,7 +339,7 @@ impl StagingArea {
         let is_ours = state.turn == turn;
         match state.partial.as_mut().filter(|_| is_ours) {
             Some(partial) => partial.write(data),
-            None => Err(Error::Stopped("another transfer has taken over".into())),
+            None => Err(Error::Stopped("a newer snapshot transfer has replaced this one".into())),
         }
     }
 
@@ -368,7 +369,7 @@ impl StagingArea {
         let state = self.state.lock();
         match state.turn == turn {
             true => Ok(Checking::begin(self)),
-            false => Err(Error::Stopped("another transfer has taken over".into())),
+            false => Err(Error::Stopped("a newer snapshot transfer has replaced this one".into())),
         }
     }
 
@@ -396,15 +397,17 @@ impl StagingArea {
         let (taken, checking) = {
             let mut state = self.state.lock();
             if state.turn != turn {
-                return Err(Error::Stopped("another transfer has taken over".into()));
+                return Err(Error::Stopped(
+                    "a newer snapshot transfer has replaced this one".into(),
+                ));
             }
             (state.partial.take(), Checking::begin(self))
         };
-        let partial = taken.ok_or(Error::Malformed("snapshot that never began"))?;
+        let partial = taken.ok_or(Error::Malformed("the snapshot transfer was never started"))?;
         let bytes = partial.arrived_bytes();
         if bytes != partial.total_bytes() {
             self.put_back(turn, partial);
-            return Err(Error::Malformed("snapshot that ended early"));
+            return Err(Error::Malformed("the snapshot is incomplete"));
         }
         let Partial { staging, dir, manifest, mut files } = partial;
         match with_patience(|| staging.complete()).map_err(Error::Engine)? {
@@ -416,11 +419,11 @@ impl StagingArea {
                 tracing::warn!(
                     path = %dir.path.display(),
                     ?damaged,
-                    "snapshot files arrived damaged; they will be sent again"
+                    "received corrupt snapshot files; they will be sent again"
                 );
                 files.retain(|name, _| !damaged.contains(name));
                 self.put_back(turn, Partial { staging, dir, manifest, files });
-                Err(Error::Malformed("snapshot with files that are not what its manifest says"))
+                Err(Error::Malformed("the snapshot's files do not match its manifest"))
             }
         }
     }

@@ -220,7 +220,7 @@ impl Replica {
             if inner.leadership.is_leader()
                 && let Err(error) = self.transfer_leader(None).await
             {
-                tracing::info!(range = %inner.options.range, %error, "cannot hand over leadership");
+                tracing::info!(range = %inner.options.range, %error, "cannot transfer leadership");
             }
             self.stop().await;
         })
@@ -242,7 +242,10 @@ impl Replica {
             inner.progress.hub.stop();
             inner.tasks.ask_to_stop();
             if timeout(STOP_PATIENCE, inner.end_raft()).await.is_err() {
-                tracing::warn!(%range, "the disk does not answer; the replica stops once it does");
+                tracing::warn!(
+                    %range,
+                    "the disk is not responding; the replica will stop once it responds"
+                );
             }
             if let Err(error) = inner.tasks.stop(STOP_PATIENCE).await {
                 tracing::warn!(%range, %error, "replica did not stop in time");

@@ -293,7 +293,8 @@ fn new_proposer(
     leadership: &Arc<Leadership>,
     reader: &Reader,
 ) -> (Proposer, mpsc::Receiver<Box<crate::proposer::Proposal>>) {
-    let range_budget = Admission::new("bytes under way in the range", options.in_flight_bytes_max);
+    let range_budget =
+        Admission::new("too many bytes are in flight in the range", options.in_flight_bytes_max);
     let node_budget = deps.admission.clone();
     let journal = deps.journal.clone();
     let engine = deps.engine.clone();

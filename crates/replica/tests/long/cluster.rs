@@ -515,7 +515,7 @@ pub async fn open_node(
         pool: Pool::inline(),
         transfer_pool: Pool::inline(),
         apply_pools,
-        admission: Admission::new("bytes under way on the node", 64 << 20),
+        admission: Admission::new("too many bytes are in flight on the node", 64 << 20),
         watch_history: WatchHistory::new(8 << 20),
         engine_work: Arc::new(|| {}),
         bad_sector: Arc::new(|reason: &str| panic!("bad sector: {reason}")),

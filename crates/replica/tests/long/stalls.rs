@@ -50,7 +50,7 @@ async fn a_leader_whose_disk_hangs_hands_over_although_the_first_request_is_lost
     assert!(matches!(unseen, Err(Error::Unconfirmed(_))), "{unseen:?}");
     // It cannot save its vote, so it does not know yet that it was deposed.
     let again = old.replica.transfer_leader(None).await;
-    assert!(matches!(again, Err(Error::Timeout("the disk does not answer"))), "{again:?}");
+    assert!(matches!(again, Err(Error::Timeout("the disk is not responding"))), "{again:?}");
 }
 
 #[tokio::test(start_paused = true)]

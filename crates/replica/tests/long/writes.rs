@@ -332,7 +332,7 @@ async fn a_range_over_its_byte_budget_refuses_instead_of_queueing() {
         match writer.await.unwrap() {
             Ok(_) => done += 1,
             Err(ProposeError::Overloaded { budget, .. }) => {
-                assert_eq!(budget, "bytes under way in the range");
+                assert_eq!(budget, "too many bytes are in flight in the range");
                 refused += 1;
             }
             Err(other) => panic!("{other}"),
