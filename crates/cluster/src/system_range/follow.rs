@@ -146,7 +146,7 @@ impl Follower {
                 "ignored the cluster map in the system range: it belongs to another cluster"
             ),
             Err(error) => {
-                tracing::error!(%error, "cannot read the new cluster map; keeping the previous one")
+                tracing::error!(%error, "cannot read the new cluster map; keeping the old one");
             }
         }
     }
