@@ -121,7 +121,7 @@ conformance: ## compare the etcd API with a real etcd server (SEEDS=10 ONLY=suit
 	@CARGO="$(CARGO)" tests/conformance/run -seeds $(or $(SEEDS),10) $(if $(ONLY),-only "$(ONLY)") \
 		$(if $(filter-out 0 no false,$(TLS)),-tls)
 
-upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=commit SEED=)
+upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FROM=0.1.0 SEED=)
 	@$(PROGRAMS)
 	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
 		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)
@@ -204,7 +204,7 @@ bench: ## measure the cost of requests, ranges and idle nodes (SECONDS=10 per me
 	@"$(or $(HOLDFAST_BINARY),$(TARGET)/dist/holdfast)" bench suite --seconds $(SECONDS) \
 		$(if $(ONLY),--only $(ONLY))
 
-bench-etcd: ## compare Holdfast with etcd on three nodes (SECONDS=10 ROUNDS=3 ONLY= ETCD_REPORT=)
+bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ETCD_REPORT=)
 	@CARGO="$(CARGO)" bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
 		$(if $(ONLY),-only "$(ONLY)") $(if $(CLIENTS),-clients "$(CLIENTS)")

@@ -504,7 +504,7 @@ impl Cluster {
     /// # Errors
     /// If no node has after a minute.
     pub async fn users_migrated(&self) -> Result<()> {
-        let has_logged = |node: &Node| node.log().contains("each user and role has its own record");
+        let has_logged = |node: &Node| node.log().contains("migrated users and roles");
         eventually(HEALTHY_LIMIT, async || {
             ensure!(self.nodes.iter().any(has_logged), "no node has migrated the users");
             Ok(())

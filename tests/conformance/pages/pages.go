@@ -2,7 +2,7 @@
 // Kubernetes and Prometheus, which ask for pages over HTTP.
 //
 // What stands on a page is compared after the masks beside the requests below. What differs on
-// purpose is in the table of docs/reference/etcd.md.
+// purpose is listed in docs/reference/etcd.md.
 package pages
 
 import (

@@ -138,7 +138,7 @@ fn a_leadership_is_handed_over_and_a_dead_node_is_missed() {
             let overview = document(cluster, 1, "overview")?;
             let health = &overview["health"];
             let text = health["text"].as_str().context("no sentence")?;
-            ensure!(health["level"] == "warn" && text.contains("does not answer"), "{health}");
+            ensure!(health["level"] == "warn" && text.contains("is unreachable"), "{health}");
             Ok(())
         })
         .await

@@ -155,7 +155,7 @@ fn with_one_full_disk_of_three_everything_is_served_and_said() {
         cluster.cli().run("keyspace create roomy --ranges 4")?.expect_code(0)?;
         ensure!(cluster.led_by(3).await?.is_empty(), "a node without room leads a new range");
         let moved = cluster.cli().run("cluster transfer 1 --to 3")?.expect_code(2)?;
-        ensure!(moved.stderr.contains("no room"), "{moved:?}");
+        ensure!(moved.stderr.contains("is low on disk space"), "{moved:?}");
 
         let status = cluster.cli().run("cluster status")?.expect_code(3)?;
         ensure!(status.stderr.contains("node 3: disk full ("), "{status:?}");

@@ -146,7 +146,7 @@ async fn all_show(cluster: &Cluster, net: &dyn Net, serial: &str) -> Result<()> 
 async fn all_have_read(cluster: &Cluster, times: usize) -> Result<()> {
     for i in 1..=NODES {
         eventually(FOLLOW_LIMIT, async || {
-            let read = cluster.node(i).log().matches("use the changed certificates").count();
+            let read = cluster.node(i).log().matches("reloaded the certificates").count();
             ensure!(read >= times, "node {i} has read its files {read} times, not {times}");
             Ok(())
         })
@@ -182,7 +182,7 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         write(&certificates.folder(1).join("node.key"), "junk");
         eventually(FOLLOW_LIMIT, async || {
             let log = cluster.node(1).log();
-            ensure!(log.contains("node.key holds no key"), "the log does not name the file");
+            ensure!(log.contains("node.key contains no private key"), "the log lacks the file");
             Ok(())
         })
         .await?;
@@ -232,7 +232,7 @@ fn only_nodes_enter_the_peer_port_and_only_health_is_shown_to_strangers() {
         ensure!(refused.is_err(), "the peer port serves callers without encryption");
         eventually(FOLLOW_LIMIT, async || {
             let log = cluster.node(1).log();
-            ensure!(log.contains("that of \"anna\"; only nodes connect here"), "no reason");
+            ensure!(log.contains("belongs to \"anna\", but only nodes may connect"), "no reason");
             Ok(())
         })
         .await?;
@@ -284,7 +284,7 @@ fn the_end_of_a_certificate_is_announced_by_the_log_and_a_metric() {
         cluster.answers(1).await?;
         eventually(FOLLOW_LIMIT, async || {
             let log = cluster.node(1).log();
-            ensure!(log.contains("the certificate ends at"), "the log does not warn");
+            ensure!(log.contains("the certificate expires at"), "the log does not warn");
             Ok(())
         })
         .await?;

@@ -266,7 +266,7 @@ fn a_node_that_has_moved_is_found_there_or_ends_and_names_both_addresses() {
         let status = cluster.node_mut(3).ended(Duration::from_secs(20)).await?;
         ensure!(status.code() == Some(1), "it ended with {status}");
         let log = cluster.node(3).log();
-        ensure!(log.contains(&format!("look for this node at {known}")), "it names no address");
+        ensure!(log.contains(&format!("know this node as {known}")), "it names no address");
         ensure!(log.contains(&wrong), "it does not name the other one");
         cluster.node_mut(3).set_arguments(arguments(&listen));
         cluster.node_mut(3).start()?;

@@ -106,7 +106,7 @@ fn replicas_that_wait_for_a_dead_node_do_not_flood_the_log() {
         client.cluster().create_keyspace("late", 1, 0, None).await?;
         let lines = || {
             let logs = cluster.node(1).log() + &cluster.node(2).log();
-            logs.matches("replicas cannot be created yet").count()
+            logs.matches("cannot create the replicas yet").count()
         };
         eventually(LIMIT, async || {
             ensure!(lines() > 0, "the log does not tell it");

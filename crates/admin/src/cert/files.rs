@@ -263,8 +263,8 @@ mod tests {
         }
         for (content, words) in [
             (of("CERTIFICATE"), "corrupt certificate"),
-            (of("CERTIFICATE").replace("-----END", ""), "cut off"),
-            (on_one_line("PRIVATE KEY"), "cut off"),
+            (of("CERTIFICATE").replace("-----END", ""), "truncated"),
+            (on_one_line("PRIVATE KEY"), "truncated"),
             (of("PRIVATE KEY"), "no certificate"),
             (format!("\u{feff}{}", of("CERTIFICATE")), "byte order mark"),
         ] {

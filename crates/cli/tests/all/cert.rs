@@ -46,7 +46,7 @@ fn certificates() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     for line in ["ca", "node n1 10.0.0.1 n1.example.org:7401", "client root", "client ann"] {
         let made = run(folder.path(), "", &format!("cert {line}"), 0);
-        assert!(made.starts_with("certs/") && made.contains("valid until"), "{made}");
+        assert!(made.starts_with("created certs/") && made.contains("valid until"), "{made}");
     }
     folder
 }
@@ -81,15 +81,15 @@ fn names_that_would_make_useless_or_dangerous_files_are_refused() {
     for (line, words) in [
         ("node n2 a/b", "neither a host name"),
         ("node n2 0.0.0.0", "cannot connect"),
-        ("node ../n2 a", "no name"),
-        ("client .ssh", "no name"),
-        ("client -- --force", "no name"),
-        ("client n1", "holds node.key"),
-        ("node ann a", "holds client.key"),
+        ("node ../n2 a", "not a valid name"),
+        ("client .ssh", "not a valid name"),
+        ("client -- --force", "not a valid name"),
+        ("client n1", "already contains node.key"),
+        ("node ann a", "already contains client.key"),
         ("client bob --dir none", "holdfast cert ca --dir none"),
         ("client bob --days 0", "--days"),
         ("check none", "holdfast cert ca --dir none"),
-        ("check certs/ca.crt", "name its folder"),
+        ("check certs/ca.crt", "pass the directory"),
     ] {
         let refusal = run(folder.path(), "", &format!("cert {line}"), 2);
         assert!(refusal.contains(words), "{line}: {refusal}");
@@ -105,16 +105,16 @@ fn a_problem_is_told_with_the_command_that_solves_it() {
         shell(folder, &format!("holdfast cert {command}"));
     }
     for _ in ["n1", "n2", "ann", "ann lee", "root"] {
-        solve(folder, "an authority that is not trusted");
+        solve(folder, "a CA that is not trusted");
     }
     run(folder, "", "cert check", 0);
     let ann = folder.join("certs/ann");
     fs::copy(folder.join("certs/client.key"), ann.join("client.key")).unwrap();
-    solve(folder, "is not the key of certs/ann/client.crt");
+    solve(folder, "does not match the certificate certs/ann/client.crt");
     fs::set_permissions(ann.join("client.key"), fs::Permissions::from_mode(0o640)).unwrap();
-    solve(folder, "can be read by others");
+    solve(folder, "is readable by other users");
     fs::write(ann.join("ca.crt"), "").unwrap();
-    solve(folder, "certs/ann/ca.crt holds no certificate");
+    solve(folder, "certs/ann/ca.crt contains no certificate");
     run(folder, "", "cert check", 0);
 }
 
@@ -127,7 +127,7 @@ fn certificates_of_the_old_authority_stay_good_while_both_are_trusted() {
     run(folder, "", "cert client bob", 0);
     // Without both authorities they would refuse bob.
     for _ in ["n1", "ann"] {
-        solve(folder, "lacks an authority");
+        solve(folder, "is missing a CA certificate");
     }
     let table = run(folder, "", "-o json cert check", 0);
     assert_eq!(table.matches("\"kind\":\"authority\"").count(), 2 * 4, "{table}");
@@ -160,7 +160,7 @@ fn a_node_that_does_not_encrypt_is_named_as_such() {
     let line = "--ca certs/ca.crt --timeout 2s mset a=1";
     let (code, said) = tell(folder.path(), &mock.address, line);
     assert!(code == Some(2) || code == Some(3), "{said}");
-    assert!(said.contains("does not answer as an encrypted port does"), "{said}");
+    assert!(said.contains("does not appear to use TLS"), "{said}");
 }
 
 #[test]

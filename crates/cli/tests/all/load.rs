@@ -331,7 +331,7 @@ fn a_pipe_goes_on_after_a_first_line_without_a_record_and_one_that_may_name_colu
     let mut pipe = load.stdin.take().unwrap();
     let mut said = BufReader::new(load.stderr.take().unwrap()).lines();
     for (line, answer) in
-        [("# flags\n", "line 1 rejected"), ("key\tvalue\n", "line 2 may name columns")]
+        [("# flags\n", "line 1 rejected"), ("key\tvalue\n", "line 2 looks like column names")]
     {
         pipe.write_all(line.as_bytes()).unwrap();
         let said = said.next().unwrap().unwrap();

@@ -106,7 +106,7 @@ fn no_file_is_loaded_if_one_of_them_cannot_be() {
     let commas = file("commas.csv", "a,1\nb,2\n").display().to_string();
     let header = file("header.tsv", "key\tvalue\na\t1\n").display().to_string();
     assert!(refusal(&["load", &good, &commas]).contains("commas.csv: is separated by commas"));
-    assert!(refusal(&["load", &folder.path().display().to_string()]).contains("folder"));
+    assert!(refusal(&["load", &folder.path().display().to_string()]).contains("directory"));
     // If all files can be loaded, the cluster is asked, and only once.
     for files in [&[&*good, &header][..], &["--header", &header]] {
         assert_eq!(holdfast(&[&["load"][..], files].concat()).status.code(), Some(3), "{files:?}");

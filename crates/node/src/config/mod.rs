@@ -367,7 +367,7 @@ mod tests {
             (&[client, "tls.dir=certs", "tls.accept_plain=true"], "tls.accept_plain"),
             (&[client, "tls.key=node.key"], "`tls.ca`: must be set to a file"),
             (&["tls.client_certificates=some"], "tls.client_certificates"),
-            (&["peer_tls.allowed_names=[]"], "`peer_tls.allowed_names`: must have a name"),
+            (&["peer_tls.allowed_names=[]"], "`peer_tls.allowed_names`: must contain at least"),
             (&["peer_tls.allowed_names=[\"*\"]"], "*.db.example.org, not \"*\""),
         ] {
             let error = set(sets).unwrap_err().to_string();

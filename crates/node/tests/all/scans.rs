@@ -211,7 +211,7 @@ async fn a_forged_token_leads_to_no_key_outside_of_the_asked_interval() {
         let mut stream = kv.scan(request).await.unwrap().into_inner();
         let error = stream.message().await.unwrap_err();
         refused(&error, Code::InvalidArgument, ErrorCode::Malformed);
-        assert!(error.message().contains("not asked for"), "{error:?}");
+        assert!(error.message().contains("outside the requested keys"), "{error:?}");
     }
     running.stop().await;
 }

@@ -206,7 +206,7 @@ async fn a_wait_ends_early_at_a_leader_that_is_cut_off_and_tells_what_it_leaves(
     let ended = timeout(Duration::from_secs(30), waiting).await.expect("it ends early");
     let error = ended.unwrap().unwrap_err();
     let info = refused(&error, Code::Aborted, ErrorCode::OutcomeUnknown);
-    assert!(info.message.contains("queue may stay until its TTL of 3000 ms ends"), "{info:?}");
+    assert!(info.message.contains("queue until its TTL of 3000 ms expires"), "{info:?}");
     left.stop().await;
 }
 

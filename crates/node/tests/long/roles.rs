@@ -305,7 +305,10 @@ async fn a_password_is_exchanged_for_a_token_that_outlives_the_node_but_not_the_
     let gateway = node.node.gateway();
     for (name, wrong) in [("anna", "wrong"), ("bob", "anna"), ("", "")] {
         let refused = gateway.login(&nobody, name, Password::new(wrong)).await.err().unwrap();
-        assert!(refused.to_string().contains("the name or the password is wrong"), "{refused}");
+        assert!(
+            refused.to_string().contains("the user name or password is incorrect"),
+            "{refused}"
+        );
     }
     let token = gateway.login(&nobody, "anna", Password::new("anna")).await.unwrap().token;
     let anna = showing(&node, &token);

@@ -50,7 +50,7 @@ where
         let ended = ended.lock();
         let late: Vec<_> = ended.iter().filter(|(_, is_late)| *is_late).collect();
         assert!(late.is_empty(), "{late:#?}");
-        assert!(!format!("{ended:?}").contains("names no range"), "a map was ignored: {ended:?}");
+        assert!(!format!("{ended:?}").contains("has no range"), "a map was ignored: {ended:?}");
         assert!(matches!(ended.first(), Some((Err(Error::Deadline { .. }), _))), "{ended:?}");
         assert!(matches!(ended.last(), Some((Ok(()), _))), "{ended:?}");
         Ok(())

@@ -234,8 +234,9 @@ fn releases_work_together_until_an_upgrade_is_finalized_and_the_older_one_stays_
         let ended = |c: &Cluster| matches!(c.state(0), MachineState::Ended(_));
         cluster.run_until("the older release ends", PATIENCE, ended)?;
         let MachineState::Ended(reason) = cluster.state(0) else { unreachable!("it has ended") };
-        let expected =
-            format!("this cluster is at version {NEWEST}, this program supports up to version 1");
+        let expected = format!(
+            "this cluster is at version {NEWEST}, but this binary only supports up to version 1"
+        );
         assert!(reason.contains(&expected), "{reason}");
         assert!(cluster.disk(0).files(Path::new("/")).expect("as before") == files);
         Ok(())
@@ -309,7 +310,12 @@ fn settings_that_an_older_release_would_lose_are_refused_during_an_upgrade() {
         });
         cluster.set_companion(&companion);
         replace(cluster, 0, NEWEST)?;
-        let refusals = ["a quota needs", "a limit needs", "factor cannot change", "its nodes yet"];
+        let refusals = [
+            "a quota requires",
+            "rate limit requires",
+            "factor cannot be changed",
+            "nodes cannot be changed yet",
+        ];
         cluster.run_until("each is refused", PATIENCE, |_| {
             refusals.iter().all(|refusal| answers.lock().iter().any(|text| text.contains(refusal)))
         })?;

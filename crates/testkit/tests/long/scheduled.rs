@@ -170,7 +170,7 @@ fn with_two_full_disks_of_three_growth_is_refused_before_the_disks_are_at_their_
         (1..3).for_each(|machine| leave(cluster, machine, 100 << 20));
         cluster.run_until("n1 leads all", HEALING_MAX, |c| led(c, 1) + led(c, 2) == 0)?;
         cluster.run_until("n1 says it", HEALING_MAX, |c| {
-            problems(c, 0).contains("refuse writes: most of their disks are full")
+            problems(c, 0).contains(": a majority of the replicas are on full disks")
         })?;
         // The ranges learn of it one after another.
         cluster.run_for(Duration::from_secs(1))?;
@@ -280,7 +280,7 @@ fn keyspaces_come_and_go_while_the_disk_of_a_node_hangs() {
             cluster.run_until("it is there", HEALING_MAX, |_| created.load(Ordering::Relaxed))?;
             cluster.hang(machine, 3 * HEALING_MAX);
             cluster.run_until("the node says it", HEALING_MAX, |c| {
-                problems(c, machine).contains("the disk does not answer")
+                problems(c, machine).contains("disk is not responding")
             })?;
             // The other nodes learn of it, and do not let it create any range.
             cluster.run_for(Duration::from_secs(2))?;
@@ -346,7 +346,7 @@ fn no_range_without_writes_changes_its_leader_while_the_disks_of_all_nodes_hang(
         // The nodes notice it by what cannot be written. The range of the key loses its leader.
         done(cluster, "writer", |client| async move { client.put("k", "v").await.map(drop) });
         cluster.run_until("all nodes say it", HEALING_MAX, |c| {
-            (0..3).all(|machine| problems(c, machine).contains("the disk does not answer"))
+            (0..3).all(|machine| problems(c, machine).contains("disk is not responding"))
         })?;
         // Long enough for several attempts to hand over.
         cluster.run_for(Duration::from_secs(10))?;
