@@ -94,7 +94,7 @@ table! {
         ACKNOWLEDGE_BEFORE_FSYNC = "acknowledge-before-fsync":
             "The journal calls back and counts as durable what it has written but not synced.";
         ACCEPT_TORN_RECORD = "accept-torn-record":
-            "Recovery of the journal steps over a broken record and goes on behind it.";
+            "Recovery of the journal skips an invalid record and continues after it.";
         CHECKSUM_WITHOUT_POSITION = "checksum-without-position":
             "Checksums of the engine do not cover the file and the offset a block belongs to.";
         ENGINE_AHEAD_OF_JOURNAL = "engine-ahead-of-journal":
@@ -124,7 +124,7 @@ table! {
         SESSION_ANSWERS_NOT_STORED = "session-answers-not-stored":
             "Answers of sessions are kept in memory alone and are gone after a restart.";
         SESSIONS_KEPT_OVER_SNAPSHOT = "sessions-kept-over-snapshot":
-            "A replica that has installed a snapshot goes on with the sessions it had before.";
+            "A replica that has installed a snapshot keeps its previous sessions.";
         LOCK_GRANTED_AFTER_EXPIRY = "lock-granted-after-expiry":
             "A lock is handed on to a waiter whose own time has run out.";
         LOCK_GRANTED_TO_TWO = "lock-granted-to-two":
@@ -192,7 +192,7 @@ table! {
     }
     Node {
         WIPED_FOUNDER_FOUNDS_AGAIN = "wiped-founder-founds-again":
-            "An empty node founds a cluster although its seeds belong to one.";
+            "An empty node bootstraps a cluster although its seeds belong to one.";
         REPLICA_DELETED_ON_NEGATIVE_EVIDENCE = "replica-deleted-on-negative-evidence":
             "A node destroys replicas that its copy of range 0 does not name.";
         NODE_ID_REUSED = "node-id-reused":
@@ -206,7 +206,7 @@ table! {
         CREATION_NOT_REPEATABLE = "creation-not-repeatable":
             "A replica whose creation broke off half way cannot be created any more.";
         FOUNDING_RESUMED_LATE = "founding-resumed-late":
-            "A node that did not note the end of a founding carries it out again.";
+            "A node that did not record the completion of a bootstrap repeats it.";
         NAME_FREED_BEFORE_CLOSE = "name-freed-before-close":
             "The name of a dropped keyspace is reused while its ranges can still serve requests.";
         UNREACHABLE_LEADER_STAYS = "unreachable-leader-stays":

@@ -57,19 +57,19 @@ table! {
     READ_ROUND_SHARED = "read round shared":
         "Several reads joined one round.";
     LEADERSHIP_TRANSFERRED = "leadership transferred":
-        "A leader handed over to a voter that had caught up.";
+        "A leader transferred leadership to a voter that had caught up.";
     LEADER_SLEPT = "leader slept":
         "A range had nothing to do, and its leader stopped sending heartbeats.";
     DUPLICATE_ANSWERED = "duplicate answered from session":
         "A retry found the outcome of the first try.";
     WATCH_READ_HISTORY = "watch read history":
-        "A watch that was behind went on from what the engine holds.";
+        "A watch that was behind caught up from the engine.";
     WRITE_SLOWED = "write slowed":
         "A write had to wait because flushes and compactions were behind.";
     TORN_TAIL_RECOVERED = "torn tail recovered":
         "A batch that a crash had torn was cut off the journal.";
     REPLICA_RETIRED = "replica retired":
-        "A replica was found damaged and taken out of service for good.";
+        "A replica was found corrupt and permanently taken out of service.";
     HISTORY_COMPACTED = "history compacted":
         "Old versions of a range were given up.";
     SESSION_ENDED_IDLE = "session ended idle":
@@ -77,7 +77,7 @@ table! {
     SESSION_KEPT_ALIVE = "session kept alive":
         "A client renewed a session that it had not used for long.";
     APPEND_WAITED = "append waited for room":
-        "Entries had to wait because the journal had no room.";
+        "Entries had to wait because the journal was full.";
     POOL_REFUSED = "disk pool refused":
         "A job found the queue of its node's disk threads full.";
     SNAPSHOT_WAITED = "snapshot waited for a slot":
@@ -99,7 +99,7 @@ table! {
     JOINT_FINISHED_BY_ANOTHER = "joint membership finished by another":
         "A leader finished a change of voters that another had begun.";
     LEADER_LEFT = "leader left its range":
-        "A leader that was to go handed over to a replica that stays.";
+        "A leader that was being removed transferred leadership to another replica.";
     REMOVED_NODE_REFUSED = "removed node refused":
         "A node that was removed from the cluster wanted to take part again.";
     REPLICAS_COMPARED = "replicas compared":

@@ -48,7 +48,7 @@ impl Entropy for RealEntropy {
                 Ok(n) => done += n,
                 Err(rustix::io::Errno::INTR) => {}
                 // Without randomness identities would collide; there is no safe way on.
-                Err(error) => panic!("the kernel gives no random bytes: {error}"),
+                Err(error) => panic!("cannot get random bytes from the kernel: {error}"),
             }
         }
     }

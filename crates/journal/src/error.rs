@@ -20,16 +20,16 @@ pub enum Error {
     #[error("{0} has no log in this journal")]
     UnknownGroup(GroupId),
     /// The group exists already.
-    #[error("{0} has a log in this journal already")]
+    #[error("{0} already has a log in this journal")]
     GroupExists(GroupId),
     /// The journal has as many groups as a mark can list in a segment of this size.
-    #[error("the journal holds its maximum of {maximum} groups")]
+    #[error("the journal has reached its limit of {maximum} groups")]
     TooManyGroups {
         /// Groups a journal with these options may hold.
         maximum: usize,
     },
     /// An entry, vote or descriptor is larger than allowed.
-    #[error("{what} of {bytes} bytes is larger than {maximum} bytes")]
+    #[error("{what} of {bytes} bytes exceeds the limit of {maximum} bytes")]
     TooLarge {
         /// The kind of data: an entry, a vote or a descriptor.
         what: &'static str,
@@ -39,7 +39,7 @@ pub enum Error {
         maximum: usize,
     },
     /// Appended entries do not continue the group's log.
-    #[error("{group} continues at index {expected}, not at {found}")]
+    #[error("the next index of {group} must be {expected}, but is {found}")]
     NotContiguous {
         /// The group.
         group: GroupId,
@@ -49,7 +49,7 @@ pub enum Error {
         found: u64,
     },
     /// The start of the range asked for was purged.
-    #[error("{group} holds nothing below index {first}")]
+    #[error("the entries of {group} before index {first} have been purged")]
     Purged {
         /// The group.
         group: GroupId,
@@ -57,7 +57,7 @@ pub enum Error {
         first: u64,
     },
     /// Options contradict each other.
-    #[error("journal option {option}: {reason}")]
+    #[error("journal option {option} {reason}")]
     Options {
         /// Name of the option.
         option: &'static str,
@@ -67,13 +67,13 @@ pub enum Error {
 
     // Environment.
     /// No room for entries: nothing was queued. Purge or wait for the writer, then retry.
-    #[error("the journal has no room for {bytes} more bytes of entries")]
+    #[error("the journal is full and cannot accept {bytes} more bytes of entries")]
     Full {
         /// Size of the refused data, bytes.
         bytes: u64,
     },
     /// A file operation failed.
-    #[error("{operation} {}: {source}", path.display())]
+    #[error("cannot {operation} {}: {source}", path.display())]
     Io {
         /// The operation.
         operation: &'static str,
@@ -83,13 +83,13 @@ pub enum Error {
         source: io::Error,
     },
     /// An earlier write or sync failed; nothing is accepted any more.
-    #[error("the journal failed earlier: {0}")]
+    #[error("the journal is unusable after an earlier failure: {0}")]
     Poisoned(String),
 
     // Newer.
     /// A newer program wrote the file. Nothing is damaged, and nothing may be written: start the
     /// newer program again.
-    #[error("{} has format {found}; this program reads up to {known}", path.display())]
+    #[error("{} has format {found}, but this binary reads formats up to {known}", path.display())]
     Newer {
         /// The file.
         path: PathBuf,
@@ -101,10 +101,10 @@ pub enum Error {
 
     // Corruption.
     /// Records of the group were lost or damaged; it may only be destroyed.
-    #[error("the log of {0} is damaged; retire the replica")]
+    #[error("the log of {0} is corrupt; the replica must be replaced")]
     GroupRetired(GroupId),
     /// Durable bytes no longer match what was written.
-    #[error("{} is damaged at offset {offset}: {what}", path.display())]
+    #[error("{} is corrupt at offset {offset}: expected {what}", path.display())]
     Corrupt {
         /// The segment.
         path: PathBuf,

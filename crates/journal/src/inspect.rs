@@ -90,7 +90,7 @@ impl SegmentInspector {
         let header = SegmentHeader::read(file.as_ref(), path)?.ok_or_else(|| Error::Corrupt {
             path: path.to_path_buf(),
             offset: 0,
-            what: "a whole segment header",
+            what: "a complete segment header",
         })?;
         let segment = Segment {
             sequence: header.sequence,

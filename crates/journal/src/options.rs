@@ -83,7 +83,7 @@ impl JournalOptions {
             return wrong("segment_bytes", "must be a multiple of 4096");
         }
         if self.limit_bytes / self.segment_bytes < SEGMENTS_MIN {
-            return wrong("limit_bytes", "must hold four segments");
+            return wrong("limit_bytes", "must hold at least four segments");
         }
         if self.queue_bytes_max == 0 || self.queue_bytes_max > self.segment_bytes {
             return wrong("queue_bytes_max", "must be between 1 and segment_bytes");

@@ -146,12 +146,12 @@ pub(crate) fn read_run(reading: &Reading, group: GroupId, run: &[Stored]) -> Res
             let record = buffer.slice(at..at + bytes);
             let wrong = |what| Error::Corrupt { path: segment.path.clone(), offset, what };
             let view = parse(&record, segment.seed_at(offset))
-                .ok_or_else(|| wrong("a record whose checksum matches"))?;
+                .ok_or_else(|| wrong("a record with a valid checksum"))?;
             let same = view.header.group == group
                 && view.header.kind == stored.kind
                 && (stored.kind != RecordKind::Entry || view.header.position == stored.position);
             if !same {
-                return Err(wrong("the record the index knows"));
+                return Err(wrong("the record that the index refers to"));
             }
             Ok(record.slice_ref(view.payload))
         })

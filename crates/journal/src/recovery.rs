@@ -208,7 +208,7 @@ impl Files {
         let said = Testimony::read(disk, directory)?;
         if let (Some(said), true) = (said, in_use.is_empty()) {
             let path = FileName::InUse(said.newest).path(directory);
-            return Err(Error::Corrupt { path, offset: 0, what: "any segment in use" });
+            return Err(Error::Corrupt { path, offset: 0, what: "at least one segment in use" });
         }
         let directory = directory.to_path_buf();
         Ok(Self { directory, in_use, spare, fresh, said })
@@ -246,7 +246,7 @@ pub(crate) fn open_segments(
         (Some(journal), _) => journal,
         (None, None) => fresh_id(),
         (None, Some((_, path, ..))) => {
-            let what = "a whole segment header";
+            let what = "a complete segment header";
             return Err(Error::Corrupt { path: path.clone(), offset: 0, what });
         }
     };

@@ -109,7 +109,7 @@ impl BlobFile {
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0).map_err(|e| missing_is_corrupt(e, &path, "read"))?;
         if header[..] != encode_header(descriptor.birth)[..] {
-            let other = "blob file is another than the manifest names";
+            let other = "blob file is not the one listed in the manifest";
             return Err(newer(&path, &header).unwrap_or_else(|| Error::corrupt(&path, 0, other)));
         }
         let opened_as = home.shared.next_opening();

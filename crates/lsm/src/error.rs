@@ -12,13 +12,13 @@ pub enum Error {
     // Caller: the request does not fit the state; nothing changed.
     /// Versions at the requested revision may be gone; nothing older than `floor` can be read. A
     /// read of the current state should start again with a fresh read point.
-    #[error("revision is compacted: nothing below {floor} can be read")]
+    #[error("the revision has been compacted; the oldest available revision is {floor}")]
     Compacted {
         /// The oldest revision that can be read.
         floor: u64,
     },
     /// The journal is not yet durable up to the gate of the change. Wait and retry.
-    #[error("journal is durable to {durable}, the change needs {gate}")]
+    #[error("the journal is durable up to position {durable}, but the change needs {gate}")]
     NotDurable {
         /// The position the journal must reach.
         gate: u64,
@@ -32,7 +32,7 @@ pub enum Error {
     #[error("the engine was destroyed or replaced")]
     Void,
     /// An option is out of its bounds.
-    #[error("option {option} is out of bounds: {reason}")]
+    #[error("engine option {option} must be {reason}")]
     Option {
         /// Name of the option.
         option: &'static str,
@@ -49,7 +49,7 @@ pub enum Error {
     // Environment: the machine refused.
     /// The disk is full, or the process has no file descriptor left. The file being written is
     /// deleted; data in memory stays there.
-    #[error("no room for {path}: {source}")]
+    #[error("not enough disk space or file descriptors for {path}: {source}")]
     NoSpace {
         /// The file that could not grow.
         path: PathBuf,
@@ -57,7 +57,7 @@ pub enum Error {
         source: io::Error,
     },
     /// A file operation failed.
-    #[error("{action} {path}: {source}")]
+    #[error("cannot {action} {path}: {source}")]
     Io {
         /// The operation that failed.
         action: &'static str,
@@ -84,7 +84,7 @@ pub enum Error {
     // Newer: the files are intact, but this program cannot read them.
     /// A newer program wrote the file. Nothing is damaged, and nothing may be written: start the
     /// newer program again.
-    #[error("{path} has format {found}; this program reads up to {known}")]
+    #[error("{path} has format {found}, but this binary reads formats up to {known}")]
     Newer {
         /// The file.
         path: PathBuf,

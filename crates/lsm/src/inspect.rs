@@ -282,7 +282,7 @@ fn read_blob(
     let mut header = vec![0; blob::HEADER_BYTES.min(usize::try_from(found.bytes).unwrap_or(0))];
     file.read_exact_at(&mut header, 0).map_err(failed)?;
     let Some(birth) = blob::claimed_birth(&header) else {
-        let what = "blob file has no whole header".to_owned();
+        let what = "blob file has an incomplete header".to_owned();
         found.problems.push(Problem { path: path.to_path_buf(), offset: 0, what });
         return Ok(found);
     };

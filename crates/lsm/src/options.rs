@@ -130,7 +130,7 @@ impl EngineOptions {
                 "table_bytes",
                 "between 4 KiB and 1 GiB",
             ),
-            ((1..=32).contains(&self.bloom_bits_per_key), "bloom_bits_per_key", "1 to 32"),
+            ((1..=32).contains(&self.bloom_bits_per_key), "bloom_bits_per_key", "between 1 and 32"),
             (
                 (64..=1 << 20).contains(&self.partition_bytes),
                 "partition_bytes",

@@ -34,7 +34,7 @@ impl Remains {
     /// Environment errors.
     pub fn find(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
         let gone = gone_path(dir);
-        let failed = |error| Error::unreferenced("look into", &gone, error);
+        let failed = |error| Error::unreferenced("list", &gone, error);
         let mut files = Vec::new();
         let has_remains = disk.exists(&gone).map_err(failed)?;
         if has_remains && !holdfast_env::defect!(DROPPED_DATA_KEPT) {

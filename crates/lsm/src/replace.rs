@@ -332,7 +332,7 @@ pub fn abandon_dir(disk: &dyn Disk, dir: &Path) -> Result<PathBuf> {
     let failed = |action| move |e| Error::unreferenced(action, dir, e);
     let mut name = dir.to_path_buf();
     if disk.exists(dir).map_err(failed("look for"))? {
-        name = free_name(disk, dir).map_err(failed("look beside"))?;
+        name = free_name(disk, dir).map_err(failed("choose a name next to"))?;
         match disk.rename(dir, &gone_path(&name)).map_err(failed("move")) {
             // A full disk may lack room for the new name, and needs the space of the files.
             Err(error) if error.is_no_space() => {

@@ -123,6 +123,6 @@ impl Reading {
         if self.whole.digest() == self.file.descriptor().checksum {
             return Ok(());
         }
-        Err(Error::corrupt(self.file.path(), 0, "file checksum"))
+        Err(Error::corrupt(self.file.path(), 0, "file checksum mismatch"))
     }
 }

@@ -78,7 +78,7 @@ pub(crate) fn decode(bytes: &[u8]) -> std::result::Result<u64, &'static str> {
     let covered = bytes.get(..24).filter(|_| bytes.len() == BYTES).ok_or("wrong length")?;
     let mut decoder = Decoder::new(bytes);
     if decoder.bytes(8) != Some(MAGIC) {
-        return Err("no magic");
+        return Err("wrong magic number");
     }
     let mut read = || {
         let version = decoder.u32()?;

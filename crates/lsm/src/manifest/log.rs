@@ -217,12 +217,16 @@ pub(crate) fn read_manifest(bytes: &[u8], path: &Path) -> Result<ReadManifest> {
     while let Some((payload, next)) = record_at(bytes, end, birth) {
         let edit = Edit::decode(payload).filter(|e| !e.is_base);
         if !edit.is_some_and(|edit| base.absorb(&edit)) {
-            return Err(Error::corrupt(path, end as u64, "manifest contradicts itself"));
+            return Err(Error::corrupt(path, end as u64, "manifest is inconsistent"));
         }
         end = next;
     }
     if record_behind(bytes, end, birth) {
-        return Err(Error::corrupt(path, end as u64, "manifest is damaged in the middle"));
+        return Err(Error::corrupt(
+            path,
+            end as u64,
+            "manifest has an invalid record before its end",
+        ));
     }
     let is_torn = bytes.get(end..).unwrap_or_default().iter().any(|b| *b != 0);
     Ok(ReadManifest { base, birth, end: end as u64, base_end: base_end as u64, is_torn })
@@ -256,12 +260,12 @@ const fn is_version(number: u32) -> bool {
 fn decode_header(bytes: &[u8]) -> std::result::Result<BirthId, &'static str> {
     let mut decoder = Decoder::new(bytes);
     if decoder.bytes(8) != Some(MAGIC) {
-        return Err("manifest has no magic");
+        return Err("manifest has a wrong magic number");
     }
     if decoder.u32() != Some(VERSION) {
         return Err("manifest has an unknown version");
     }
-    decoder.u32().and_then(|_| decoder.u128()).ok_or("manifest is cut")
+    decoder.u32().and_then(|_| decoder.u128()).ok_or("manifest is truncated")
 }
 
 /// Returns the payload of the good record at `offset`, and the offset of the next one.

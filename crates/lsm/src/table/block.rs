@@ -137,7 +137,7 @@ impl Block {
     /// Parses the head of a block's content.
     #[inline]
     pub(crate) fn new(content: Arc<[u8]>) -> Result<Self, &'static str> {
-        const CUT: &str = "block is cut";
+        const CUT: &str = "block is truncated";
         let mut decoder = Decoder::new(&content);
         let base_seq = decoder.u64().ok_or(CUT)?;
         let keys_bytes = decoder.u32().ok_or(CUT)? as usize;

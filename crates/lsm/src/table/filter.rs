@@ -105,7 +105,7 @@ impl Filter {
     pub(crate) fn decode(content: &[u8]) -> Result<Self, &'static str> {
         let mut decoder = Decoder::new(content);
         let mut head = || Some((decoder.u32()?, decoder.u32()? as usize));
-        let (probes, count) = head().ok_or("filter is cut")?;
+        let (probes, count) = head().ok_or("filter is truncated")?;
         if probes == 0 || probes > PROBES_MAX || content.len() != 8 + count * LINE_BYTES {
             return Err("filter has the wrong size");
         }

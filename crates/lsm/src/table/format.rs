@@ -109,9 +109,9 @@ impl Footer {
         file_bytes: u64,
         birth: BirthId,
     ) -> Result<Self, &'static str> {
-        let covered = bytes.get(..COVERED_BYTES).ok_or("footer is cut")?;
+        let covered = bytes.get(..COVERED_BYTES).ok_or("footer is truncated")?;
         if bytes.get(COVERED_BYTES + 8..) != Some(MAGIC) {
-            return Err("footer has no magic");
+            return Err("footer has a wrong magic number");
         }
         let footer = Self::fields(bytes, birth, covered, file_bytes)?;
         let mut end = 0;
@@ -146,11 +146,13 @@ impl Footer {
             decoder.u32()?;
             Some((footer, version, decoder.u64()?))
         };
-        let (footer, version, checksum) = read().ok_or("footer is cut")?;
+        let (footer, version, checksum) = read().ok_or("footer is truncated")?;
         let offset = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         match () {
-            () if footer.birth != birth => Err("table is another file than the manifest names"),
-            () if checksum != checksum::at(birth, offset, covered) => Err("footer checksum"),
+            () if footer.birth != birth => Err("table is not the one listed in the manifest"),
+            () if checksum != checksum::at(birth, offset, covered) => {
+                Err("footer checksum mismatch")
+            }
             () if version != VERSION => Err("table has an unknown version"),
             () if footer.file_bytes != file_bytes => Err("table has the wrong length"),
             () => Ok(footer),
@@ -198,15 +200,15 @@ pub(crate) fn load_block<'a>(
     offset: u64,
     scratch: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], &'static str> {
-    let content_bytes = stored.len().checked_sub(TRAILER_BYTES).ok_or("block is cut")?;
+    let content_bytes = stored.len().checked_sub(TRAILER_BYTES).ok_or("block is truncated")?;
     let (covered, checksum) = stored.split_at(content_bytes + 8);
     if checksum != checksum::at(birth, offset, covered).to_le_bytes() {
-        return Err("block checksum");
+        return Err("block checksum mismatch");
     }
     let (content, trailer) = covered.split_at(content_bytes);
     let mut trailer = Decoder::new(trailer);
-    let raw_bytes = trailer.u32().ok_or("block is cut")? as usize;
-    let code = trailer.u32().ok_or("block is cut")?;
+    let raw_bytes = trailer.u32().ok_or("block is truncated")? as usize;
+    let code = trailer.u32().ok_or("block is truncated")?;
     if raw_bytes > BLOCK_BYTES_MAX {
         return Err("block is too long");
     }
@@ -216,7 +218,7 @@ pub(crate) fn load_block<'a>(
             let raw = room(scratch, raw_bytes);
             match lz4_flex::block::decompress_into(content, raw) {
                 Ok(n) if n == raw_bytes => Ok(raw),
-                _ => Err("block does not decompress"),
+                _ => Err("block cannot be decompressed"),
             }
         }
         _ => Err("block has an unknown compression"),
@@ -246,7 +248,11 @@ mod tests {
         for bit in 0..32 {
             let mut bad = good.clone();
             bad[60 + bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Footer::decode(&bad, file_bytes, 7), Err("footer checksum"), "bit {bit}");
+            assert_eq!(
+                Footer::decode(&bad, file_bytes, 7),
+                Err("footer checksum mismatch"),
+                "bit {bit}"
+            );
             assert!(Footer::newer(Path::new("t"), &bad, 200).is_none(), "bit {bit}");
         }
     }

@@ -72,9 +72,9 @@ impl Index {
                 let length = usize::from(decoder.u16()?);
                 Some((bytes, seqs, decoder.bytes(length)?))
             };
-            let (bytes, (seq_min, seq_max), separator) = fields().ok_or("index is cut")?;
+            let (bytes, (seq_min, seq_max), separator) = fields().ok_or("index is truncated")?;
             if separator.len() > KEY_BYTES_MAX {
-                return Err("index has a long separator");
+                return Err("index separator is too long");
             }
             end = end.checked_add(bytes).ok_or("index spans too much")?;
             entries.push(IndexEntry { seq_min, seq_max, end });

@@ -71,7 +71,7 @@ impl Walk<'_> {
     /// Reads everything but partitions and data. The birth id is the one in the file itself.
     fn open(&mut self) -> Result<Parts> {
         let Some(offset) = self.found.bytes.checked_sub(FOOTER_BYTES as u64) else {
-            return Err(Error::corrupt(self.path, 0, "file is cut"));
+            return Err(Error::corrupt(self.path, 0, "file is truncated"));
         };
         let mut footer = [0; FOOTER_BYTES];
         self.file
@@ -131,7 +131,7 @@ impl Walk<'_> {
             let told = &section.properties;
             let same = counts.records == told.records && counts.tombstones == told.tombstones;
             if deep && is_whole && !same {
-                let what = format!("{:?} has other counts than its properties say", told.family);
+                let what = format!("the counts of {:?} differ from its properties", told.family);
                 self.wrong(parts.footer.properties.offset, what);
             }
         }
@@ -262,7 +262,7 @@ impl BlockContext<'_> {
                 Some("a key is outside the bounds of its family")
             }
             () if !self.partition.filter().may_contain(key_hash(told.family, key)) => {
-                Some("the filter denies a key that is there")
+                Some("the filter lacks a key of the table")
             }
             () => None,
         }

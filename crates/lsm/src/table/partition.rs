@@ -41,7 +41,7 @@ impl Partition {
             let bytes = decoder.u32()? as usize;
             Some((decoder.bytes(bytes)?, decoder.rest()))
         };
-        let (filter, index) = split().ok_or("partition is cut")?;
+        let (filter, index) = split().ok_or("partition is truncated")?;
         let filter = Filter::decode(filter)?;
         let (index, separators) = Index::decode(index, data)?;
         let fence = Fence::new(&separators, 0..separators.len());

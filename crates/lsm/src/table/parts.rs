@@ -194,8 +194,8 @@ pub(crate) fn missing_is_corrupt(
 ) -> Error {
     match error.kind() {
         std::io::ErrorKind::NotFound => Error::corrupt(path, 0, "file is missing"),
-        std::io::ErrorKind::UnexpectedEof => Error::corrupt(path, 0, "file is cut"),
-        _ if is_damage(&error) => Error::corrupt(path, 0, "the file system finds it damaged"),
+        std::io::ErrorKind::UnexpectedEof => Error::corrupt(path, 0, "file is truncated"),
+        _ if is_damage(&error) => Error::corrupt(path, 0, "the file system reports corruption"),
         _ => Error::unreferenced(action, path, error),
     }
 }

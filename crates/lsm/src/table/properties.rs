@@ -127,7 +127,7 @@ impl Properties {
 
     pub(crate) fn decode(content: &[u8]) -> Result<Self, &'static str> {
         let mut decoder = Decoder::new(content);
-        let properties = Self::fields(&mut decoder).ok_or("properties are cut")?;
+        let properties = Self::fields(&mut decoder).ok_or("properties are truncated")?;
         let sorted = properties.families.is_sorted_by(|a, b| a.family < b.family);
         let is_empty = properties.families.is_empty() && properties.ranges == 0;
         if !decoder.is_empty() || !sorted || is_empty {

@@ -57,7 +57,7 @@ impl Top {
     /// Decodes the top of a table, and the separators of its partitions. The partitions begin where
     /// the data ends, and end at `end`.
     pub(crate) fn decode(content: &[u8], end: u64) -> Result<(Self, Keys), &'static str> {
-        const CUT: &str = "top is cut";
+        const CUT: &str = "top-level index is truncated";
         let mut decoder = Decoder::new(content);
         let mut starts = vec![(0, 0)];
         let mut at = (0usize, 0u64);
@@ -71,7 +71,7 @@ impl Top {
         let (index, separators) = Index::decode(decoder.rest(), at.1..end)?;
         // A table that has only range tombstones has no partitions.
         if index.len() + 1 != starts.len() {
-            return Err("top has the wrong number of partitions");
+            return Err("top-level index has the wrong number of partitions");
         }
         Ok((Self { index, starts }, separators))
     }

@@ -46,7 +46,7 @@ impl Verifier {
             return Ok(true);
         }
         if self.whole.digest() != self.descriptor.checksum {
-            return Err(Error::corrupt(path, 0, "file checksum"));
+            return Err(Error::corrupt(path, 0, "file checksum mismatch"));
         }
         Ok(false)
     }
