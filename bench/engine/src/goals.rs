@@ -20,9 +20,9 @@ const BESIDE_PEERS: [(&str, &str, f64); 12] = [
     ("scan of 10", "rocksdb", 1.5),
     ("scan of 1,000", "rocksdb", 1.5),
     ("write amplification", "rocksdb", 1.0),
-    ("write amplification, 100,000 records a second", "rocksdb", 1.0),
+    ("write amplification, 100,000 records per second", "rocksdb", 1.0),
     ("space when settled", "rocksdb", 1.0),
-    ("most space while overwriting", "rocksdb", 1.0),
+    ("peak space while overwriting", "rocksdb", 1.0),
 ];
 /// Maximum memory of filters and indexes, in bytes per key.
 const FILTER_BYTES_MAX: f64 = 3.0;
@@ -54,12 +54,12 @@ impl Display for Verdict {
 impl Verdict {
     fn at_least(what: &str, found: Spread, wanted: f64) -> Self {
         let Spread { low, median, high } = found;
-        let text = format!("{what}: {median:.2} ({low:.2} to {high:.2}), wanted {wanted:.2}");
+        let text = format!("{what}: {median:.2} ({low:.2} to {high:.2}), target {wanted:.2}");
         Self { is_met: median >= wanted, text }
     }
 
     fn at_most(what: &str, found: f64, wanted: f64) -> Self {
-        let text = format!("{what}: {found:.2}, wanted at most {wanted}");
+        let text = format!("{what}: {found:.2}, target at most {wanted}");
         Self { is_met: found <= wanted, text }
     }
 }
@@ -87,7 +87,7 @@ fn beside_peers(section: &Section) -> Vec<Verdict> {
         let Some(row) = row(section, name) else { continue };
         for (at, engine) in section.engines.iter().enumerate() {
             if let Some(ratio) = row.ratio(at).filter(|_| engine.starts_with(peer)) {
-                let what = format!("{name}, {engine}, times Holdfast's");
+                let what = format!("{name}, {engine}, relative to Holdfast");
                 verdicts.push(Verdict::at_least(&what, ratio, wanted));
             }
         }
@@ -102,7 +102,11 @@ fn alone(section: &Section) -> Vec<Verdict> {
         .map(|bytes| Verdict::at_most("filter and index per key, bytes", bytes, FILTER_BYTES_MAX));
     let tails = ours("get p99.9, quiet").zip(ours("get p99.9, while compacting"));
     let tails = tails.map(|(quiet, busy)| {
-        Verdict::at_most("get p99.9 while compacting, times quiet", busy / quiet, TAIL_TIMES_MAX)
+        Verdict::at_most(
+            "get p99.9 while compacting, relative to quiet",
+            busy / quiet,
+            TAIL_TIMES_MAX,
+        )
     });
     let stalls = STALLS.map(|name| ours(name).map(|count| Verdict::at_most(name, count, 0.0)));
     [filter, tails].into_iter().chain(stalls).flatten().collect()
@@ -115,8 +119,18 @@ fn journal(section: &Section) -> Vec<Verdict> {
         verdicts.push(Verdict::at_least(what, best, SYNCS_SHARE_MIN));
     }
     let pairs = [
-        ("journal: fdatasync of 64 groups, times one", SYNCS_MANY, SYNCS_ONE, SYNCS_SHARE_MIN),
-        ("journal: entries of 64 groups, times one", ENTRIES_MANY, ENTRIES_ONE, GROUPS_TIMES_MIN),
+        (
+            "journal: fdatasync of 64 groups, relative to one",
+            SYNCS_MANY,
+            SYNCS_ONE,
+            SYNCS_SHARE_MIN,
+        ),
+        (
+            "journal: entries of 64 groups, relative to one",
+            ENTRIES_MANY,
+            ENTRIES_ONE,
+            GROUPS_TIMES_MIN,
+        ),
     ];
     for (what, many, one, wanted) in pairs {
         let (Some(many), Some(one)) = (row(section, many), row(section, one)) else { continue };

@@ -39,10 +39,10 @@ pub fn run(
 ) -> Result<Section> {
     let mut section = Section::new(
         "Journal",
-        "Entries of 200 bytes; each is synced before it counts. \"disk alone\" writes and syncs as \
-         many bytes without anything else. Recovery is counted in bytes of payload; raft-engine \
-         reads only its indexes, Holdfast reads and checks every entry, and the disk alone \
-         just reads.",
+        "Entries have 200 bytes, and count only once they are synced. \"disk alone\" only writes \
+         and syncs the same number of bytes. Recovery is measured in bytes of payload: \
+         raft-engine reads only its indexes, Holdfast reads and checks every entry, and the disk \
+         alone just reads.",
         launches.iter().map(|launch| launch.name.clone()).collect(),
     );
     let mut group = Group::start(launches, root)?;
@@ -78,7 +78,7 @@ fn commits(section: &mut Section, group: &mut Group) -> Result<()> {
         let answers = group.turn(&Request::Append { groups, pace: Pace::Answered })?;
         section.add(name, Unit::PerSecond, answers.iter().map(Answer::per_second));
         let cost = answers.iter().map(Answer::cpu);
-        section.add(&format!("{name}: processor time"), Unit::Nanos, cost);
+        section.add(&format!("{name}: CPU time"), Unit::Nanos, cost);
     }
     for (name, groups) in [(SYNCS_ONE, 1), (SYNCS_MANY, GROUPS)] {
         let answers = group.turn(&Request::Append { groups, pace: Pace::Every(EVERY) })?;

@@ -414,7 +414,7 @@ fn report(arguments: &Arguments, measured: &Measured) -> Result<ExitCode> {
     let met = verdicts.iter().filter(|verdict| verdict.is_met).count();
     let (missed, parts) = (verdicts.len() - met, failed.len());
     println!(
-        "bench-engine: {met} goals met, {missed} missed, {parts} parts not finished, {keys} keys"
+        "bench-engine: {met} targets met, {missed} missed, {parts} parts not finished, {keys} keys"
     );
     Ok(if missed + parts > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

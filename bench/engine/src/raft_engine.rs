@@ -13,8 +13,8 @@ use crate::answer::{Answer, Watch};
 use crate::journal::{FILL_BYTES, GROUPS, Log, PAYLOAD_BYTES, Pace, TURN, UNDER_WAY_MAX};
 
 /// Options for the report.
-pub const OPTIONS: &str = "one thread that writes a batch of all groups, no compression, log files \
-                           filled beforehand";
+pub const OPTIONS: &str = "one thread that writes a batch of all groups, no compression, log \
+                           files filled in advance";
 
 /// A message type that comes with the library and contains a number and bytes.
 #[derive(Clone)]

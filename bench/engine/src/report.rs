@@ -39,13 +39,16 @@ impl Page {
         }
         let Self { command, keys, .. } = self;
         format!(
-            "# The engine beside its peers\n\n\
-             {keys} keys of 20 bytes, values of 200, half of which compress; {}; `{command}`.\n\n\
-             Figures are medians over all turns. In brackets: how many times the first one's \
-             figure of the same turn it was, median and quartiles. [How to read \
-             them](reading.md).\n\n\
-             | system | options, beside those of all |\n|---|---|\n{systems}\n\
-             {tables}## Goals\n\n{verdicts}\n![processor time](engine.svg)\n",
+            "# Engine benchmark report\n\n\
+             This report compares Holdfast's storage engine and journal with other libraries.\n\
+             The [README](../README.md) describes the method.\n\n\
+             * Data: {keys} keys of 20 bytes, with half-compressible values of 200 bytes\n\
+             * Machine: {}\n\
+             * Command: `{command}`\n\n\
+             Each figure is the median over all turns. The parentheses show its ratio to the \
+             first column in the same turn:\nthe median, then the quartiles.\n\n\
+             | system | specific options |\n|---|---|\n{systems}\n\
+             {tables}## Targets\n\n{verdicts}\n![CPU time](engine.svg)\n",
             machine(),
         )
     }
@@ -122,7 +125,7 @@ pub fn plot(sections: &[Section]) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"780\" height=\"{}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n\
-         <text x=\"10\" y=\"20\">processor time, as a multiple of the first one's</text>\n\
+         <text x=\"10\" y=\"20\">CPU time, relative to the first system</text>\n\
          {bars}</svg>\n",
         y + 10
     )

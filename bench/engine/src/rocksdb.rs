@@ -16,7 +16,7 @@ use crate::store::{Key, Settings, Store};
 /// Options besides those of all engines, for the report.
 pub const OPTIONS: &str = "no write-ahead log, LZ4, dynamic levels, 7 memtables with whole-key \
                            filters, hash index in data blocks, filters and indexes outside of the \
-                           cache, two background jobs; HyperClockCache where it can be had";
+                           cache, two background jobs; HyperClockCache where available";
 /// A function that only builds with assertions contain. Those are up to 1.8 times as slow, and
 /// Linux distributions ship them.
 const ASSERTIONS: &str = "_ZN7rocksdb9SyncPoint11GetInstanceEv";

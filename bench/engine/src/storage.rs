@@ -124,9 +124,9 @@ impl Storage {
     pub fn fills(&mut self) -> Result<Section> {
         let mut section = self.section(
             "Writing",
-            "In batches of 16, without syncs, with a cache for a tenth of the data. Each round \
-             begins with nothing. Processor time includes flushes and compactions until the \
-             engine begins no more of them, and so does the time \"until settled\".",
+            "Records are written in batches of 16, without syncs. The cache holds a tenth of the \
+             data, and each round starts with an empty engine. The CPU time includes all pending \
+             flushes and compactions, and so does the wall time \"until settled\".",
         );
         for round in 1..=self.plan.rounds {
             eprintln!("writing: round {round} of {}", self.plan.rounds);
@@ -162,9 +162,9 @@ impl Storage {
         let space = group.peers.iter().map(|peer| times(disk_bytes(&peer.folder.join(RANDOM))));
         section.add("space when settled", Unit::Times, space);
         let most = group.peers.iter().map(|peer| times(peer.disk_bytes_max));
-        section.add("most space while overwriting", Unit::Times, most);
+        section.add("peak space while overwriting", Unit::Times, most);
         let memory = overwrite.iter().map(|fill| fill.settled.memory_bytes as f64 / MIB);
-        section.add("most memory while writing", Unit::Megabytes, memory);
+        section.add("peak memory while writing", Unit::Megabytes, memory);
         let filters = overwrite.iter().map(|fill| fill.settled.filter_bytes);
         let each = |bytes: u64| bytes as f64 / self.plan.keys as f64;
         let filters = filters.map(|bytes| bytes.map_or(f64::NAN, each));
@@ -180,7 +180,7 @@ impl Storage {
         group.turn(&Request::EmptyLevel0)?;
         let raw = (records * RECORD_BYTES) as f64;
         let written = sums.iter().map(|answer| answer.written_bytes as f64 / raw);
-        section.add("write amplification, 100,000 records a second", Unit::Times, written);
+        section.add("write amplification, 100,000 records per second", Unit::Times, written);
         Ok(())
     }
 
@@ -188,8 +188,9 @@ impl Storage {
     pub fn reads(&mut self) -> Result<Section> {
         let mut section = self.section(
             "Reading",
-            "Processor time of an operation, one thread. The cache holds all data where nothing \
-             else is said; blocks that it does not hold come from the system's page cache.",
+            "The figures are the CPU time per operation on one thread. Unless a row says \
+             otherwise, the cache holds all data. Other blocks come from the system's page \
+             cache.",
         );
         let (keys, all) = (self.plan.keys, self.whole_cache()?);
         let scan = |count, is_backward| Work::Scan { count, is_backward };
@@ -200,7 +201,7 @@ impl Storage {
         }
         let warmed = group.turn(&Request::Warm { reads: keys })?;
         let memory = warmed.iter().map(|answer| answer.memory_bytes as f64 / MIB);
-        section.add("most memory, everything cached", Unit::Megabytes, memory);
+        section.add("peak memory, everything cached", Unit::Megabytes, memory);
         for (name, work, step) in [
             ("get, cached", Work::Get, 64),
             ("get, hot thousandth", Work::Hot, 64),
@@ -249,7 +250,7 @@ impl Storage {
     pub fn threads(&mut self) -> Result<Section> {
         let mut section = self.section(
             "Several threads",
-            "Operations of all threads together, with all data in the cache.",
+            "The figures are the total throughput of all threads, with all data in the cache.",
         );
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
         let most = cores.min(THREADS_MAX);
@@ -270,7 +271,7 @@ impl Storage {
                     let rates = answers.iter().map(Answer::per_second);
                     section.add(&name, Unit::PerSecond, rates);
                     let costs = answers.iter().map(Answer::cpu);
-                    section.add(&format!("{name}: processor time"), Unit::Nanos, costs);
+                    section.add(&format!("{name}: CPU time"), Unit::Nanos, costs);
                 }
             }
         }
@@ -283,7 +284,7 @@ impl Storage {
         let mut section = self.section(
             "Data ten times larger than memory",
             "The cache holds a tenth of the data. The page cache is emptied before each turn, so \
-             that the disk is read for everything else. One thread, wall time.",
+             everything else is read from disk. The figures are wall times on one thread.",
         );
         for value_bytes in VALUE_SIZES {
             let keys = (self.plan.large_bytes / (KEY_BYTES + value_bytes) as u64).max(1_000);
@@ -330,9 +331,9 @@ impl Storage {
     /// Looks for the slowest operations.
     pub fn tails(&mut self) -> Result<Section> {
         let mut section = self.section(
-            "Slow operations",
-            "50,000 gets a second, without writes and with four fifths of the writes that the \
-             engine can sustain. Without the time that an operation waited for a processor.",
+            "Tail latency",
+            "The engine serves 50,000 gets per second, first without writes, then at 80 % of its \
+             sustainable write rate. Time spent waiting for a CPU is excluded.",
         );
         let mut group = self.reopen(self.whole_cache()?, self.plan.keys)?;
         eprintln!("slow operations");

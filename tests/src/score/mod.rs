@@ -134,8 +134,8 @@ mod tests {
         let mut report = Report::new("abuse");
         report.record(abuse::figures(455, 9));
         report.finish(Some(&folder.join("good"))).unwrap();
-        let met = "| 455 MiB | met | old |\n| the command of abuse ended well | yes | yes | met";
-        let died = "| no figure | **missed** | old |\n| the command of abuse ended well | yes | no";
+        let met = "| 455 MiB | met | old |\n| part abuse succeeded | yes | yes | met";
+        let died = "| no figure | **missed** | old |\n| part abuse succeeded | yes | no";
         for (command, rows, missed) in [
             (r#"cp good "$REPORT_JSON""#, met, 0),
             ("kill -9 $$", died, 2),

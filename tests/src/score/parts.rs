@@ -112,13 +112,13 @@ fn run(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
         unbroken(report, "acknowledged writes lost, real processes", &["lost"]),
         unbroken(report, "linearizability violations, real processes", &checked),
         least("… operations", "operations", 200_000.0),
-        least("… runs under nemeses", "runs", 20.0),
-        least("… nemeses that were there", "nemeses", 20.0),
-        least("… nodes that came and went, replicas that moved", "turnovers", 1.0),
-        unbroken(report, "watches, nine validators: broken", &["watches"]),
+        least("… runs with faults", "runs", 20.0),
+        least("… faults injected", "nemeses", 20.0),
+        least("… membership changes and moves", "turnovers", 1.0),
+        unbroken(report, "watch violations, nine validators", &["watches"]),
         least("… events", "events", 1_000_000.0),
         unbroken(report, "fenced lost updates", &["fencing"]),
-        unbroken(report, "leases and keys that ended early or late", &["lifetimes"]),
+        unbroken(report, "leases and keys that expired early or late", &["lifetimes"]),
         unbroken(report, "stale follower reads, real processes", &["staleness"]),
         unbroken(report, "replicas that differ at an equal index", &["hashes"]),
     ]
@@ -151,9 +151,9 @@ fn turnover(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
 fn pairs(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
     let least = |name, figure, limit| Figure::at_least(name, report.value(figure), limit);
     vec![
-        least("turnovers beside a partition, a full disk, a pause", "turnovers", 15.0),
-        least("… parties of moves killed meanwhile", "parties of moves killed", 1.0),
-        least("… nemeses in these pairs", "nemeses", 30.0),
+        least("membership changes during a partition, full disk or pause", "turnovers", 15.0),
+        least("… nodes killed during a move", "parties of moves killed", 1.0),
+        least("… faults in these pairs", "nemeses", 30.0),
         unbroken(report, "… violations", &["linearizable", "lost", "watches"]),
     ]
 }
@@ -167,12 +167,12 @@ fn availability(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
     let counts = Event::ALL.map(|event| report.value(&format!("{event} events")));
     let fewest = counts.into_iter().try_fold(f64::MAX, |fewest, count| Some(fewest.min(count?)));
     vec![
-        Figure::at_most("no write after a leader's kill, p50", p50, KILL_P50_MAX_MS, "ms"),
-        p99("no write after a leader's kill, p99", Event::Kill),
+        Figure::at_most("write outage after a leader is killed, p50", p50, KILL_P50_MAX_MS, "ms"),
+        p99("write outage after a leader is killed, p99", Event::Kill),
         p99("write stall at a transfer of leadership, p99", Event::Transfer),
         p99("write stall at a graceful stop, p99", Event::Stop),
-        p99("no write after a leader's pause, p99", Event::Pause),
-        p99("no write after a leader's isolation, p99", Event::Isolate),
+        p99("write outage after a leader is paused, p99", Event::Pause),
+        p99("write outage after a leader is isolated, p99", Event::Isolate),
         Figure::at_least("events of each kind", fewest, 30.0),
     ]
 }
@@ -180,8 +180,8 @@ fn availability(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
 fn leases(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
     vec![
         Figure::at_least("lease grants", report.value("grants"), 5_000.0),
-        none("… that ended early", report.value("leases that expired early"), "leases"),
-        none("… that ended late", report.value("leases that expired late"), "leases"),
+        none("… that expired early", report.value("leases that expired early"), "leases"),
+        none("… that expired late", report.value("leases that expired late"), "leases"),
     ]
 }
 
@@ -199,8 +199,8 @@ fn steps(outcome: &Outcome) -> Vec<Figure> {
     let line = outcome.line("steps: ");
     vec![
         least(line, "kills at the steps of a move", "kills", 200.0),
-        least(line, "… pairs of step and party", "pairs", KillInMove::CASES as f64),
-        none("… that went wrong", before(line, "bad"), "runs"),
+        least(line, "… combinations of step and role", "pairs", KillInMove::CASES as f64),
+        none("… that failed", before(line, "bad"), "runs"),
     ]
 }
 
@@ -211,7 +211,7 @@ fn simulation(outcome: &Outcome) -> Vec<Figure> {
         least(line, "simulation: seconds", "simulated seconds", 21_600.0),
         none("simulation: violations", before(line, "bad"), "runs"),
         none(
-            "… kinds of faults and rare states never met",
+            "… faults and rare states never reached",
             before(line, "kinds and rare states"),
             "of them",
         ),
@@ -247,7 +247,7 @@ fn storage(outcome: &Outcome) -> Vec<Figure> {
     let line = outcome.line("storm-storage: ");
     vec![
         least(line, "crash points of engine, journal and node", "crash points", 5_000.0),
-        least(line, "… images of them, power cuts included", "images", 25_000.0),
+        least(line, "… disk images, including power failures", "images", 25_000.0),
         none("… bad", before(line, "bad"), "images"),
         least(line, "single-fault corruptions", "faults", 20_000.0),
         none("… neither detected nor harmless", before(line, "undetected"), "faults"),
@@ -260,8 +260,8 @@ fn schedules(outcome: &Outcome) -> Vec<Figure> {
         least(line, "schedules of drift, pauses and restarts", "lease schedules", 5_000.0),
         none("… stale lease or follower reads", before(line, "stale"), "reads"),
         none("… seeds that failed", before(line, "bad seeds"), "seeds"),
-        least(line, "… lease reads by leaders nobody heard", "of them by leaders", 1.0),
-        least(line, "… leaders deposed between sleep and a read", "leaders deposed", 1.0),
+        least(line, "… lease reads by isolated leaders", "of them by leaders", 1.0),
+        least(line, "… idle leaders deposed before a read", "leaders deposed", 1.0),
         least(line, "… follower reads", "follower reads", 1.0),
     ]
 }
