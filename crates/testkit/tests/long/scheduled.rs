@@ -398,7 +398,8 @@ fn start_without_descriptors(cluster: &mut Cluster) -> Result<FaultId, Violation
     let fault = Fault::new(Operation::Look, Effect::Emfile).forever();
     let fault = cluster.disk(2).inject(fault.on(|path| path.ends_with("CURRENT")));
     cluster.start(2);
-    cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains("no room for"))?;
+    let shortage = "not enough disk space or file descriptors";
+    cluster.run_until("n3 says it", HEALING_MAX, |c| problems(c, 2).contains(shortage))?;
     Ok(fault)
 }
 

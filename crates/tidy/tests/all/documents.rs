@@ -64,7 +64,12 @@ fn every_page_that_is_named_in_the_code_exists() {
         |name: &str| pages.iter().any(|page| page.strip_suffix(name).is_some_and(is_folder));
     let is_separator = |c: char| !c.is_alphanumeric() && !matches!(c, '_' | '-' | '.' | '/');
     let (mut found, mut count) = (Vec::new(), 0);
-    for file in files.iter().filter(|file| file.is_rust() || file.path.ends_with(".toml")) {
+    // The files of a release are kept as they were.
+    let is_checked = |file: &&SourceFile| {
+        (file.is_rust() || file.path.ends_with(".toml"))
+            && !file.path.starts_with("tests/released/")
+    };
+    for file in files.iter().filter(is_checked) {
         for (number, line) in (1..).zip(file.text.lines()) {
             let words = line.split(is_separator).map(|word| word.trim_matches(['.', '/']));
             for name in words.filter(|word| word.ends_with(".md")) {
