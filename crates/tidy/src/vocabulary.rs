@@ -1,13 +1,13 @@
 //! Paraphrases of standard terms, and how to find them in prose.
 //!
-//! Only phrases that are never the right choice are listed. Words with a legitimate meaning, such
-//! as "end", "call" or "name", are left to the author.
+//! Only phrases that are almost never the right choice in this project are listed. Words that are
+//! often legitimate, such as "end", "call" or "name", are left to the author.
 
 /// Each standard term, with the paraphrases that are rejected in its place.
 const TERMS: [(&str, &[&str]); 22] = [
     ("response", &["an answer", "the answer to", "its answer", "their answers", "no answer"]),
     ("CPU time", &["processor time"]),
-    ("p99", &["% below"]),
+    ("p99", &["99 % below", "99% below", "50 % below", "50% below"]),
     ("throughput", &["rate of calls", "calls a second", "calls per second"]),
     ("exit", &["ends with exit code", "end with exit code", "ended with exit code"]),
     ("continue", &["go on", "goes on", "going on", "went on", "gone on"]),
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn paraphrases_are_found_in_any_case_and_across_lines() {
         assert_eq!(found("Found a cluster."), [(1, "found a cluster")]);
-        assert_eq!(found("Duration, 99 % below"), [(1, "% below")]);
+        assert_eq!(found("Duration, 99 % below"), [(1, "99 % below")]);
         assert_eq!(found("a\n/// the processor\n/// time"), [(2, "processor time")]);
         assert_eq!(found("```sh\nls  # in the folder\n```"), [(2, "folder")]);
         assert_eq!(found("\"for good\""), [(1, "for good")]);
