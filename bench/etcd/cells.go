@@ -153,6 +153,10 @@ func (r *result) natives(o *options, holdfast *cluster.Cluster) {
 // listClients is how many clients list keys at once: each list is megabytes.
 const listClients = 4
 
+// listTimes is how much longer a round of lists lasts. Lists that cross its start or end are not
+// counted although their CPU time is, which would distort a short round.
+const listTimes = 4
+
 // measureLists reads many keys at once from new clusters, while old versions of them are compacted.
 func measureLists(o *options, r *result) error {
 	var all []place
@@ -164,8 +168,10 @@ func measureLists(o *options, r *result) error {
 	if len(all) == 0 {
 		return nil
 	}
+	longer := *o
+	longer.time *= listTimes
 	return withClusters(o, false, func(clusters []*cluster.Cluster) error {
-		r.rounds(o, clusters, all)
+		r.rounds(&longer, clusters, all)
 		return nil
 	})
 }

@@ -67,9 +67,10 @@ func writeReport(
 	fmt.Fprintf(&text, "# Holdfast compared with etcd: full report\n\n")
 	fmt.Fprintf(&text, "This report lists every measurement of one run. It compares three nodes of "+
 		"%s with three nodes of Holdfast %s (%s), on one machine with %d cores (%s) that they share "+
-		"with the client. Each row is the median of %d rounds of %v. Ratios compare figures of the "+
+		"with the client. Each row is the median of %d rounds of %v (lists: %v). Ratios compare figures of the "+
 		"same round, with quartiles in parentheses. See [the method](../README.md).\n\n",
-		o.etcdVersion, o.version, o.built, runtime.NumCPU(), processor(), o.rounds, o.time)
+		o.etcdVersion, o.version, o.built, runtime.NumCPU(), processor(), o.rounds, o.time,
+		o.time*listTimes)
 	fmt.Fprintf(&text, "Command: `%s`. The tuned etcd has `GOGC=400` and `--snapshot-count "+
 		"100000`. The lists read from %d keys of 1 KiB with ten versions each.\n\n",
 		command(o), o.listKeys)
@@ -118,7 +119,7 @@ func writeJSON(o *options, r *result, cells []cell) error {
 	text, err := json.Marshal(object{
 		"holdfast_version": o.version, "etcd_version": o.etcdVersion,
 		"cores": runtime.NumCPU(), "processor": processor(),
-		"rounds": o.rounds, "seconds": o.time.Seconds(),
+		"rounds": o.rounds, "seconds": o.time.Seconds(), "list_seconds": (o.time * listTimes).Seconds(),
 		"cells": rows, "outages": faults, "failed": len(r.failed),
 	})
 	if err != nil {

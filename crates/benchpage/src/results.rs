@@ -4,9 +4,10 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 /// The published workloads: label, name in `bench/etcd`, and number of clients.
-pub(crate) const WORKLOADS: [(&str, &str, u32); 8] = [
+pub(crate) const WORKLOADS: [(&str, &str, u32); 9] = [
     ("Put", "put", 64),
     ("Put, one client", "put", 1),
+    ("Put, moderate load", "put, rate 50 %", 512),
     ("Compare-and-swap", "txn CAS", 64),
     ("Linearizable get", "range linearizable", 64),
     ("Serializable get", "range serializable", 64),
@@ -34,6 +35,7 @@ pub(crate) struct Comparison {
     pub processor: String,
     pub rounds: u32,
     pub seconds: f64,
+    pub list_seconds: f64,
     cells: Vec<Cell>,
     outages: Vec<Outage>,
     failed: u32,

@@ -18,7 +18,8 @@ pub(crate) fn all(results: &Results) -> Result<[(&'static str, String); 6]> {
     ])
 }
 
-/// Formats a measurement with three significant digits and thousands separators.
+/// Formats a measurement with up to three significant digits, at most two decimals, and thousands
+/// separators.
 pub(crate) fn number(value: f64) -> String {
     if value < 9.995 {
         return format!("{value:.2}");
@@ -53,9 +54,15 @@ fn machine(run: &Comparison) -> String {
         "* Holdfast {}, built with `--profile dist`, and {}.\n\
          * Default settings, except that the storage quota of etcd is raised.\n\
          * One machine with {} cores ({}), shared by all nodes and the client.\n\
-         * Each comparison with etcd is the median of {} rounds of {} s, in which the systems \
-         alternate.",
-        run.holdfast_version, run.etcd_version, run.cores, run.processor, run.rounds, run.seconds,
+         * Each workload is the median of {} rounds of {} s ({} s for lists), in which the \
+         systems alternate.",
+        run.holdfast_version,
+        run.etcd_version,
+        run.cores,
+        run.processor,
+        run.rounds,
+        run.seconds,
+        run.list_seconds,
     )
 }
 

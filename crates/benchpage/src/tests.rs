@@ -23,7 +23,8 @@ fn comparison() -> Value {
         ["etcd", "Holdfast"].map(|system| json!({"fault": fault, "system": system, "seconds": 1}))
     });
     json!({"holdfast_version": "9.9.9", "etcd_version": "etcd 3", "cores": 2, "processor": "CPU",
-        "rounds": 3, "seconds": 4, "cells": cells, "outages": outages.concat(), "failed": 0})
+        "rounds": 3, "seconds": 4, "list_seconds": 16,
+        "cells": cells, "outages": outages.concat(), "failed": 0})
 }
 
 fn suite(errors: u64) -> Value {
@@ -61,7 +62,7 @@ fn figures_are_replaced_and_prose_is_kept() {
 #[test]
 fn wins_and_losses_by_the_same_factor_have_equal_bars() {
     let [(_, chart), _] = charts(&results(&comparison(), &suite(0)).unwrap()).unwrap();
-    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#1f6feb\"").count(), 6);
+    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#1f6feb\"").count(), 7);
     assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#c2570c\"").count(), 2);
 }
 
@@ -76,7 +77,7 @@ fn failed_and_missing_measurements_are_rejected() {
 }
 
 #[test]
-fn numbers_have_three_significant_digits() {
+fn numbers_have_up_to_three_significant_digits() {
     let values = [0.224, 9.996, 99.96, 999.6, 12_345.0, 123_456.0, 1_234_567.0];
     let expected = ["0.22", "10.0", "100", "1,000", "12,300", "123,000", "1,230,000"];
     assert_eq!(values.map(number), expected);
