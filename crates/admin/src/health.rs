@@ -247,12 +247,12 @@ mod tests {
         let down = || Err(anyhow::anyhow!("127.0.0.1:7402: Connection refused"));
         let led = (0..74).map(|id| leader(id, &[2])).collect();
         let answers = Answers::from([(NodeId(1), Ok(serving(led))), (NodeId(2), down())]);
-        let expected = "node 2 is down: 74 ranges without its replica, everything is served \
+        let expected = "node 2 is down: 74 ranges under-replicated, all ranges available \
                         (127.0.0.1:7402: Connection refused)";
         assert_eq!(problems(&map(74), &answers), [expected]);
         let told = problems(&map(90), &answers);
         assert!(told[0].contains("16 ranges unavailable"), "{told:?}");
-        assert_eq!(told[1], "16 ranges: no leader (74, 75, 76, 77, 78, 79, 80, 81, …)");
+        assert_eq!(told[1], "16 ranges have no leader (74, 75, 76, 77, 78, 79, 80, 81, …)");
         assert_eq!(told.len(), 2);
     }
 }

@@ -17,7 +17,8 @@ fn comparison() -> Value {
     let cells = WORKLOADS.map(|(_, workload, clients)| {
         let ratio = if workload.starts_with("list") { 4.0 } else { 0.25 };
         json!({"workload": workload, "clients": clients, "at_leader": clients == 1,
-            "etcd": medians(400.0), "holdfast": medians(400.0 * ratio), "cpu_ratio": vec![ratio; 3]})
+            "etcd": medians(400.0), "holdfast": medians(400.0 * ratio),
+            "cpu_ratio": vec![ratio; 3]})
     });
     let outages = ["leader killed", "all killed and started again"].map(|fault| {
         ["etcd", "Holdfast"].map(|system| json!({"fault": fault, "system": system, "seconds": 1}))

@@ -171,7 +171,7 @@ fn remedy(key: &HotKey) -> &'static str {
     } else if is_most(key.increments_per_s) {
         "a counter in several keys"
     } else {
-        "splitting the range does not help one key"
+        "spread the data over several keys, or cache it"
     }
 }
 
@@ -246,7 +246,7 @@ mod tests {
         assert_eq!(remedy(&strongest), "lease or follower reads");
         assert_eq!(remedy(&counter), "a counter in several keys");
         for other in [read, key("k", 10, 100), HotKey::default()] {
-            assert_eq!(remedy(&other), "splitting the range does not help one key");
+            assert_eq!(remedy(&other), "spread the data over several keys, or cache it");
         }
     }
 }

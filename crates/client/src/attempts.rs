@@ -577,6 +577,6 @@ mod tests {
         let mut write = after(&[(&no_leader, &left)]);
         write.unsent(nobody());
         write.unsent(nobody());
-        assert_eq!(reason(write), "unavailable: no node answers", "it was asked again");
+        assert_eq!(reason(write), "unavailable: no node is reachable", "it was asked again");
     }
 }

@@ -120,8 +120,8 @@ mod tests {
 
     #[test]
     fn names_and_longer_words_are_not_paraphrases() {
-        let text = "`FOUNDING`, {\"aim\":1}, aims_met, --folder, founding.rs, {folder}, a::founding, verbose, \
-                    a claim, cargo only, we go once, undergo one";
+        let text = "`FOUNDING`, {\"aim\":1}, aims_met, --folder, founding.rs, {folder}, \
+                    a::founding, verbose, a claim, cargo only, we go once, undergo one";
         assert_eq!(found(text), []);
     }
 }

@@ -27,7 +27,8 @@ pub enum Cluster {
     Status,
     /// Wait until the cluster is healthy.
     ///
-    /// The cluster is healthy when every range has a leader and is fully replicated.
+    /// The cluster is healthy when every range has a leader and is fully replicated, and no node
+    /// reports a problem such as clock skew.
     Wait {
         /// Has no effect: the command always waits for a healthy cluster.
         #[arg(long)]

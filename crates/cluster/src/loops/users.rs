@@ -196,5 +196,5 @@ async fn two_changes_of_different_records_cannot_break_a_rule_together() {
     let add = v1::AddUser { name: name(0), roles: vec!["sales".into()], ..v1::AddUser::default() };
     let add = |record: &mut AuthRecord| edit(record, &Change::AddUser(add.clone()));
     let refusal = system.users.change_users(&add, Deadline::after(PATIENCE)).await.unwrap_err();
-    assert!(refusal.to_string().contains("there is no role"), "{refusal}");
+    assert!(refusal.to_string().contains("role \"sales\" does not exist"), "{refusal}");
 }

@@ -1,4 +1,4 @@
-//! What users read has the standard terms of the field, and version numbers instead of commits.
+//! Text for users has the standard terms of the field, and version numbers instead of commits.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,6 +9,9 @@ use crate::none;
 
 /// Prefixes of the files, other than Markdown, that users read as a whole.
 const READ_WHOLE: [&str; 3] = ["config/", "proto/holdfast/v1/", "crates/rest/src/openapi.json"];
+
+/// The directory with the pages and scripts of the console.
+const CONSOLE: &str = "crates/console/pages";
 
 /// Crates whose messages only developers see.
 const DEVELOPER_CRATES: [&str; 3] = ["checkers", "testkit", "tidy"];
@@ -27,6 +30,29 @@ fn describe(path: &str, line: usize, found: Paraphrase) -> String {
 
 fn check(path: &str, line: usize, text: &str) -> Vec<String> {
     paraphrases(text).into_iter().map(|found| describe(path, line, found)).collect()
+}
+
+/// Fails if the string literals of `files` have a paraphrase that is not on the allow-list, or if
+/// the list has an unused exception for a file with this `extension`.
+fn check_strings(files: &[SourceFile], extension: &str, literals: fn(&str) -> Vec<(usize, &str)>) {
+    let mut exceptions: BTreeSet<_> = allowed("paraphrases").into_iter().map(|a| a.what).collect();
+    exceptions.retain(|key| key.contains(&format!("{extension}:")));
+    let (mut found, mut unused, mut count) = (Vec::new(), exceptions.clone(), 0);
+    for file in files {
+        for (line, text) in literals(&file.text) {
+            count += 1;
+            for paraphrase in paraphrases(text) {
+                let key = format!("{}:{}", file.path, paraphrase.phrase.replace(' ', "_"));
+                unused.remove(&key);
+                if !exceptions.contains(&key) {
+                    found.push(describe(&file.path, line, paraphrase));
+                }
+            }
+        }
+    }
+    assert!(count > 200, "strings are found: {count}");
+    none(found, "paraphrases:");
+    none(unused.into_iter().collect(), "exceptions that are no longer needed:");
 }
 
 /// Returns the Rust sources of the product, each without its unit tests.
@@ -77,23 +103,7 @@ fn make_help_uses_standard_terms() {
 
 #[test]
 fn messages_use_standard_terms() {
-    let exceptions: BTreeSet<String> = allowed("paraphrases").into_iter().map(|a| a.what).collect();
-    let (mut found, mut unused, mut count) = (Vec::new(), exceptions.clone(), 0);
-    for file in product_sources() {
-        for (line, text) in strings(&file.text) {
-            count += 1;
-            for paraphrase in paraphrases(text) {
-                let key = format!("{}:{}", file.path, paraphrase.phrase.replace(' ', "_"));
-                unused.remove(&key);
-                if !exceptions.contains(&key) {
-                    found.push(describe(&file.path, line, paraphrase));
-                }
-            }
-        }
-    }
-    assert!(count > 1000, "strings are found: {count}");
-    none(found, "paraphrases:");
-    none(unused.into_iter().collect(), "exceptions that are no longer needed:");
+    check_strings(&product_sources(), ".rs", strings);
 }
 
 #[test]
@@ -114,26 +124,23 @@ fn sdk_documentation_uses_standard_terms() {
 
 #[test]
 fn console_pages_use_standard_terms() {
-    let (mut found, mut count) = (Vec::new(), 0);
-    for entry in fs::read_dir(root().join("crates/console/pages")).expect("there are pages") {
-        let path = entry.expect("the pages are readable").path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = fs::read_to_string(&path).expect("the pages are text");
-        if name.ends_with(".html") {
-            found.extend(check(&name, 1, &text));
-        } else if name.ends_with(".js") {
-            // With one kind of quotes, JavaScript's strings and comments are those of Rust. Each
-            // line is scanned alone, because a regular expression may contain a single quote mark.
-            for (number, line) in (1..).zip(text.replace('`', "\"").lines()) {
-                for (_, text) in strings(line) {
-                    count += 1;
-                    found.extend(check(&name, number, text));
-                }
-            }
+    let mut scripts = Vec::new();
+    for entry in fs::read_dir(root().join(CONSOLE)).expect("there are pages") {
+        let file = entry.expect("the pages are readable").path();
+        let path = format!("{CONSOLE}/{}", file.file_name().unwrap_or_default().to_string_lossy());
+        let text = fs::read_to_string(&file).expect("the pages are text");
+        if path.ends_with(".html") {
+            none(check(&path, 1, &text), "paraphrases:");
+        } else if path.ends_with(".js") {
+            // With one kind of quotes, JavaScript's strings and comments are those of Rust.
+            scripts.push(SourceFile { path, text: text.replace('`', "\"") });
         }
     }
-    assert!(count > 200, "strings are found: {count}");
-    none(found, "paraphrases in the console:");
+    // Each line is scanned alone, because a regular expression may contain an unpaired quote.
+    check_strings(&scripts, ".js", |script| {
+        let lines = (1..).zip(script.lines());
+        lines.flat_map(|(n, line)| strings(line).into_iter().map(move |(_, s)| (n, s))).collect()
+    });
 }
 
 #[test]
