@@ -125,6 +125,7 @@ pub fn plot(sections: &[Section]) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"780\" height=\"{}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
          <text x=\"10\" y=\"20\">CPU time, relative to the first system</text>\n\
          {bars}</svg>\n",
         y + 10

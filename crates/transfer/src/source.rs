@@ -706,7 +706,7 @@ mod tests {
         let quoted = Asked { is_quoted: Some(true), ..Asked::default() };
         assert_eq!(load(file.as_bytes(), quoted).unwrap().last().unwrap(), "b=one\ntwo");
         for (text, place) in
-            [("a\t1\nb\t\"x\nc\t2\n", "from line 2"), ("a\t\"x\" y\n", "from line 1")]
+            [("a\t1\nb\t\"x\nc\t2\n", "starts at line 2"), ("a\t\"x\" y\n", "starts at line 1")]
         {
             let refused = load(text.as_bytes(), quoted).unwrap_err();
             assert!(refused.contains(place) && refused.contains("--no-quoted"), "{refused}");

@@ -7,33 +7,33 @@ use clap::{Args, Subcommand};
 /// `holdfast cert …`
 #[derive(Debug, Subcommand)]
 pub enum Cert {
-    /// Make the authority that signs all other certificates: ca.crt and ca.key.
+    /// Create the certificate authority (CA) that signs all other certificates.
     ///
-    /// Nodes and users need ca.crt alone. Keep ca.key secret: its owner can be any node and any
-    /// user.
+    /// Writes ca.crt and ca.key. Nodes and clients need only ca.crt. Keep ca.key secret: anyone who
+    /// has it can impersonate any node or user.
     Ca {
-        /// Go on trusting the current authority as well, until all certificates are new.
+        /// Keep trusting the current CA as well, until all certificates have been reissued.
         #[arg(long, requires = "force")]
         keep_old: bool,
         /// Options of the new files.
         #[command(flatten)]
         made: CertArgs,
     },
-    /// Make the folder NAME for a node, with its certificate and key.
+    /// Create the certificate and key of a node, in the subdirectory NAME.
     Node {
-        /// Its name.
+        /// Name of the node.
         name: String,
-        /// Host names and IP addresses under which others reach it; `localhost` is added.
+        /// Host names and IP addresses at which the node is reached; `localhost` is always added.
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
         /// Options of the new files.
         #[command(flatten)]
         made: CertArgs,
     },
-    /// Make the certificate of a user: client.crt and client.key.
+    /// Create the client certificate and key of a user.
     ///
-    /// Those of `root`, the administrator, are put beside ca.crt, those of others into the folder
-    /// USER.
+    /// Writes client.crt and client.key to the subdirectory USER. The files of `root`, the
+    /// administrator, are written next to ca.crt.
     Client {
         /// Name of the user.
         user: String,
@@ -41,11 +41,12 @@ pub enum Cert {
         #[command(flatten)]
         made: CertArgs,
     },
-    /// Check each file in a folder: what it is, until when it is valid, and what has to be done.
+    /// Check the certificates and keys in a directory.
     ///
-    /// The exit code is 1 if something has to be done.
+    /// Shows the type and the expiry date of each file, and any problem. Exits with code 1 if a
+    /// file needs attention.
     Check {
-        /// The folder; those of nodes and users in it are looked at, too.
+        /// Directory to check, including the subdirectories of nodes and users.
         #[arg(default_value = "certs")]
         dir: PathBuf,
     },
@@ -54,13 +55,13 @@ pub enum Cert {
 /// Options of commands that make certificates.
 #[derive(Clone, Debug, Args)]
 pub struct CertArgs {
-    /// Folder of the authority.
+    /// Directory that holds the CA.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     pub dir: PathBuf,
-    /// Days for which it is valid [default: 3650 for an authority, 365 for others].
+    /// Validity in days; by default 3650 for a CA, and 365 for other certificates.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=36_500))]
     pub days: Option<u32>,
-    /// Replace what exists.
+    /// Overwrite existing files.
     #[arg(long)]
     pub force: bool,
 }

@@ -125,7 +125,7 @@ pub enum AuthRole {
         /// Comma-separated permissions: read, write, watch, lock, admin. `all` stands for the first
         /// four. `admin` allows managing the keyspace itself; on the keyspace `*` it also allows
         /// managing nodes and users.
-        #[arg(value_parser = verbs)]
+        #[arg(value_parser = verbs, value_name = "PERMISSIONS")]
         verbs: Verbs,
         /// Name of a keyspace, or a name prefix followed by `*`.
         #[arg(value_name = "KEYSPACE")]

@@ -277,6 +277,6 @@ mod tests {
         assert_eq!(several_clusters(&[]), None);
         assert_eq!(several_clusters(&[seed("a", 7), seed("b", 7)]), None);
         let refusal = several_clusters(&[seed("a", 7), seed("b", 7), seed("c", 8)]).unwrap();
-        assert!(refusal.is_final && refusal.reason.contains("c to "), "{}", refusal.reason);
+        assert!(refusal.is_final && refusal.reason.contains("c belongs to "), "{}", refusal.reason);
     }
 }

@@ -102,6 +102,17 @@ fn make_help_uses_standard_terms() {
 }
 
 #[test]
+fn server_help_uses_standard_terms() {
+    let path = "crates/server/src/lib.rs";
+    let source = fs::read_to_string(root().join(path)).expect("the server has arguments");
+    let mut options = doc_comments(&source);
+    options.retain(|(_, _, item)| item.ends_with(','));
+    assert!(options.len() > 5, "options are found: {}", options.len());
+    let found = options.iter().flat_map(|(line, text, _)| check(path, *line, text));
+    none(found.collect(), "paraphrases:");
+}
+
+#[test]
 fn messages_use_standard_terms() {
     check_strings(&product_sources(), ".rs", strings);
 }
