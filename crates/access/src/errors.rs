@@ -152,8 +152,8 @@ pub enum ApiError {
     #[error("{0}")]
     NotHere(String),
     /// A replica cannot prove the freshness that was asked for.
-    #[error("no replica can guarantee a staleness below {} ms; the lowest available is {} ms",
-        asked.as_millis(), bound.as_millis())]
+    #[error("no replica can guarantee a staleness below {} ms; {}",
+        asked.as_millis(), lowest_bound(*bound))]
     TooStale {
         /// The requested staleness.
         asked: Duration,
@@ -488,9 +488,24 @@ fn disks_of(nodes: &[NodeId]) -> String {
     }
 }
 
+/// Describes the best staleness bound that a replica can prove.
+fn lowest_bound(bound: Duration) -> String {
+    match millis(bound) {
+        u64::MAX => "none can prove a bound without a quorum".to_owned(),
+        millis => format!("the lowest available is {millis} ms"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_staleness_bound_is_not_shown_as_a_number() {
+        let text = |bound| ApiError::TooStale { asked: Duration::from_secs(1), bound }.to_string();
+        assert!(text(Duration::MAX).ends_with("none can prove a bound without a quorum"));
+        assert!(text(Duration::from_secs(2)).ends_with("the lowest available is 2000 ms"));
+    }
 
     #[test]
     fn another_node_says_as_well_when_to_go_on() {

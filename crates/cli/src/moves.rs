@@ -96,7 +96,7 @@ fn lines(reasons: &BTreeMap<u64, String>) -> Vec<String> {
     }
     let line = |(reason, ranges): (&str, Vec<u64>)| match ranges.as_slice() {
         [range] => format!("range {range} is waiting: {reason}"),
-        ranges => format!("{} ranges are waiting: {reason} ({})", ranges.len(), named(ranges)),
+        ranges => format!("{} ranges ({}) are waiting: {reason}", ranges.len(), named(ranges)),
     };
     ranges.into_iter().map(line).collect()
 }
@@ -282,7 +282,7 @@ mod tests {
         let reasons = (1..=40).map(|range| (range, "add a node".to_owned()));
         let reasons = reasons.chain([(50, "no room".to_owned())]).collect();
         let expected = [
-            "40 ranges are waiting: add a node (1, 2, 3, 4, 5, 6, 7, 8, …)",
+            "40 ranges (1, 2, 3, 4, 5, 6, 7, 8, …) are waiting: add a node",
             "range 50 is waiting: no room",
         ];
         assert_eq!(lines(&reasons), expected);

@@ -62,8 +62,8 @@ pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
 pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
     changes(cli, cli.timeout()).await?.remove_node(NodeId(node)).await?;
     let sentence = format!(
-        "node {node} is removed and will shut down: disable its service, then delete its data \
-         directory"
+        "node {node} is removed, and exits if it is still running. Unless a new node now uses its \
+         service and data directory, disable the service and then delete the directory"
     );
     say(cli, &sentence, &json!({"node": node, "removed": true}))
 }

@@ -248,6 +248,10 @@ fn print(cli: &Cli, answer: &TxnAnswer) -> Result<()> {
         }
     }
     let word = if answer.succeeded { "succeeded" } else { "condition failed" };
-    output::note(&format!("{word}, revision {}", answer.revision.0));
+    match answer.revision.0 {
+        // The transaction changed nothing.
+        0 => output::note(word),
+        revision => output::note(&format!("{word}, revision {revision}")),
+    }
     Ok(())
 }

@@ -33,7 +33,8 @@ fn versions(status: &StatusResponse) -> (u32, u32) {
 
 /// Returns the lowest version that an answering node uses, and the newest that one supports.
 fn extent(answers: &Answers) -> Option<(u32, u32)> {
-    let told = || answers.values().flatten().map(versions);
+    // An empty node, such as one with a replaced disk, does not know the cluster's version yet.
+    let told = || answers.values().flatten().filter(|status| status.state != "empty").map(versions);
     Some((told().map(|(current, _)| current).min()?, told().map(|(_, newest)| newest).max()?))
 }
 
@@ -155,5 +156,7 @@ mod tests {
         let mixed = line([told(0, 0), told(1, 2), told(1, 2)]).unwrap();
         assert!(mixed.contains("at version 1, nodes support up to 2"), "{mixed}");
         assert!(line([told(1, 2), told(1, 2), told(1, 2)]).is_some());
+        let empty = told(1, 2).map(|status| StatusResponse { state: "empty".into(), ..status });
+        assert_eq!(line([told(2, 2), told(2, 2), empty]), None);
     }
 }

@@ -98,9 +98,10 @@ pub enum Error {
     #[error("{0}")]
     QuotaUsedUp(String),
     /// No reachable replica can guarantee the requested maximum staleness.
-    #[error("too stale: the best available staleness bound is {bound:?}")]
+    #[error("too stale: {}", best_bound(*bound))]
     TooStale {
-        /// The staleness bound that the last replica tried could guarantee.
+        /// The staleness bound that the last replica tried could guarantee, or `u64::MAX`
+        /// milliseconds if it could guarantee none.
         bound: Duration,
     },
     /// The deadline passed. Nothing was changed.
@@ -257,9 +258,26 @@ pub(crate) fn error_of_failure(failure: &Failure, asked: &Connection) -> Error {
     }
 }
 
+/// Describes the best staleness bound that a replica could prove.
+fn best_bound(bound: Duration) -> String {
+    match bound >= Duration::from_millis(u64::MAX) {
+        true => "no replica can prove a staleness bound without a quorum; read without a maximum \
+                 staleness to accept data of any age"
+            .to_owned(),
+        false => format!("the best available staleness bound is {bound:?}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_staleness_bound_is_not_shown_as_a_number() {
+        let text = |bound| error_of_info(&ErrorInfo { bound, ..info(ErrorCode::TooStale) });
+        assert!(text(u64::MAX).to_string().starts_with("too stale: no replica can prove"));
+        assert!(text(7).to_string().ends_with("bound is 7ms"));
+    }
 
     fn info(code: ErrorCode) -> ErrorInfo {
         ErrorInfo { code: code.into(), message: "m".into(), bound: 7, ..Default::default() }

@@ -153,7 +153,10 @@ impl NodeAdmission {
 }
 
 fn removed(node: u64) -> String {
-    format!("node {node} was removed from the cluster; start it with an empty data directory")
+    format!(
+        "node {node} was removed from the cluster; disable its service, or start it with an empty \
+         data directory to join as a new node"
+    )
 }
 
 /// Decides on a node that asks to be taken in, by its store id.
