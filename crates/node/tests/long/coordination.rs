@@ -8,7 +8,7 @@ use holdfast_wire::v1::{self, ErrorCode, lease_client::LeaseClient, lock_client:
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use super::cluster::three;
+use super::cluster::{cluster_of, three};
 use super::harness::{Running, eventually, get, put, refused};
 
 fn acquire(name: &'static str, owner: u8, ttl_ms: u64, wait: bool) -> v1::LockAcquireRequest {
@@ -242,16 +242,15 @@ async fn a_waiter_for_a_lock_is_told_that_its_keyspace_was_dropped() {
 }
 
 /// The TTL is so long that no keep-alive notices the new leader before the replica is destroyed.
-/// Moving the only replica of a range takes a minute.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_wait_continues_when_its_replica_moves() {
-    let (_alone, nodes) = three().await;
+    let (_alone, nodes) = cluster_of(4).await;
     let mut cluster = v1::cluster_client::ClusterClient::new(nodes[0].channel().await);
     let keyspace = || "moving".to_owned();
     let create = v1::CreateKeyspaceRequest {
         name: keyspace(),
         ranges: 1,
-        replication_factor: 1,
+        replication_factor: 3,
         ..Default::default()
     };
     cluster.create_keyspace(create).await.unwrap();
@@ -264,7 +263,7 @@ async fn lock_wait_continues_when_its_replica_moves() {
     let header = held.header.unwrap();
     let mut second = lock.clone();
     let mut request = Request::new(ask(2, true));
-    request.set_timeout(Duration::from_secs(120));
+    request.set_timeout(Duration::from_secs(60));
     let waiting = spawn(async move { second.acquire(request).await });
     eventually("it waits", || async {
         let look =
