@@ -143,7 +143,8 @@ func command(o *options) string {
 	if o.scale != 100 {
 		text += fmt.Sprintf(" SCALE=%d", o.scale)
 	}
-	if clients := strings.Trim(fmt.Sprint(o.clients), "[]"); clients != "1 64 512" {
+	clients := strings.Trim(fmt.Sprint(o.clients), "[]")
+	if clients != "" && clients != "1 64 512" {
 		text += " CLIENTS=" + strings.ReplaceAll(clients, " ", ",")
 	}
 	if o.only != "" {
