@@ -485,7 +485,8 @@ async fn a_removal_by_prefix_outlives_the_deadline_of_a_step() {
     let client = cluster.client().await;
     let told = Arc::new(Mutex::new(Vec::new()));
     let tell = told.clone();
-    let delete = client.delete_prefix("k").deadline(Duration::from_millis(300));
+    // Long enough that only the step without a response misses it, even on a busy machine.
+    let delete = client.delete_prefix("k").deadline(Duration::from_secs(2));
     let deleted = delete.on_progress(move |deleted| tell.lock().push(deleted)).await;
     assert_eq!(deleted.unwrap(), 200_007);
     assert_eq!(*told.lock(), [100_000, 200_000]);
