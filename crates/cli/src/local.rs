@@ -13,9 +13,9 @@ use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
 use crate::args::{Local, LocalArgs, Output};
-use crate::cluster::led;
 use crate::data::bytes_json;
 use crate::exit::{Exit, refused};
+use crate::status::led;
 use crate::upgrade::VERSION_THAT_MOVES;
 use crate::{output, profile};
 

@@ -14,6 +14,7 @@ mod check;
 mod cluster;
 mod data;
 mod hot;
+mod keyspace;
 mod local;
 mod lock;
 mod moves;
@@ -23,6 +24,7 @@ mod reach;
 mod script;
 mod session;
 mod several;
+mod status;
 mod streams;
 mod upgrade;
 mod version;
@@ -191,7 +193,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
     match &cli.command {
         Command::Local(verb) => local::run(verb, cli.output).await,
         Command::Cluster(command) => cluster::run(cli, command).await,
-        Command::Keyspace(command) => cluster::keyspace(cli, command).await,
+        Command::Keyspace(command) => keyspace::run(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,
         Command::Auth(command) => auth::run(cli, command).await,
         Command::Cert(command) => cert::run(cli.output, command),

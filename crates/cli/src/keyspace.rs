@@ -1,0 +1,328 @@
+//! Commands on keyspaces.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use holdfast_admin as admin;
+use holdfast_admin::health::health;
+use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges};
+use holdfast_model::{Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits};
+use holdfast_wire::v1;
+use serde_json::json;
+
+use crate::args::{self, Cli, Keyspace, LimitArgs};
+use crate::cluster::{CREATE_LIMIT, STATUS_LIMIT, changes, keyspace_of, print, say};
+use crate::exit::Exit;
+use crate::output::{self, Table};
+use crate::upgrade;
+
+/// Formats a duration as `--history` accepts it, in the largest exact unit.
+fn duration_text(duration: Duration) -> String {
+    let seconds = duration.as_secs();
+    let ms = duration.as_millis();
+    match seconds {
+        _ if !ms.is_multiple_of(1_000) => format!("{ms}ms"),
+        s if s % 86_400 == 0 => format!("{}d", s / 86_400),
+        s if s % 3_600 == 0 => format!("{}h", s / 3_600),
+        s if s % 60 == 0 => format!("{}m", s / 60),
+        s => format!("{s}s"),
+    }
+}
+
+fn history_text(history: History) -> String {
+    match history {
+        History::Latest => "latest".into(),
+        History::Manual => "manual".into(),
+        History::Duration(d) => duration_text(d),
+        History::Revisions(n) => n.to_string(),
+    }
+}
+
+fn compaction_text(compaction: Compaction) -> &'static str {
+    match compaction {
+        Compaction::Leveled => "leveled",
+        Compaction::Tiered => "tiered",
+    }
+}
+
+fn kind_text(kind: KeyspaceKind) -> &'static str {
+    match kind {
+        KeyspaceKind::Native => "native",
+        KeyspaceKind::Etcd => "etcd",
+    }
+}
+
+/// Formats a size as `--quota` accepts it, in the largest exact unit.
+fn size_text(bytes: u64) -> String {
+    match args::SIZE_UNITS.iter().find(|(_, unit)| bytes.is_multiple_of(*unit)) {
+        _ if bytes == 0 => "none".into(),
+        Some((name, unit)) => format!("{}{name}", bytes / unit),
+        None => bytes.to_string(),
+    }
+}
+
+/// Formats the limits of a keyspace besides its quota in bytes.
+fn limits_text(limits: KeyspaceLimits) -> String {
+    let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = limits;
+    let all = [
+        (keys, format!("{keys} keys")),
+        (operations_per_second, format!("{operations_per_second}/s")),
+        (bytes_per_second, format!("{}/s", size_text(bytes_per_second))),
+    ];
+    let given = all.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text);
+    let given = given.collect::<Vec<_>>().join(", ");
+    if given.is_empty() { "none".into() } else { given }
+}
+
+pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
+    let limits = keyspace.limits;
+    json!({
+        "id": keyspace.id.0, "name": keyspace.name, "ranges": keyspace.ranges,
+        "replication_factor": keyspace.replication_factor,
+        "history": history_text(keyspace.history),
+        "compaction": compaction_text(keyspace.compaction), "kind": kind_text(keyspace.kind),
+        "quota_bytes": keyspace.quota_bytes, "quota_keys": limits.keys,
+        "operations_per_second": limits.operations_per_second,
+        "bytes_per_second": limits.bytes_per_second,
+    })
+}
+
+/// Returns a keyspace that was `created` or `altered`.
+fn changed_json(keyspace: &KeyspaceDescriptor, change: &str) -> serde_json::Value {
+    let mut document = keyspace_json(keyspace);
+    document["keyspace"] = keyspace.name.as_str().into();
+    document[change] = true.into();
+    document
+}
+
+impl From<args::Compaction> for Compaction {
+    fn from(compaction: args::Compaction) -> Self {
+        match compaction {
+            args::Compaction::Leveled => Self::Leveled,
+            args::Compaction::Tiered => Self::Tiered,
+        }
+    }
+}
+
+impl From<args::KeyspaceKind> for KeyspaceKind {
+    fn from(kind: args::KeyspaceKind) -> Self {
+        match kind {
+            args::KeyspaceKind::Native => Self::Native,
+            args::KeyspaceKind::Etcd => Self::Etcd,
+        }
+    }
+}
+
+/// The cells of a keyspace in `holdfast keyspace list`.
+fn cells(keyspace: &KeyspaceDescriptor) -> [String; 7] {
+    [
+        keyspace.name.clone(),
+        keyspace.id.0.to_string(),
+        keyspace.ranges.to_string(),
+        keyspace.replication_factor.to_string(),
+        history_text(keyspace.history),
+        size_text(keyspace.quota_bytes),
+        limits_text(keyspace.limits),
+    ]
+}
+
+/// The names of these cells.
+const CELLS: [&str; 7] = ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits"];
+
+/// The sizes of a keyspace's ranges, as their leaders report them.
+#[derive(Debug, Default)]
+struct Held {
+    ranges: BTreeSet<u64>,
+    data_bytes: u64,
+    /// Of the newest versions alone; `None` if a range is not counted.
+    live: Option<[u64; 2]>,
+}
+
+impl Held {
+    /// Sums up the reports on the ranges of `keyspace`.
+    fn of<'a>(keyspace: &str, replicas: impl Iterator<Item = &'a v1::ReplicaStatus>) -> Self {
+        let mut held = Self { live: Some([0, 0]), ..Self::default() };
+        for one in replicas.filter(|one| one.role == "leader" && one.keyspace == keyspace) {
+            if held.ranges.insert(one.range_id) {
+                held.data_bytes += one.data_bytes;
+                let live = held.live.filter(|_| one.is_counted);
+                held.live =
+                    live.map(|[bytes, keys]| [bytes + one.live_bytes, keys + one.live_keys]);
+            }
+        }
+        held
+    }
+}
+
+/// Shows a keyspace with the data size that its leaders report.
+async fn show(cli: &Cli, name: &str) -> Result<Exit> {
+    let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+    let keyspace = keyspace_of(&map, name)?;
+    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
+    let statuses = health.answers.values().flatten();
+    let replicas = statuses.flat_map(|status| &status.replicas);
+    let held = Held::of(&keyspace.name, replicas);
+    let is_whole = held.ranges.len() == map.ranges_of(name).map_or(0, |ranges| ranges.len());
+    let more = ["live MiB", "keys", "data MiB", "kind", "compaction"];
+    let mut table = Table::of(&CELLS.into_iter().chain(more).collect::<Vec<_>>());
+    let kind = kind_text(keyspace.kind);
+    let compaction = compaction_text(keyspace.compaction);
+    let of_live = |show: fn([u64; 2]) -> u64| held.live.map_or("-".into(), |l| show(l).to_string());
+    let more = [
+        of_live(|[bytes, _]| bytes >> 20),
+        of_live(|[_, keys]| keys),
+        (held.data_bytes >> 20).to_string(),
+        kind.to_owned(),
+        compaction.to_owned(),
+    ];
+    table.row(cells(keyspace).into_iter().chain(more).collect());
+    let mut document = keyspace_json(keyspace);
+    document["data_bytes"] = held.data_bytes.into();
+    document["live_bytes"] = held.live.map(|[bytes, _]| bytes).into();
+    document["live_keys"] = held.live.map(|[_, keys]| keys).into();
+    let shown = print(cli, &table, || document)?;
+    if !is_whole {
+        output::note("some leaders are unreachable, so the keyspace holds more data than shown");
+    }
+    Ok(shown)
+}
+
+/// The limits of a new keyspace.
+fn given(limits: LimitArgs) -> KeyspaceLimits {
+    KeyspaceLimits {
+        keys: limits.quota_keys.unwrap_or(0),
+        operations_per_second: limits.rate.unwrap_or(0),
+        bytes_per_second: limits.rate_bytes.unwrap_or(0),
+    }
+}
+
+/// The changes to the limits of a keyspace.
+fn changed(limits: LimitArgs) -> LimitChanges {
+    LimitChanges {
+        keys: limits.quota_keys,
+        operations_per_second: limits.rate,
+        bytes_per_second: limits.rate_bytes,
+    }
+}
+
+/// Whether a keyspace has the limits that were asked for.
+fn has_limits(keyspace: &KeyspaceDescriptor, asked: LimitArgs) -> bool {
+    let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = keyspace.limits;
+    asked.quota_keys.is_none_or(|asked| asked == keys)
+        && asked.rate.is_none_or(|asked| asked == operations_per_second)
+        && asked.rate_bytes.is_none_or(|asked| asked == bytes_per_second)
+}
+
+/// Reports that a keyspace does not have a setting that was asked for.
+fn note_unless(is_set: bool, setting: &str) {
+    if !is_set {
+        output::note(&format!(
+            "the {setting} was not set: the node that handled the request runs an older version"
+        ));
+    }
+}
+
+/// Reports that the ranges of a keyspace get fewer replicas than `wanted`, and why.
+async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
+    if wanted == possible {
+        return;
+    }
+    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
+    if upgrade::allows_moves(&health.answers) {
+        output::note(&format!(
+            "{wanted} replicas requested, but the current nodes allow only {possible}"
+        ));
+    } else {
+        note_unless(false, "replication factor");
+    }
+}
+
+/// Runs `holdfast keyspace …`.
+///
+/// # Errors
+/// The refusal of the cluster.
+pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
+    match command {
+        Keyspace::Create {
+            name,
+            ranges,
+            replication_factor,
+            history,
+            compaction,
+            kind,
+            quota,
+            limits,
+        } => {
+            let options = KeyspaceOptions {
+                ranges: *ranges,
+                replication_factor: *replication_factor,
+                history: *history,
+                compaction: (*compaction).into(),
+                kind: (*kind).into(),
+            };
+            let cluster = changes(cli, CREATE_LIMIT).await?.quota(*quota).limits(given(*limits));
+            let keyspace = cluster.create_keyspace_with(name, options).await?;
+            note_unless(keyspace.quota_bytes == *quota, "quota");
+            note_unless(has_limits(&keyspace, *limits), "limit");
+            let document = changed_json(&keyspace, "created");
+            say(cli, &format!("keyspace {name} created"), &document)
+        }
+        Keyspace::List => {
+            let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+            let mut table = Table::new(CELLS);
+            for keyspace in map.keyspaces.values() {
+                table.row(cells(keyspace).into());
+            }
+            print(cli, &table, || map.keyspaces.values().map(keyspace_json).collect())
+        }
+        Keyspace::Show { name } => show(cli, name).await,
+        Keyspace::Alter { name, history, quota, limits, replication_factor } => {
+            let altered = KeyspaceChanges {
+                history: *history,
+                quota_bytes: *quota,
+                replication_factor: *replication_factor,
+                limits: changed(*limits),
+            };
+            let cluster = changes(cli, cli.timeout()).await?;
+            let keyspace = cluster.alter_keyspace_with(name, altered).await?;
+            note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
+            note_unless(has_limits(&keyspace, *limits), "limit");
+            if let Some(wanted) = replication_factor {
+                note_replicas(cli, *wanted, keyspace.replication_factor).await;
+            }
+            let document = changed_json(&keyspace, "altered");
+            say(cli, &format!("keyspace {name} altered"), &document)
+        }
+        Keyspace::Drop { name, force, .. } => {
+            let cluster = changes(cli, CREATE_LIMIT).await?;
+            match force {
+                true => cluster.force_drop_keyspace(name).await?,
+                false => cluster.drop_keyspace(name).await?,
+            }
+            let document = json!({"keyspace": name, "dropped": true});
+            say(cli, &format!("keyspace {name} dropped"), &document)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_written_as_they_are_read() {
+        for text in ["1500ms", "90s", "10m", "3h", "2d"] {
+            let duration = holdfast_model::parse_duration(text).expect(text);
+            assert_eq!(duration_text(duration), text);
+        }
+    }
+
+    #[test]
+    fn sizes_are_written_as_they_are_read() {
+        let sizes = [(2 << 30, "2GiB"), (500_000_000, "500MB"), (1_001, "1001"), (0, "none")];
+        for (bytes, text) in sizes {
+            assert_eq!(size_text(bytes), text);
+        }
+    }
+}
