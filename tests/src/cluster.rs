@@ -372,7 +372,7 @@ impl Cluster {
     pub async fn status(&self, i: usize) -> Result<v1::StatusResponse> {
         let asked = async {
             let mut cluster = self.rpc(i).await?.cluster();
-            Ok(cluster.status(v1::StatusRequest {}).await?.into_inner())
+            Ok(cluster.status(v1::StatusRequest::default()).await?.into_inner())
         };
         tokio::time::timeout(STATUS_LIMIT, asked).await.context("no status in time")?
     }

@@ -1,17 +1,29 @@
-//! The health of a cluster, as reported by its nodes.
+//! Collects the statuses of all nodes from outside the cluster, for the health model.
+//!
+//! Each node is asked at its client port. If it does not respond there, another node asks it over
+//! the peer port. So the result describes the cluster, and not the network of the client.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use futures_util::future::join_all;
-use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, ReplicaRole};
-use holdfast_wire::v1::StatusResponse;
+use anyhow::{Result, bail, ensure};
+use futures_util::future::{Either, join_all, select};
+use holdfast_health::{Assessment, Finding, Kind, Observation, impostor};
+use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
+use holdfast_wire::v1::{StatusRequest, StatusResponse};
+use tokio::time::timeout;
 
-use crate::requests;
+use crate::requests::{self, Member};
 
-/// Maximum number of ranges that are named in one line.
-const NAMED_MAX: usize = 8;
+pub use holdfast_health::named;
+
+/// Time for a node to respond at its client port before other nodes are asked for its status.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// Further time for it to respond there, once its status is known in that way.
+const GRACE: Duration = Duration::from_secs(1);
+/// Maximum number of nodes, besides the endpoints, that are asked for the status of another.
+const RELAYS_MAX: usize = 3;
 
 /// Statuses by node.
 pub type Answers = BTreeMap<NodeId, Result<StatusResponse>>;
@@ -19,240 +31,183 @@ pub type Answers = BTreeMap<NodeId, Result<StatusResponse>>;
 /// The health of a cluster, as reported by its nodes.
 #[derive(Debug, Default)]
 pub struct Health {
-    /// The problems, in sentences for people; empty if there are none.
+    /// The reasons why the cluster is not healthy, in sentences for people.
     pub problems: Vec<String>,
+    /// Conditions that need attention although the cluster is healthy.
+    pub warnings: Vec<String>,
     /// Status of every node in the map.
     pub answers: Answers,
-    /// Number of ranges in the map.
-    pub ranges: usize,
-    /// The ranges with one voter.
-    pub single: BTreeSet<u64>,
+    /// The newest map of the nodes.
+    pub map: ClusterMap,
+    /// The state of every node and range, and the problems and warnings with their kinds.
+    pub assessment: Assessment,
 }
 
-/// Asks all nodes at once and compares their answers with the map. In a healthy cluster every node
-/// does all of its work, and every range has a leader whose voters are all connected and caught up.
-pub async fn health(endpoints: &[String], timeout: Duration) -> Health {
-    let map = match requests::map(endpoints, timeout).await {
+impl Health {
+    fn new(map: ClusterMap, answers: Answers, assessment: Assessment) -> Self {
+        let mut health = Self { map, answers, assessment, ..Self::default() };
+        health.problems = health.findings(|kind| kind != Kind::Warning);
+        health.warnings = health.findings(|kind| kind == Kind::Warning);
+        health
+    }
+
+    /// Returns the texts of the findings whose kind is wanted.
+    pub fn findings(&self, is_wanted: impl Fn(Kind) -> bool) -> Vec<String> {
+        let wanted = self.assessment.findings.iter().filter(|finding| is_wanted(finding.kind));
+        wanted.map(|finding| finding.text.clone()).collect()
+    }
+
+    /// Returns the problems of nodes and replicas. Keyspaces that have reached their quota, and
+    /// ranges that are still gaining voters, are left out.
+    pub fn faults(&self) -> Vec<String> {
+        self.findings(|kind| !matches!(kind, Kind::Quota | Kind::Growth | Kind::Warning))
+    }
+}
+
+/// The result of asking one node.
+struct Asked {
+    /// The status from its client port.
+    direct: Result<StatusResponse>,
+    /// The status that another node got for it.
+    relayed: Option<StatusResponse>,
+}
+
+impl Asked {
+    fn status(&self) -> Option<&StatusResponse> {
+        self.direct.as_ref().ok().or(self.relayed.as_ref())
+    }
+}
+
+/// Asks all nodes at once, each within `limit`, and assesses their statuses.
+pub async fn health(endpoints: &[String], limit: Duration) -> Health {
+    let mut map = match requests::map(endpoints, limit).await {
         Ok(map) => map,
         Err(error) => {
-            return Health { problems: vec![format!("{error:#}")], ..Health::default() };
+            let findings = vec![Finding { kind: Kind::Outage, text: format!("{error:#}") }];
+            let assessment = Assessment { findings, ..Assessment::default() };
+            return Health::new(ClusterMap::default(), Answers::new(), assessment);
         }
     };
-    let asked = map.nodes.values().map(async |node| {
-        let status = requests::Member::of(&map, node).status(timeout).await;
-        (node.id, status.and_then(|status| of_itself(node.id, status)))
+    let nobody = BTreeMap::new();
+    let (mut asked, outsiders) =
+        tokio::join!(ask_all(&map, &nobody, endpoints, limit), outsiders(&map, endpoints, limit));
+    if let Some(newer) = newer_map(&map, &asked, limit).await {
+        map = newer;
+        asked.retain(|node, _| map.nodes.contains_key(node));
+        let added = ask_all(&map, &asked, endpoints, limit).await;
+        asked.extend(added);
+    }
+    ask_neighbors(&map, &mut asked, limit).await;
+    let observations = asked.iter().map(|(node, asked)| {
+        let error = asked.direct.as_ref().err().map(|error| format!("{error:#}"));
+        (*node, Observation { status: asked.status(), error })
     });
-    let answers = join_all(asked).await.into_iter().collect();
-    let single = map.ranges.values().filter(|range| voters(range).count() == 1);
-    let single = single.map(|range| range.id.0).collect();
-    Health { problems: problems(&map, &answers), ranges: map.ranges.len(), single, answers }
+    let mut assessment = Assessment::of(&map, &observations.collect());
+    assessment.findings.extend(outsiders);
+    let answer = |asked: Asked| asked.direct.or_else(|error| asked.relayed.ok_or(error));
+    let answers = asked.into_iter().map(|(node, asked)| (node, answer(asked))).collect();
+    Health::new(map, answers, assessment)
 }
 
-/// Returns the status of `node`, unless another node has taken its address: one that lost its data
-/// and has joined as a new one.
-fn of_itself(node: NodeId, status: StatusResponse) -> Result<StatusResponse> {
-    let answers = status.node_id;
-    ensure!(answers == 0 || answers == node.0, "its address is now used by node {answers}");
-    Ok(status)
+/// Asks the nodes of `map` that are not among those `known`.
+async fn ask_all(
+    map: &ClusterMap,
+    known: &BTreeMap<NodeId, Asked>,
+    endpoints: &[String],
+    limit: Duration,
+) -> BTreeMap<NodeId, Asked> {
+    let unknown = map.nodes.values().filter(|node| !known.contains_key(&node.id));
+    let asked = unknown.map(async |node| (node.id, ask(map, node, endpoints, limit).await));
+    join_all(asked).await.into_iter().collect()
 }
 
-/// Returns the nodes whose replicas of a range vote. The others are on their way: the range does
-/// not depend on them yet.
-fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
-    let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
-    voters.map(|replica| replica.node)
-}
-
-fn problems(map: &ClusterMap, answers: &Answers) -> Vec<String> {
-    let mut problems = Vec::new();
-    if map.ranges.is_empty() {
-        problems.push("the cluster has no ranges yet".into());
-    }
-    let mut ranges = Ranges::of(map, answers);
-    for (node, answer) in answers {
-        match answer {
-            Ok(status) => {
-                let of_node = of_node(status).into_iter();
-                problems.extend(of_node.map(|problem| format!("node {}: {problem}", node.0)));
-            }
-            Err(error) => {
-                let behind = ranges.behind.remove(&node.0).unwrap_or(0);
-                let behind = match behind {
-                    0 => String::new(),
-                    count => format!("{} under-replicated, ", count_of(count)),
-                };
-                let served = match ranges.leaderless.len() {
-                    0 => "all ranges available".to_owned(),
-                    count => format!("{} unavailable", count_of(count)),
-                };
-                problems.push(format!("node {} is down: {behind}{served} ({error:#})", node.0));
-            }
+/// Asks a node directly and, if that fails or takes long, through the endpoints.
+async fn ask(
+    map: &ClusterMap,
+    node: &NodeDescriptor,
+    endpoints: &[String],
+    limit: Duration,
+) -> Asked {
+    let mut direct = pin!(async {
+        let status = Member::of(map, node).status(limit).await?;
+        impostor(node.id, &status).map_or(Ok(status), |reason| bail!(reason))
+    });
+    let mut relayed = pin!(relay(map.cluster, node.id, endpoints, limit));
+    let first = match timeout(HEAD_START, &mut direct).await {
+        Ok(direct) => Either::Left(direct),
+        Err(_) => match select(&mut direct, &mut relayed).await {
+            Either::Left((direct, _)) => Either::Left(direct),
+            Either::Right((relayed, _)) => Either::Right(relayed),
+        },
+    };
+    match first {
+        Either::Left(Ok(status)) => Asked { direct: Ok(status), relayed: None },
+        Either::Left(direct) => Asked { direct, relayed: relayed.await },
+        Either::Right(None) => Asked { direct: direct.await, relayed: None },
+        Either::Right(relayed) => {
+            let late = |_| bail!("{}: no response", node.client_address);
+            Asked { direct: timeout(GRACE, direct).await.unwrap_or_else(late), relayed }
         }
     }
-    problems.extend(ranges.problems());
-    problems
 }
 
-/// Returns the first ranges of a list.
-pub fn named(ranges: &[u64]) -> String {
-    let mut named: Vec<_> = ranges.iter().take(NAMED_MAX).map(u64::to_string).collect();
-    if ranges.len() > NAMED_MAX {
-        named.push("…".to_owned());
-    }
-    named.join(", ")
+/// Returns the status of `node` from the first of `relays` that can get it.
+async fn relay(
+    cluster: ClusterId,
+    node: NodeId,
+    relays: &[String],
+    limit: Duration,
+) -> Option<StatusResponse> {
+    let through = async |address: &str| {
+        let mut client = requests::connect(address, limit).await?;
+        let request = requests::within(limit, StatusRequest { node_id: node.0 });
+        let status = client.status(request).await?.into_inner();
+        let is_wanted = ClusterId::from_bytes(&status.cluster_id) == Some(cluster);
+        ensure!(is_wanted && status.node_id == node.0, "{address} reports on another node");
+        Ok(status)
+    };
+    timeout(limit, requests::first_of(relays, |address| through(address))).await.ok()?.ok()
 }
 
-fn count_of(ranges: usize) -> String {
-    if ranges == 1 { "1 range".to_owned() } else { format!("{ranges} ranges") }
-}
-
-/// Returns the problems that a node reports about itself.
-fn of_node(status: &StatusResponse) -> Vec<String> {
-    let mut problems = Vec::new();
-    if status.state != "serving" {
-        problems.push(status.state.clone());
-    }
-    problems.extend(status.problems.iter().cloned());
-    if status.disk_full && status.problems.is_empty() {
-        // Older versions report no details.
-        problems.push("disk full".into());
-    }
-    let failed = status.replicas.iter().filter(|replica| !replica.failure.is_empty());
-    problems.extend(failed.map(|r| format!("replica of range {} {}", r.range_id, r.failure)));
-    problems
-}
-
-/// The problems of ranges.
-#[derive(Default)]
-struct Ranges {
-    /// Ranges that no answering node leads.
-    leaderless: Vec<u64>,
-    /// The number of ranges whose replica is behind, by node.
-    behind: BTreeMap<u64, usize>,
-    /// The number of ranges whose leader has an older version, which does not report the node of
-    /// the replica that is behind.
-    somewhere_behind: usize,
-}
-
-impl Ranges {
-    fn of(map: &ClusterMap, answers: &Answers) -> Self {
-        let replicas = answers.values().flatten().flat_map(|status| &status.replicas);
-        let led: BTreeMap<u64, _> =
-            replicas.filter(|r| r.role == "leader").map(|r| (r.range_id, r)).collect();
-        let mut ranges = Self::default();
-        for (id, range) in &map.ranges {
-            match led.get(&id.0) {
-                None => ranges.leaderless.push(id.0),
-                Some(leader) if leader.fully_replicated => {}
-                Some(leader) if leader.behind_node_ids.is_empty() => ranges.somewhere_behind += 1,
-                Some(leader) => {
-                    let behind = leader.behind_node_ids.iter();
-                    let behind = behind.filter(|n| voters(range).any(|node| node.0 == **n));
-                    behind.for_each(|n| *ranges.behind.entry(*n).or_insert(0) += 1);
-                }
-            }
-        }
-        ranges
-    }
-
-    fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        match self.leaderless.as_slice() {
-            [] => {}
-            [id] => problems.push(format!("range {id} has no leader")),
-            ids => problems.push(format!("{} ranges have no leader ({})", ids.len(), named(ids))),
-        }
-        if self.somewhere_behind > 0 {
-            problems.push(format!("replicas are behind in {}", count_of(self.somewhere_behind)));
-        }
-        let behind = self.behind.iter();
-        let behind = behind.map(|(node, n)| format!("node {node} is behind in {}", count_of(*n)));
-        problems.extend(behind);
-        problems
+/// Asks for the missing statuses through nodes that are connected to theirs. The endpoints may be
+/// on the other side of a partition.
+async fn ask_neighbors(map: &ClusterMap, asked: &mut BTreeMap<NodeId, Asked>, limit: Duration) {
+    let missing = asked.iter().filter(|(_, asked)| asked.status().is_none());
+    let relayed = missing.map(|(node, _)| {
+        let is_neighbor = |other: &&NodeDescriptor| {
+            let status = asked.get(&other.id).and_then(|asked| asked.direct.as_ref().ok());
+            status.is_some_and(|status| status.connected_node_ids.contains(&node.0))
+        };
+        let neighbors = map.nodes.values().filter(is_neighbor).take(RELAYS_MAX);
+        let relays: Vec<String> = neighbors.map(|other| other.client_address.clone()).collect();
+        async move { (*node, relay(map.cluster, *node, &relays, limit).await) }
+    });
+    for (node, relayed) in join_all(relayed).await {
+        asked.entry(node).and_modify(|asked| asked.relayed = relayed);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use holdfast_model::{ClusterId, RangeDescriptor, RangeId, Revision};
-    use holdfast_wire::v1::{Range, Replica, ReplicaStatus};
+/// Returns the map of the node that has the newest one, if that is newer than `map`.
+async fn newer_map(
+    map: &ClusterMap,
+    asked: &BTreeMap<NodeId, Asked>,
+    limit: Duration,
+) -> Option<ClusterMap> {
+    let direct = asked.iter().filter_map(|(id, asked)| Some((asked.direct.as_ref().ok()?, id)));
+    let (revision, node) = direct.map(|(status, id)| (status.map_revision, id)).max()?;
+    let node = map.nodes.get(node).filter(|_| revision > map.revision.0)?;
+    let newer = requests::map_of(&node.client_address, limit).await.ok()?;
+    (newer.cluster == map.cluster && newer.revision > map.revision).then_some(newer)
+}
 
-    use super::*;
-
-    /// A map of ranges with voters on three nodes and a learner on the fourth.
-    fn map(ranges: u64) -> ClusterMap {
-        let mut map = ClusterMap::new(ClusterId(1), Revision(1));
-        let replica = |node_id| Replica { id: node_id, node_id, voter: node_id < 4 };
-        for id in 0..ranges {
-            let replicas = (1..=4).map(replica).collect();
-            let range = Range { id, epoch: 1, replicas, ..Range::default() };
-            map.put_range(RangeDescriptor { id: RangeId(id), ..range.try_into().unwrap() });
-        }
-        map
-    }
-
-    fn leader(range_id: u64, behind: &[u64]) -> ReplicaStatus {
-        ReplicaStatus {
-            range_id,
-            role: "leader".into(),
-            fully_replicated: behind.is_empty(),
-            behind_node_ids: behind.to_vec(),
-            ..ReplicaStatus::default()
-        }
-    }
-
-    fn serving(replicas: Vec<ReplicaStatus>) -> StatusResponse {
-        StatusResponse { state: "serving".into(), replicas, ..StatusResponse::default() }
-    }
-
-    #[test]
-    fn a_node_is_down_if_another_one_answers_at_its_address() {
-        let told = |node_id| of_itself(NodeId(2), StatusResponse { node_id, ..<_>::default() });
-        assert!(told(2).is_ok() && told(0).is_ok(), "an empty node tells its state");
-        let answers = Answers::from([(NodeId(2), told(4))]);
-        let expected = "node 2 is down: all ranges available (its address is now used by node 4)";
-        assert!(problems(&map(0), &answers).iter().any(|problem| problem == expected));
-    }
-
-    #[test]
-    fn a_problem_that_a_node_tells_is_one_of_the_cluster() {
-        let full = "disk full (20 MB free), 9 ranges refuse writes";
-        let told = StatusResponse { problems: vec![full.into()], ..serving(vec![leader(0, &[])]) };
-        let old = StatusResponse { disk_full: true, ..serving(Vec::new()) };
-        let answers = Answers::from([(NodeId(1), Ok(old)), (NodeId(3), Ok(told))]);
-        let expected = ["node 1: disk full".to_owned(), format!("node 3: {full}")];
-        assert_eq!(problems(&map(1), &answers), expected);
-    }
-
-    #[test]
-    fn replicas_behind_are_told_once_per_node() {
-        let led = vec![leader(0, &[3]), leader(1, &[2, 3]), leader(2, &[])];
-        let answers = Answers::from([(NodeId(1), Ok(serving(led)))]);
-        let expected = [
-            "range 3 has no leader",
-            "node 2 is behind in 1 range",
-            "node 3 is behind in 2 ranges",
-        ];
-        assert_eq!(problems(&map(4), &answers), expected);
-    }
-
-    #[test]
-    fn a_replica_that_is_still_on_its_way_is_no_problem() {
-        let answers = Answers::from([(NodeId(1), Ok(serving(vec![leader(0, &[4])])))]);
-        assert_eq!(problems(&map(1), &answers), [""; 0]);
-    }
-
-    #[test]
-    fn a_node_that_is_down_is_one_line_that_says_whether_everything_is_served() {
-        let down = || Err(anyhow::anyhow!("127.0.0.1:7402: Connection refused"));
-        let led = (0..74).map(|id| leader(id, &[2])).collect();
-        let answers = Answers::from([(NodeId(1), Ok(serving(led))), (NodeId(2), down())]);
-        let expected = "node 2 is down: 74 ranges under-replicated, all ranges available \
-                        (127.0.0.1:7402: Connection refused)";
-        assert_eq!(problems(&map(74), &answers), [expected]);
-        let told = problems(&map(90), &answers);
-        assert!(told[0].contains("16 ranges unavailable"), "{told:?}");
-        assert_eq!(told[1], "16 ranges have no leader (74, 75, 76, 77, 78, 79, 80, 81, …)");
-        assert_eq!(told.len(), 2);
-    }
+/// Describes the endpoints with a node that is about to join: the cluster is not complete yet.
+async fn outsiders(map: &ClusterMap, endpoints: &[String], limit: Duration) -> Vec<Finding> {
+    let members: BTreeSet<&String> = map.nodes.values().map(|node| &node.client_address).collect();
+    let others = endpoints.iter().filter(|address| !members.contains(address));
+    let asked = others.map(async |address| {
+        let status = requests::status(address, limit.min(GRACE)).await.ok()?;
+        let text = format!("the node at {address} has not joined the cluster yet");
+        (status.node_id == 0).then_some(Finding { kind: Kind::Growth, text })
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }

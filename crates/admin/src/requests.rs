@@ -61,7 +61,7 @@ impl<'a> Member<'a> {
     /// Returns its status.
     pub async fn status(self, timeout: Duration) -> Result<v1::StatusResponse> {
         let mut client = connect(self.address, timeout).await?;
-        let answer = client.status(self.to(within(timeout, v1::StatusRequest {}))).await;
+        let answer = client.status(self.to(within(timeout, v1::StatusRequest::default()))).await;
         let status = answer.map_err(|status| told(self.address, &status))?.into_inner();
         self.check(ClusterId::from_bytes(&status.cluster_id))?;
         Ok(status)
@@ -169,7 +169,7 @@ fn told(address: &str, status: &Status) -> anyhow::Error {
 /// Returns the status of the node at `address`.
 pub async fn status(address: &str, timeout: Duration) -> Result<v1::StatusResponse> {
     let mut client = connect(address, timeout).await?;
-    let answer = client.status(within(timeout, v1::StatusRequest {})).await;
+    let answer = client.status(within(timeout, v1::StatusRequest::default())).await;
     Ok(answer.map_err(|status| told(address, &status))?.into_inner())
 }
 

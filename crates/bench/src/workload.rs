@@ -137,12 +137,12 @@ pub async fn in_keyspace<T>(
 async fn healthy(endpoints: &[String], name: &str) -> Result<()> {
     let end = std::time::Instant::now() + CREATE_LIMIT;
     loop {
-        let health = health(endpoints, Duration::from_secs(2)).await;
-        if health.problems.is_empty() {
+        let problems = health(endpoints, Duration::from_secs(2)).await.faults();
+        if problems.is_empty() {
             return Ok(());
         }
         if std::time::Instant::now() >= end {
-            let problems = health.problems.join("; ");
+            let problems = problems.join("; ");
             bail!("the cluster is not healthy after changing keyspace {name}: {problems}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -94,7 +94,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
             say(cli, &format!("cluster {id} {word}: {nodes} nodes"), &document)
         }
         Cluster::Status => status::show(cli).await,
-        Cluster::Wait { .. } => status::wait(cli).await,
+        Cluster::Wait { ignore_quotas, .. } => status::wait(cli, *ignore_quotas).await,
         Cluster::Nodes => {
             let map = admin::map(&cli.endpoints, cli.timeout()).await?;
             let mut table = Table::new(["node", "clients", "peers", "http", "zone", "weight"]);

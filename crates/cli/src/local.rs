@@ -9,13 +9,13 @@ use holdfast_admin as admin;
 use holdfast_admin::health::health;
 use holdfast_local::lifecycle::{self, ASK_TIMEOUT, STOP_LIMIT};
 use holdfast_local::{FOLDER, Layout, certificates, endpoints_here};
+use holdfast_model::NodeId;
 use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
 use crate::args::{Local, LocalArgs, Output};
 use crate::data::bytes_json;
 use crate::exit::{Exit, refused};
-use crate::status::led;
 use crate::upgrade::VERSION_THAT_MOVES;
 use crate::{output, profile};
 
@@ -408,14 +408,20 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
     certificates::use_for(layout)?;
     let mut table = output::Table::new(["node", "process", "state", "leads", "ranges", "client"]);
     let (mut answering, mut documents) = (Vec::new(), Vec::new());
+    let mut statuses = Vec::new();
     for i in layout.numbers() {
+        let told = admin::status(&layout.client(i), ASK_TIMEOUT).await.ok();
+        answering.extend(told.as_ref().map(|_| layout.client(i)));
+        statuses.push((i, told));
+    }
+    let health = health(&answering, ASK_TIMEOUT).await;
+    for (i, told) in statuses {
         let process = layout.process(i);
         let client = layout.client(i);
         let is_paused = process.is_some_and(|process| process.is_paused());
         let pid = process.map(|process| process.pid);
-        let told = admin::status(&client, ASK_TIMEOUT).await.ok();
         let state = told.as_ref().map_or("no answer", |status| status.state.as_str());
-        let leads = told.as_ref().map(led);
+        let leads = told.as_ref().map(|status| health.assessment.led_by(NodeId(status.node_id)));
         let ranges = told.as_ref().map(|status| status.replicas.len());
         let count = |count: Option<usize>| count.map_or_else(|| "-".to_owned(), |n| n.to_string());
         let shown = match pid {
@@ -432,11 +438,10 @@ async fn status(layout: &Layout, form: Output) -> Result<Exit> {
             "node": i, "pid": pid, "paused": is_paused, "state": state, "leads": leads,
             "replicas": ranges, "client": client,
         }));
-        answering.extend(told.map(|_| client));
     }
     let problems = match answering.is_empty() {
         true => vec!["no node is reachable".to_owned()],
-        false => health(&answering, ASK_TIMEOUT).await.problems,
+        false => health.problems,
     };
     documents.iter_mut().for_each(|document| document["cluster_problems"] = json!(problems));
     match form {

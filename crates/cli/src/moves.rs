@@ -115,31 +115,16 @@ pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
         Err(_) => return Vec::new(),
     };
     let moves = moves.ok().and_then(Result::ok).unwrap_or_default();
-    told(&moves, &reasons(&health.answers), &health.single, now())
+    told(&moves, &reasons(&health.answers), now())
 }
 
-fn told(
-    moves: &Moves,
-    reasons: &BTreeMap<u64, String>,
-    single: &BTreeSet<u64>,
-    now: Duration,
-) -> Vec<String> {
+fn told(moves: &Moves, reasons: &BTreeMap<u64, String>, now: Duration) -> Vec<String> {
     let mut notes: Vec<String> =
         moves.nodes.iter().filter_map(|node| standing(node, now)).collect();
     match moves.moves.len() {
         0 => {}
         1 => notes.push("1 range is moving: see `holdfast cluster moves`".into()),
         count => notes.push(format!("{count} ranges are moving: see `holdfast cluster moves`")),
-    }
-    let moving = moves.moves.iter().map(|moved| moved.range.0);
-    let unfinished: BTreeSet<u64> = moving.chain(reasons.keys().copied()).collect();
-    let is_in_use = |node: &&NodeStanding| node.state != "removed";
-    match unfinished.intersection(single).count() {
-        // With one node that goes without saying.
-        _ if moves.nodes.iter().filter(is_in_use).count() < 2 => {}
-        0 => {}
-        1 => notes.push("1 range still depends on one node".into()),
-        count => notes.push(format!("{count} ranges still depend on one node")),
     }
     notes.extend(lines(reasons));
     notes
@@ -299,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn status_tells_which_nodes_come_and_go_and_what_depends_on_one() {
+    fn status_tells_which_nodes_come_and_go() {
         let node = |id, state: &str, replicas, maintained_until_ms| NodeStanding {
             node: NodeId(id),
             state: state.into(),
@@ -316,17 +301,16 @@ mod tests {
             node(7, "joining", 0, 0),
         ];
         let moves = vec![Move { range: RangeId(4), ..Move::default() }];
-        let (reasons, single) = (BTreeMap::new(), BTreeSet::from([4, 5]));
+        let reasons = BTreeMap::new();
         let expected = [
             "node 2 is under maintenance for another 2 min",
             "node 4 is being drained, replicas left: 2",
             "node 5 is drained: remove it with `holdfast cluster remove 5`",
             "node 7 is joining",
             "1 range is moving: see `holdfast cluster moves`",
-            "1 range still depends on one node",
         ];
         let now = Duration::from_secs(100);
-        assert_eq!(told(&Moves { moves, nodes }, &reasons, &single, now), expected);
-        assert!(told(&Moves::default(), &reasons, &single, now).is_empty());
+        assert_eq!(told(&Moves { moves, nodes }, &reasons, now), expected);
+        assert!(told(&Moves::default(), &reasons, now).is_empty());
     }
 }

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use holdfast_admin::health::health;
-use holdfast_model::NodeId;
-use holdfast_wire::v1;
+use holdfast_admin::health::{Health, health};
+use holdfast_health::{Kind, Presence, named};
+use holdfast_model::NodeDescriptor;
+use holdfast_wire::v1::StatusResponse;
 use serde_json::json;
 
 use crate::args::Cli;
@@ -16,88 +17,151 @@ use crate::{moves, upgrade};
 
 /// Time limit of `cluster wait` if `--timeout` is not set.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
+/// The same once ranges have been seen to gain voters. The new replicas of a range with one voter
+/// vote only after a minute.
+const GROWTH_LIMIT: Duration = Duration::from_secs(180);
+/// Pause between two checks of `cluster wait`.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The column heads of `cluster status`.
+const HEADS: [&str; 10] = [
+    "node",
+    "state",
+    "leads",
+    "replicas",
+    "peers",
+    "data MiB",
+    "uptime s",
+    "address",
+    "zone",
+    "cannot reach",
+];
 
-/// Returns the number of ranges that a node leads.
-pub fn led(status: &v1::StatusResponse) -> usize {
-    status.replicas.iter().filter(|replica| replica.role == "leader").count()
+/// One node in `cluster status`.
+struct Row<'a> {
+    node: &'a NodeDescriptor,
+    status: Result<&'a StatusResponse, String>,
+    presence: Presence,
+    leads: usize,
+    unreachable: Vec<u64>,
 }
 
-fn data_bytes(status: &v1::StatusResponse) -> u64 {
+impl<'a> Row<'a> {
+    fn of(health: &'a Health, node: &'a NodeDescriptor) -> Option<Self> {
+        let judged = health.assessment.nodes.get(&node.id)?;
+        Some(Self {
+            node,
+            status: health.answers.get(&node.id)?.as_ref().map_err(|error| format!("{error:#}")),
+            presence: judged.presence,
+            leads: health.assessment.led_by(node.id),
+            unreachable: judged.unreachable.iter().map(|node| node.0).collect(),
+        })
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let status = self.status.as_ref().ok();
+        let state = match status {
+            Some(status) if status.state == "serving" && !status.unready.is_empty() => "unready",
+            Some(status) => &status.state,
+            None if self.presence == Presence::Down => "unreachable",
+            None => "unknown",
+        };
+        let figures = status.map(|status| {
+            let counts = [self.leads, status.replicas.len(), status.connected_node_ids.len()];
+            let [leads, replicas, peers] = counts.map(|count| count as u64);
+            [leads, replicas, peers, data_bytes(status) >> 20, status.uptime_ms / 1000]
+        });
+        let figures = figures.map(|figures| figures.map(|figure| figure.to_string()));
+        let texts = [self.node.client_address.clone(), self.node.zone.clone()];
+        let cells = [self.node.id.0.to_string(), state.to_owned()].into_iter();
+        let cells = cells.chain(figures.unwrap_or_default()).chain(texts);
+        let cells = cells.chain([named(&self.unreachable).replace(' ', "")]);
+        cells.map(|cell| if cell.is_empty() { "-".to_owned() } else { cell }).collect()
+    }
+
+    fn json(&self, health: &Health) -> serde_json::Value {
+        let told = self.status.as_ref().ok();
+        let problems = match &self.status {
+            Ok(status) => status.problems.clone(),
+            Err(error) => vec![error.clone()],
+        };
+        json!({
+            "node": self.node.id.0,
+            "state": told.map_or("no answer", |status| status.state.as_str()),
+            "ready": told.map(|status| status.state == "serving" && status.unready.is_empty()),
+            "address": self.node.client_address, "zone": self.node.zone,
+            "leads": told.map(|_| self.leads), "replicas": told.map(|status| status.replicas.len()),
+            "data_bytes": told.map(|status| data_bytes(status)),
+            "version": told.map(|status| &status.version),
+            "uptime_ms": told.map(|status| status.uptime_ms),
+            "disk_full": told.map(|status| status.disk_full),
+            "cannot_reach": told.map(|_| &self.unreachable), "problems": problems,
+            "cluster_problems": health.problems, "cluster_warnings": health.warnings,
+            "unwritable_ranges": health.assessment.unwritable(),
+        })
+    }
+}
+
+fn data_bytes(status: &StatusResponse) -> u64 {
     status.replicas.iter().map(|replica| replica.data_bytes).sum()
 }
 
-/// Returns the state of a node as JSON, with the `problems` of the whole cluster.
-fn status_json(
-    node: NodeId,
-    answer: &Result<v1::StatusResponse>,
-    problems: &[String],
-) -> serde_json::Value {
-    let told = answer.as_ref().ok();
-    let of_node = match answer {
-        Ok(status) => status.problems.clone(),
-        Err(error) => vec![format!("{error:#}")],
-    };
-    json!({
-        "node": node.0, "state": told.map_or("no answer", |status| status.state.as_str()),
-        "leads": told.map(led), "replicas": told.map(|status| status.replicas.len()),
-        "data_bytes": told.map(data_bytes), "version": told.map(|status| &status.version),
-        "uptime_ms": told.map(|status| status.uptime_ms),
-        "disk_full": told.map(|status| status.disk_full),
-        "problems": of_node, "cluster_problems": problems,
-    })
-}
-
+/// Shows every node, and then everything that is wrong.
+///
+/// # Errors
+/// No endpoint responds.
 pub async fn show(cli: &Cli) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(STATUS_LIMIT);
     let health = health(&cli.endpoints, limit).await;
     if health.answers.is_empty() {
         return Err(unavailable(health.problems.join("; ")));
     }
-    let mut table =
-        Table::new(["node", "state", "leads", "replicas", "peers", "data MiB", "uptime s"]);
-    let mut documents = Vec::new();
-    for (node, answer) in &health.answers {
-        documents.push(status_json(*node, answer, &health.problems));
-        let Ok(status) = answer else {
-            let cells = [&node.0.to_string(), "unreachable", "-", "-", "-", "-", "-"];
-            table.row(cells.map(str::to_owned).into());
-            continue;
-        };
-        table.row(vec![
-            node.0.to_string(),
-            status.state.clone(),
-            led(status).to_string(),
-            status.replicas.len().to_string(),
-            status.connected_node_ids.len().to_string(),
-            (data_bytes(status) >> 20).to_string(),
-            (status.uptime_ms / 1000).to_string(),
-        ]);
-    }
-    print(cli, &table, || json!(documents))?;
+    let rows: Vec<_> =
+        health.map.nodes.values().filter_map(|node| Row::of(&health, node)).collect();
+    let mut table = Table::new(HEADS);
+    rows.iter().for_each(|row| table.row(row.cells()));
+    print(cli, &table, || rows.iter().map(|row| row.json(&health)).collect())?;
     let notes = moves::notes(cli, &health, limit).await;
     let unfinished = upgrade::unfinished(&health.answers);
-    for line in health.problems.iter().chain(&unfinished).chain(&notes) {
-        output::note(line);
-    }
+    health.problems.iter().for_each(|problem| output::note(problem));
+    warn(&health.warnings);
+    unfinished.iter().chain(&notes).for_each(|note| output::note(note));
     Ok(if health.problems.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
-pub async fn wait(cli: &Cli) -> Result<Exit> {
-    let limit = cli.patience.unwrap_or(WAIT_LIMIT);
-    let end = Instant::now() + limit;
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+}
+
+/// Waits until the cluster has no problem, or with `ignore_quotas` none but keyspaces that reject
+/// writes because of a quota or an alarm.
+///
+/// # Errors
+/// The time limit has passed; the text lists the problems.
+pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
+    let began = Instant::now();
+    let mut limit = cli.patience.unwrap_or(WAIT_LIMIT);
+    let is_ignored = |kind| kind == Kind::Warning || ignore_quotas && kind == Kind::Quota;
     loop {
-        let health = health(&cli.endpoints, Duration::from_secs(2)).await;
-        if health.problems.is_empty() {
-            let nodes = health.answers.len();
-            let ranges = health.ranges;
+        let health = health(&cli.endpoints, STATUS_LIMIT).await;
+        let problems = health.findings(|kind| !is_ignored(kind));
+        if problems.is_empty() {
+            warn(&health.findings(is_ignored));
+            let (nodes, ranges) = (health.map.nodes.len(), health.map.ranges.len());
             let document = json!({"nodes": nodes, "ranges": ranges});
-            let sentence = format!("healthy: {nodes} nodes, {ranges} ranges");
-            return say(cli, &sentence, &document);
+            return say(cli, &format!("healthy: {nodes} nodes, {ranges} ranges"), &document);
         }
-        if Instant::now() >= end {
-            let problems = health.problems.join("; ");
-            return Err(late(format!("not healthy after {limit:?}: {problems}")));
+        let is_only = |kind| health.findings(|found| found == kind) == problems;
+        if cli.patience.is_none() && limit < GROWTH_LIMIT && is_only(Kind::Growth) {
+            limit = GROWTH_LIMIT;
+            output::note(&format!("waiting up to {limit:?}: {}", problems.join("; ")));
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        if began.elapsed() >= limit {
+            let hint = if is_only(Kind::Quota) { " (--ignore-quotas accepts this)" } else { "" };
+            return Err(late(format!(
+                "not healthy after {limit:?}: {}{hint}",
+                problems.join("; ")
+            )));
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }

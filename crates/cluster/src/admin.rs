@@ -23,6 +23,10 @@ impl ClusterAdmin for Admin {
         self.0.health.status()
     }
 
+    fn peer_status<'a>(&'a self, call: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse> {
+        Box::pin(self.0.health.peer_status(node, call.deadline))
+    }
+
     fn moves(&self) -> v1::MovesResponse {
         self.0.moves.list()
     }

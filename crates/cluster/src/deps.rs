@@ -62,7 +62,12 @@ pub struct SystemDeps {
     /// The time for which a node judges by the users that it knows after range 0 has confirmed
     /// them; `None` = for as long as it takes.
     pub auth_staleness_max: Option<Duration>,
+    /// Returns the certificates that the node presents now.
+    pub certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
 }
+
+/// The configuration section of a certificate, and its last valid second since the Unix epoch.
+pub type CertificateExpiry = (&'static str, u64);
 
 /// The settings of comparisons.
 #[derive(Clone, Copy, Debug)]
@@ -305,6 +310,9 @@ pub trait OtherNodes: Send + Sync + 'static {
 
     /// Asks `node` for its report. The connection is kept for the next one if it has answered.
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
+
+    /// Asks `node` for its status.
+    fn status(&self, node: NodeId, request: ReportRequest) -> Asked<v1::StatusResponse>;
 
     /// Closes the connections that were kept for reports.
     fn end_reports(&self);

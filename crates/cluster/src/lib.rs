@@ -56,10 +56,10 @@ pub use admin::Admin;
 pub use bootstrap::Bootstrap;
 pub use consistency::Verdicts;
 pub use deps::{
-    Asked, CheckOptions, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach, Slots, Space,
-    SystemDeps, SystemHandler,
+    Asked, CertificateExpiry, CheckOptions, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach,
+    Slots, Space, SystemDeps, SystemHandler,
 };
-pub use health::Health;
+pub use health::{Health, RangeView};
 pub use leaders::Transfers;
 pub use moves::{MoveFigures, MoveStatus};
 pub use quotas::{LimitedKeyspace, Quotas};

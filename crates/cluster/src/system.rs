@@ -72,20 +72,21 @@ impl System {
         let moves = Arc::new(MoveStatus::new(deps, shared, &waits));
         let digests = Arc::new(DigestReader::new(deps));
         let verdicts = Arc::new(Verdicts::new(deps, shared));
+        let quotas = Arc::new(Quotas::new(deps, shared));
         Arc::new(Self {
             own: shared.own.clone(),
             fitness: shared.fitness.clone(),
             bootstrap: Arc::new(Bootstrap::new(deps, shared)),
             users: Arc::new(Users::new(deps, shared)),
             upgrades: Arc::new(Upgrades::new(deps, shared)),
-            quotas: Arc::new(Quotas::new(deps, shared)),
             transfers: Arc::new(Transfers::new(deps, shared)),
-            health: Health::new(deps, shared, &moves, &verdicts),
+            health: Health::new(deps, shared, &moves, &verdicts, &quotas),
             admission: NodeAdmission::new(deps, shared),
             keyspaces: Keyspaces::new(deps, shared),
             commands: MoveCommands::new(deps, shared),
             checker: Arc::new(Checker::new(deps, shared, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(deps, shared)),
+            quotas,
             moves,
             verdicts,
             digests,

@@ -1,9 +1,9 @@
 //! The HTTP port of a node: metrics, health, and the console for people ([`Console`]).
 //!
 //! Owns: `/metrics` (text, or OpenMetrics on request), `/livez` (the threads that do the work
-//! respond), `/readyz` (the node can be used: it belongs to a cluster, knows the map, and each of
-//! its replicas hears a leader and can follow it); `?verbose` lists every check of the two. `/` is
-//! the console, with its files and the state of the cluster below `/console`.
+//! respond), `/readyz` (the node can be used: it belongs to a cluster, knows the map, and is in
+//! contact with leaders that can commit); `?verbose` lists every check of the two. `/` is the
+//! console, with its files and the state of the cluster below `/console`.
 //! Must never know: Raft, storage.
 //! Invariants:
 //! * Metrics and health change nothing; the console changes something only if that is allowed.
@@ -76,7 +76,7 @@ impl Source for Node {
     }
 
     fn problems(&self) -> Vec<String> {
-        Node::problems(self)
+        Node::remarks(self)
     }
 
     fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {

@@ -19,6 +19,9 @@ pub trait ForwardHandler: Send + Sync + 'static {
 
     /// Serves one watch from a replica of this node. Dropping the stream ends the watch.
     fn watch(&self, request: ForwardWatchRequest) -> BoxStream<'static, ForwardWatchResponse>;
+
+    /// Returns the whole status of this node; the node that asks limits it for its client.
+    fn status(&self) -> holdfast_wire::v1::StatusResponse;
 }
 
 /// Sends operations to other nodes; implemented by the transport.

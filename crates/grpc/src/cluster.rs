@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use holdfast_gateway::api::{ApiError, Call, Gateway, Operation, Reply};
-use holdfast_model::ClusterMap;
+use holdfast_model::{ClusterMap, NodeId};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -50,8 +50,11 @@ impl v1::cluster_server::Cluster for Service {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
         let started = self.gateway.now();
-        let call = self.call(&request, false);
-        let result = call.and_then(|call| self.gateway.status(&call));
+        let node = NodeId(request.get_ref().node_id);
+        let result = match self.call(&request, false) {
+            Ok(call) => self.gateway.status_of(&call, node).await,
+            Err(error) => Err(error),
+        };
         self.done(Operation::Cluster, None, started, result)
     }
 

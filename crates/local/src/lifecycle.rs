@@ -177,18 +177,18 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
     let endpoints: Vec<String> = layout.numbers().map(|i| layout.client(i)).collect();
     let end = Instant::now() + HEALTHY_LIMIT;
     loop {
-        let mut health = health(&endpoints, ASK_TIMEOUT).await;
+        let mut problems = health(&endpoints, ASK_TIMEOUT).await.faults();
         let outsider = outsider(layout).await;
-        if health.problems.is_empty() && matches!(outsider, Ok(None)) {
+        if problems.is_empty() && matches!(outsider, Ok(None)) {
             let Some(node) = joining(&endpoints).await else { return Ok(()) };
-            health.problems.push(format!("node {node} is still joining"));
+            problems.push(format!("node {node} is still joining"));
         }
         if Instant::now() >= end {
             if let Ok(Some(i)) = outsider {
                 let log = tail(layout, i);
                 bail!("node {i} has not joined after a minute; the last lines of its log:\n{log}");
             }
-            let problems = health.problems.join("; ");
+            let problems = problems.join("; ");
             return Err(late(format!("not healthy after a minute: {problems}")));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

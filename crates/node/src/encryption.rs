@@ -158,6 +158,12 @@ impl Encryption {
         clients.into_iter().chain(peers.map(|keyring| ("peer_tls", keyring))).collect()
     }
 
+    /// Returns the expiry of each certificate that the node presents.
+    pub(crate) fn expiries(&self) -> Vec<holdfast_cluster::CertificateExpiry> {
+        let keyrings = self.keyrings().into_iter();
+        keyrings.filter_map(|(section, keyring)| Some((section, keyring.not_after_s()?))).collect()
+    }
+
     /// Follows the files, and warns daily of certificates that are about to end, until `stop` is
     /// requested.
     pub(crate) async fn follow(self, pool: Pool, clock: Arc<dyn Clock>, stop: Stop) {

@@ -158,6 +158,7 @@ impl Hosted {
             is_counted: live.is_some(),
             live_bytes: live.map_or(0, |live| live.bytes),
             live_keys: live.map_or(0, |live| live.keys),
+            ..v1::ReplicaStatus::default()
         }
     }
 }

@@ -54,6 +54,8 @@ pub struct Status {
 
 /// Longest silence of a leader that still counts, unless two election timeouts are longer.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// Longest time in which a leader may apply none of the entries in its log.
+const BACKLOG_MAX: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Whether the range has a leader that sent a message lately; on the leader: whether a quorum
@@ -82,6 +84,22 @@ impl Replica {
         let lasts = inner.standstill.lasts(applied, committed, inner.clock.monotonic());
         let is_long = lasts > self.silence_max() || inner.waiting.is_long();
         role != Role::Leader && is_long
+    }
+
+    /// Whether this replica leads, and for seconds has applied none of the entries in its log. Its
+    /// followers may respond to heartbeats and still be unable to append.
+    pub fn is_commit_stalled(&self) -> bool {
+        self.backlog_for(self.inner.leadership.info().role) > BACKLOG_MAX
+    }
+
+    /// Returns for how long this leader has had entries and applied none, as far as earlier calls
+    /// have seen it; zero in another role.
+    pub(crate) fn backlog_for(&self, role: Role) -> Duration {
+        let inner = &self.inner;
+        let last = || inner.raft.metrics().borrow_watched().last_log_index;
+        let last = if role == Role::Leader { last() } else { None };
+        let applied = Some(*inner.progress.applied.borrow());
+        inner.backlog.lasts(applied, last, inner.clock.monotonic())
     }
 
     /// Whether the core of this replica has waited for the disk for a second or longer. It takes up

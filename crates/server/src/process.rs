@@ -67,7 +67,7 @@ impl Source for Process {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.node.problems()
+        self.node.remarks()
     }
 
     fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {

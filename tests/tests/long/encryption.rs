@@ -55,6 +55,13 @@ impl Certificates {
         }
     }
 
+    /// Gives node `i` a certificate that is valid until `not_after_s`.
+    pub fn expire(&self, i: usize, not_after_s: u64) {
+        let hosts = &[self.host.as_str()];
+        let subject = Subject { user: "node", hosts, is_node: true, serial: 9, not_after_s };
+        self.authority.fill(&self.folder(i), &subject);
+    }
+
     /// Makes nodes and client trust these authorities.
     fn trust(&self, authorities: &[&Authority]) {
         let all: String = authorities.iter().map(|one| one.certificate.as_str()).collect();
@@ -105,7 +112,7 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
             load.stop().await?.is_flawless().with_context(|| format!("round {round}"))?;
             if round == 2 {
                 let plain = Rpc::over(Arc::new(RealNet), &cluster.node(1).client)?;
-                let refused = plain.cluster().status(v1::StatusRequest {}).await;
+                let refused = plain.cluster().status(v1::StatusRequest::default()).await;
                 ensure!(refused.is_err(), "node 1 still serves clients without encryption");
             }
         }
@@ -114,7 +121,7 @@ fn a_cluster_gets_and_loses_encryption_by_rolling_restarts_that_fail_no_call() {
 }
 
 /// Founds a cluster that was never without encryption.
-async fn found(cluster: &mut Cluster, certificates: &Certificates) -> Result<()> {
+pub async fn found(cluster: &mut Cluster, certificates: &Certificates) -> Result<()> {
     cluster.connects_over(Some(certificates.net()?));
     for i in 1..=NODES {
         let arguments = certificates.arguments(i, &[]);
@@ -225,10 +232,10 @@ fn only_nodes_enter_the_peer_port_and_only_health_is_shown_to_strangers() {
         found(cluster, &certificates).await?;
         let (net, folder) = (certificates.net()?, certificates.folder(0));
         let peer = Rpc::over(net.clone(), &cluster.node(1).peer)?;
-        let refused = peer.cluster().status(v1::StatusRequest {}).await;
+        let refused = peer.cluster().status(v1::StatusRequest::default()).await;
         ensure!(refused.is_err(), "a user has entered the peer port");
         let plain = Rpc::over(Arc::new(RealNet), &cluster.node(1).peer)?;
-        let refused = plain.cluster().status(v1::StatusRequest {}).await;
+        let refused = plain.cluster().status(v1::StatusRequest::default()).await;
         ensure!(refused.is_err(), "the peer port serves callers without encryption");
         eventually(FOLLOW_LIMIT, async || {
             let log = cluster.node(1).log();
@@ -338,10 +345,10 @@ fn a_revoked_user_is_refused_while_others_are_served() {
         cluster.answers(1).await?;
         // A connection that is open serves anna no longer, and she gets no other.
         let open = cluster.rpc(1).await?;
-        open.cluster().status(v1::StatusRequest {}).await?;
+        open.cluster().status(v1::StatusRequest::default()).await?;
         write(&list, &certificates.authority.revoke(&[100]));
         eventually(FOLLOW_LIMIT, async || {
-            let served = open.cluster().status(v1::StatusRequest {}).await;
+            let served = open.cluster().status(v1::StatusRequest::default()).await;
             ensure!(served.is_err(), "anna is still served");
             Ok(())
         })

@@ -17,6 +17,7 @@ mod encryption;
 mod etcd_crashes;
 mod examples;
 mod founding;
+mod health;
 mod journal;
 mod json;
 mod late_maps;

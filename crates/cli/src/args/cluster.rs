@@ -27,12 +27,17 @@ pub enum Cluster {
     Status,
     /// Wait until the cluster is healthy.
     ///
-    /// The cluster is healthy when every range has a leader and is fully replicated, and no node
-    /// reports a problem such as clock skew.
+    /// The cluster is healthy when every range accepts writes and is fully replicated, and no node
+    /// reports a problem such as clock skew. Without --timeout, the command waits for 1 minute, or
+    /// for 3 minutes while ranges are gaining replicas.
     Wait {
         /// Has no effect: the command always waits for a healthy cluster.
         #[arg(long)]
         healthy: bool,
+        /// Accept keyspaces that reject writes because of a quota or an etcd alarm, for example
+        /// between the restarts of an upgrade.
+        #[arg(long)]
+        ignore_quotas: bool,
     },
     /// List the nodes and their addresses.
     Nodes,

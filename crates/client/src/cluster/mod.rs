@@ -236,7 +236,7 @@ impl Cluster {
     /// Returns [`Error::Deadline`] if the node did not respond.
     pub async fn status_at(&self, address: &str) -> Result<NodeStatus, Error> {
         let connection = self.client.inner.cache.pool.get(address);
-        let request = v1::StatusRequest {};
+        let request = v1::StatusRequest::default();
         let kind = Kind::Read;
         let answer = self.ask(&connection, &method::CLUSTER_STATUS, &request, kind).await?;
         Ok(answer.into())

@@ -167,6 +167,7 @@ impl OtherNodes for Network {
         tell_sizes(Vec<wire::RangeSize>);
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;
+        status(NodeId, wire::ReportRequest) -> Asked<holdfast_wire::v1::StatusResponse>;
         end_reports();
         digest(NodeId, wire::DigestRequest) -> Result<Digests, String>;
         create_replicas(NodeId, wire::CreateReplicaRequest) -> Asked<()>;

@@ -47,6 +47,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         seeds: SEEDS.map(String::from).to_vec(),
         checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
         auth_staleness_max: None,
+        certificates: Arc::new(Vec::new),
     });
     system.own.set_phase(Phase::Serving);
     system

@@ -23,6 +23,8 @@ use crate::system_range::layout::{Records, is_removed};
 const ROUND: Duration = Duration::from_secs(1);
 /// A joint membership that is older needs the attention of an operator.
 const JOINT_MAX: Duration = Duration::from_secs(10);
+/// The voters that range 0 has at least, if there are as many nodes.
+const SYSTEM_VOTERS_MIN: usize = 3;
 
 /// Figures about replicas that come and go, as far as they concern one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,8 +34,6 @@ pub struct MoveFigures {
     /// Ranges led here that should, and have to wait. Those whose second replica rests until there
     /// is a third are not counted. The leader of range 0 adds all whose move cannot even begin.
     pub waiting: u64,
-    /// Ranges led here with fewer voters than their keyspace wants and the nodes allow.
-    pub underreplicated: u64,
     /// Age of the oldest joint membership of a range led here; 0 = there is none.
     pub joint_for: Duration,
     /// Replicas here that range 0 does not know, or wants to be destroyed.
@@ -120,15 +120,13 @@ impl MoveStatus {
     pub fn move_figures(&self) -> MoveFigures {
         let records = self.system_range.load();
         let hosted = self.registry.hosted();
-        let wanted = wanted(&records);
         let waiting = self.waits.moving();
-        let takers = takers(&records);
         let mut figures = MoveFigures {
             waiting: stuck(&records, &self.waits.planned()),
             unrecorded: unrecorded(&records, &self.registry.logged()),
             ..MoveFigures::default()
         };
-        for (range, hosted) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
+        for (range, _) in hosted.iter().filter(|(_, hosted)| hosted.leads()) {
             if records.moves.contains_key(range) {
                 match waiting.get(range) {
                     Some(Reason::ThirdNodeIsMissing) => {}
@@ -137,13 +135,31 @@ impl MoveStatus {
                     None => figures.moving += 1,
                 }
             }
-            let voters = hosted.replica.membership().voters.last().map_or(0, BTreeSet::len);
-            let wanted = wanted.get(&hosted.range.keyspace.0).copied().unwrap_or(0);
-            figures.underreplicated += u64::from(voters < possible(voters, wanted, takers));
         }
         let oldest = self.waits.joint.lock().oldest(self.clock.monotonic());
         figures.joint_for = oldest.map(|(_, age)| age).unwrap_or_default();
         figures
+    }
+
+    /// Returns the ranges led here with fewer voters than they should have and the nodes allow,
+    /// each with the number that is missing.
+    pub(crate) fn missing_voters(&self) -> BTreeMap<RangeId, usize> {
+        let records = self.system_range.load();
+        if !records.allows_moves() {
+            return BTreeMap::new();
+        }
+        let wanted = wanted(&records);
+        let takers = takers(&records);
+        let hosted = self.registry.hosted();
+        let missing = hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, hosted)| {
+            let voters = hosted.replica.membership().voters.last().map_or(0, BTreeSet::len);
+            let wanted = match range {
+                RangeId(0) => SYSTEM_VOTERS_MIN,
+                _ => wanted.get(&hosted.range.keyspace.0).copied().unwrap_or(0),
+            };
+            (*range, possible(voters, wanted, takers).saturating_sub(voters))
+        });
+        missing.filter(|(_, missing)| *missing > 0).collect()
     }
 }
 
@@ -170,11 +186,12 @@ fn wanted(records: &Records) -> BTreeMap<u64, usize> {
     wanted.collect()
 }
 
-/// Counts the nodes that take replicas, whether or not they answer now.
+/// Counts the nodes that take replicas or are about to, whether or not they answer now.
 fn takers(records: &Records) -> usize {
     let has_weight = |record: &NodeRecord| record.node.as_ref().is_some_and(|n| n.weight_milli > 0);
     let takes = |record: &&NodeRecord| {
-        convert::node_state(record) == NodeState::Active && has_weight(record)
+        matches!(convert::node_state(record), NodeState::Joining | NodeState::Active)
+            && has_weight(record)
     };
     records.nodes.values().map(|record| &record.value).filter(takes).count()
 }

@@ -83,7 +83,7 @@ mod tests {
         };
         let minutes = minutes.iter().map(minute).collect();
         let calls = Some(HotKeysResponse { minutes, ..HotKeysResponse::default() });
-        Answer { status: Ok(StatusResponse::default()), calls, moves: None }
+        Answer { detour: None, status: Ok(StatusResponse::default()), calls, moves: None }
     }
 
     #[test]

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     fn answer(calls: Option<HotKeysResponse>) -> Answer {
-        Answer { status: Ok(StatusResponse::default()), calls, moves: None }
+        Answer { detour: None, status: Ok(StatusResponse::default()), calls, moves: None }
     }
 
     fn hot(key: &'static [u8], reads_per_s: u64, calls_per_s: u64) -> Answer {

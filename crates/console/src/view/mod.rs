@@ -24,6 +24,7 @@ use axum::body::Bytes;
 use holdfast_gateway::answer_by;
 use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::auth::Identity;
+use holdfast_health::Assessment;
 use holdfast_model::{ClusterMap, NodeId};
 use holdfast_runtime::net::Net;
 use holdfast_runtime::request::contain;
@@ -69,6 +70,7 @@ pub(crate) struct Snapshot {
     own: NodeId,
     map: Arc<ClusterMap>,
     answers: Answers,
+    assessment: Assessment,
     traffic: Option<Traffic>,
     /// The documents that were wanted, encoded.
     documents: [OnceLock<Bytes>; DOCUMENTS],
@@ -197,7 +199,9 @@ impl Looking {
         let own = gateway.node();
         let traffic = self.samples.traffic();
         let heat = self.heat.clone();
-        Ok(Snapshot { made, own, map, answers, traffic, documents: Default::default(), heat })
+        let assessment = health::assess(&map, &answers);
+        let documents = Default::default();
+        Ok(Snapshot { made, own, map, answers, assessment, traffic, documents, heat })
     }
 }
 
@@ -224,7 +228,7 @@ mod tests {
     fn answer(figures: Option<v1::NodeFigures>, moves: Vec<v1::Move>) -> Answer {
         let status = v1::StatusResponse { figures, ..<_>::default() };
         let moves = Some(v1::MovesResponse { moves, ..<_>::default() });
-        Answer { status: Ok(status), calls: None, moves }
+        Answer { detour: None, status: Ok(status), calls: None, moves }
     }
 
     /// Returns a document of node 1 about two nodes. It knows of two moves; the range of the second
@@ -259,6 +263,7 @@ mod tests {
             own: NodeId(1),
             map: Arc::new(map),
             answers: [(NodeId(1), own), (NodeId(2), answer(None, vec![sent]))].into(),
+            assessment: Assessment::default(),
             traffic: None,
             documents: Default::default(),
             heat: Arc::default(),

@@ -31,6 +31,8 @@ type Token = MetadataValue<Ascii>;
 pub(crate) struct Answer {
     /// Its status, or the reason why there is none.
     pub status: Result<v1::StatusResponse, String>,
+    /// The reason why its status had to be fetched over the peer port, if it had.
+    pub detour: Option<String>,
     /// The calls on its keys and ranges; `None` from a node of an earlier release.
     pub calls: Option<v1::HotKeysResponse>,
     /// The moves that it knows, if they were asked for.
@@ -40,7 +42,7 @@ pub(crate) struct Answer {
 impl Answer {
     /// The result of asking a node that cannot be reached.
     fn none(reason: String) -> Self {
-        Self { status: Err(reason), calls: None, moves: None }
+        Self { status: Err(reason), detour: None, calls: None, moves: None }
     }
 }
 
@@ -84,7 +86,7 @@ impl Nodes {
                     }
                     Err(reason) => Answer::none(reason),
                 };
-                (id, answer)
+                (id, or_over_peer_port(gateway, call, id, answer).await)
             }
         });
         let asked: Vec<_> = asked.collect();
@@ -116,8 +118,18 @@ impl Nodes {
 fn own(gateway: &Gateway, call: &Call, history: bool) -> Answer {
     Answer {
         status: gateway.status(call).map_err(|error| error.to_string()),
+        detour: None,
         calls: gateway.hot_keys(call, v1::HotKeysRequest { history }).ok(),
         moves: gateway.moves(call).ok(),
+    }
+}
+
+/// Returns `answer`, or what `node` reports over its peer port if its client port has failed.
+async fn or_over_peer_port(gateway: &Gateway, call: &Call, node: NodeId, answer: Answer) -> Answer {
+    let Err(reason) = &answer.status else { return answer };
+    match timeout(ANSWER_MAX, gateway.status_of(call, node)).await {
+        Ok(Ok(status)) => Answer { detour: Some(reason.clone()), status: Ok(status), ..answer },
+        _ => answer,
     }
 }
 
@@ -141,7 +153,7 @@ async fn ask(
     };
     let asked = async {
         tokio::join!(
-            first.status(showing(token.as_ref(), v1::StatusRequest {})),
+            first.status(showing(token.as_ref(), v1::StatusRequest::default())),
             second.hot_keys(showing(token.as_ref(), v1::HotKeysRequest { history })),
             moves,
         )
@@ -156,13 +168,11 @@ async fn ask(
     if let Some(found) = ClusterId::from_bytes(&status.cluster_id).filter(|id| *id != cluster) {
         return Answer::none(holdfast_wire::cluster_id::mismatch(found, cluster));
     }
-    let other = status.node_id;
-    if other != 0 && other != id.0 {
-        // A node that lost its data and joined as a new one may have the same address.
-        return Answer::none(format!("its address is in use by node {other}"));
+    if let Some(reason) = holdfast_health::impostor(id, &status) {
+        return Answer::none(reason);
     }
     let calls = calls.ok().map(Response::into_inner);
-    Answer { status: Ok(status), calls, moves: moves.map(Response::into_inner) }
+    Answer { status: Ok(status), detour: None, calls, moves: moves.map(Response::into_inner) }
 }
 
 /// Adds the token to a request, if there is one.

@@ -19,7 +19,7 @@ pub(crate) struct Overview<'a> {
     cluster: String,
     /// Whether the page may offer changes.
     write: bool,
-    health: Health,
+    health: Health<'a>,
     /// Absent until two samples were taken.
     traffic: Option<&'a Traffic>,
     /// Ranges that are to get or lose replicas.
@@ -90,7 +90,7 @@ impl<'a> Overview<'a> {
             node: snapshot.own.0,
             cluster: map.cluster.to_string(),
             write: may_write,
-            health: Health::of(map, &snapshot.answers),
+            health: Health::of(&snapshot.assessment),
             traffic: snapshot.traffic.as_ref(),
             moves: moves.map_or(0, |moves| moves.moves.len()),
             nodes: map.nodes.values().map(node).collect(),
@@ -103,6 +103,7 @@ impl<'a> Node<'a> {
     fn of(snapshot: &'a Snapshot, node: &'a NodeDescriptor, standing: &'a str) -> Self {
         let answer = snapshot.answers.get(&node.id).map(|answer| answer.status.as_ref());
         let traffic = snapshot.traffic.as_ref();
+        let leads = snapshot.assessment.led_by(node.id);
         Self {
             id: node.id.0,
             zone: &node.zone,
@@ -111,18 +112,19 @@ impl<'a> Node<'a> {
             standing,
             requests_per_s: traffic.and_then(|traffic| traffic.nodes.get(&node.id).copied()),
             silence: answer.and_then(Result::err).map(String::as_str),
-            status: answer.and_then(Result::ok).map(Status::of),
+            status: answer.and_then(Result::ok).map(|status| Status::of(status, leads)),
         }
     }
 }
 
 impl<'a> Status<'a> {
-    fn of(status: &'a StatusResponse) -> Self {
+    fn of(status: &'a StatusResponse, leads: usize) -> Self {
+        let is_unready = status.state == "serving" && !status.unready.is_empty();
         Self {
             version: &status.version,
-            state: &status.state,
+            state: if is_unready { "unready" } else { &status.state },
             uptime_ms: status.uptime_ms,
-            leads: status.replicas.iter().filter(|replica| replica.role == "leader").count(),
+            leads,
             replicas: status.replicas.len(),
             sizes: status.figures.as_ref().map(Sizes::of),
         }

@@ -8,7 +8,6 @@ use holdfast_wire::v1::{Move, ReplicaStatus};
 use serde::Serialize;
 
 use super::Snapshot;
-use super::health::leaders;
 use super::heat::{Heat, Row};
 
 /// The whole document.
@@ -110,7 +109,9 @@ impl<'a> Ranges<'a> {
 
 impl<'a> Reports<'a> {
     fn of(snapshot: &'a Snapshot) -> Self {
-        let leaders = leaders(&snapshot.answers);
+        let ranges = snapshot.assessment.ranges.iter();
+        let leaders: BTreeMap<_, _> =
+            ranges.filter_map(|(id, range)| Some((*id, range.leader?))).collect();
         let (mut led, mut waits) = (BTreeMap::new(), BTreeMap::new());
         let mut calls: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (id, answer) in &snapshot.answers {

@@ -140,7 +140,7 @@ mod tests {
                 ..NodeFigures::default()
             };
             let status = StatusResponse { figures: Some(figures), ..StatusResponse::default() };
-            (NodeId(*id), Answer { status: Ok(status), calls: None, moves: None })
+            (NodeId(*id), Answer { detour: None, status: Ok(status), calls: None, moves: None })
         };
         nodes.iter().map(answer).collect()
     }

@@ -30,6 +30,7 @@ use holdfast_runtime::net::Ends;
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{Deadline, JoinHandle, Reactors, spawn_on};
 use holdfast_wire::names::Method;
+use holdfast_wire::v1::Availability;
 use serde::Serialize;
 use tonic::Status;
 use tonic::service::Routes;
@@ -157,7 +158,8 @@ impl Pages {
         checked.map_err(|error| crate::error_of(&error))
     }
 
-    /// Checks that no alarm is raised, apart from excluded ones, and that keys can be read.
+    /// Checks that no alarm is raised, apart from excluded ones, that the node is ready, and that
+    /// keys can be read.
     async fn check(&self, asked: &HealthQuery) -> Result<(), String> {
         let has = |name: &str, value: &str| asked.iter().any(|(n, v)| n == name && v == value);
         let serializable = has("serializable", "true");
@@ -168,7 +170,11 @@ impl Pages {
         let deadline = Deadline::after(time);
         let call = Call { identity, deadline, direct: false };
         let status = gateway.keyspace_status(&self.options.keyspace);
-        let is_full = gateway.status(&call).is_ok_and(|status| status.disk_full)
+        let node = gateway.known_status();
+        let replica = node.replicas.iter().find(|one| one.keyspace == self.options.keyspace);
+        let availability = replica.map(|replica| replica.availability());
+        let is_full = node.disk_full
+            || availability == Some(Availability::DiskFull)
             || status.usage.is_some_and(|usage| usage.is_used_up());
         let own = is_full.then_some(EtcdAlarmKind::NoSpace);
         let alarms = own.into_iter().chain(status.alarms.iter().map(|alarm| alarm.kind));
@@ -178,6 +184,12 @@ impl Pages {
         }
         if !serializable && !status.has_leader {
             return Err("RAFT NO LEADER".to_owned());
+        }
+        if !serializable && availability == Some(Availability::Stalled) {
+            return Err("RAFT STALLED".to_owned());
+        }
+        if !serializable && !node.unready.is_empty() {
+            return Err(format!("NOT READY: {}", node.unready));
         }
         let keyspace = self.options.keyspace.clone();
         let read = read_options(serializable);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::ready;
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
-use holdfast_model::{ClusterMap, RangeId};
+use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1;
 use tokio_stream::wrappers::WatchStream;
 
@@ -64,16 +64,32 @@ impl AdminService {
 
     /// Serves [`crate::api::Gateway::status`].
     pub(crate) fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
-        let who = &call.identity;
-        self.authorizer.permit(who, Access::Observe)?;
-        let mut status = self.known_status();
+        self.authorizer.permit(&call.identity, Access::Observe)?;
+        Ok(self.status_for(&call.identity, self.known_status()))
+    }
+
+    /// Serves [`crate::api::Gateway::status_of`].
+    pub(crate) async fn status_of(
+        &self,
+        call: &Call,
+        node: NodeId,
+    ) -> Result<v1::StatusResponse, ApiError> {
+        if node == NodeId(0) || node == self.topology.local.node() {
+            return self.status(call);
+        }
+        self.authorizer.permit(&call.identity, Access::Observe)?;
+        Ok(self.status_for(&call.identity, self.cluster.peer_status(call, node).await?))
+    }
+
+    /// Returns the part of a status that a caller may know of.
+    fn status_for(&self, who: &Identity, mut status: v1::StatusResponse) -> v1::StatusResponse {
         status.replicas.retain(|replica| self.authorizer.sees(who, &replica.keyspace));
         status.waits.retain(|wait| {
             self.topology
                 .keyspace_of_range(RangeId(wait.range_id))
                 .is_none_or(|name| self.authorizer.sees(who, &name))
         });
-        Ok(status)
+        status
     }
 
     /// Serves [`crate::api::Gateway::known_status`].

@@ -1,6 +1,6 @@
 //! The cluster: founding, map, status, keyspaces, leadership.
 
-use holdfast_model::RangeId;
+use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
@@ -23,6 +23,9 @@ pub trait ClusterAdmin: Send + Sync + 'static {
 
     /// Returns the state of this node, its replicas and the peers it reaches. Works in every state.
     fn status(&self) -> v1::StatusResponse;
+
+    /// Asks another node for its status.
+    fn peer_status<'a>(&'a self, call: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse>;
 
     /// Looks up in range 0 a keyspace that this node's copy of the map does not contain. If the
     /// keyspace exists, the copy contains it afterwards.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_model::{ClusterMap, RangeId};
+use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1;
 
 use super::Gateway;
@@ -96,6 +96,15 @@ impl Gateway {
     /// Returns the state of this node, its replicas and the peers it reaches.
     pub fn status(&self, call: &Call) -> Result<v1::StatusResponse, ApiError> {
         self.services.admin.status(call)
+    }
+
+    /// Returns the status of `node`, which is asked over the peer port; 0 stands for this node.
+    pub async fn status_of(
+        &self,
+        call: &Call,
+        node: NodeId,
+    ) -> Result<v1::StatusResponse, ApiError> {
+        self.services.admin.status_of(call, node).await
     }
 
     /// The state of this node, for adapters that answer from it.

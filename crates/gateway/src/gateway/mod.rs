@@ -282,6 +282,10 @@ impl Debug for Gateway {
 }
 
 impl ForwardHandler for Gateway {
+    fn status(&self) -> holdfast_wire::v1::StatusResponse {
+        self.known_status()
+    }
+
     fn forward(&self, request: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
         let router = self.services.router.clone();
         let serving = contain(Box::pin(async move { router.serve_forwarded(request).await }));

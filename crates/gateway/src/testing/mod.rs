@@ -83,6 +83,10 @@ impl ClusterAdmin for Alone {
         v1::StatusResponse::default()
     }
 
+    fn peer_status<'a>(&'a self, _: &'a Call, node: NodeId) -> Reply<'a, v1::StatusResponse> {
+        Box::pin(async move { Ok(v1::StatusResponse { node_id: node.0, ..<_>::default() }) })
+    }
+
     fn moves(&self) -> v1::MovesResponse {
         v1::MovesResponse::default()
     }

@@ -176,6 +176,11 @@ impl Node {
         self.system.health.problems()
     }
 
+    /// Returns its problems, the ranges that cannot be written through it, and its warnings.
+    pub fn remarks(&self) -> Vec<String> {
+        self.system.health.remarks()
+    }
+
     /// Whether its reactors answer: replicas and connections run on them.
     ///
     /// # Errors

@@ -77,6 +77,7 @@ pub(super) fn system(
         identity: prepared.identity.clone(),
         versions: versions.clone(),
     };
+    let encryption = prepared.world.encryption.clone();
     System::new(SystemDeps {
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
@@ -97,6 +98,7 @@ pub(super) fn system(
             interval: Duration::from_millis(prepared.config.cluster.check_interval_ms),
         },
         auth_staleness_max: prepared.config.cluster.auth_staleness_max(),
+        certificates: Arc::new(move || encryption.expiries()),
     })
 }
 

@@ -63,7 +63,7 @@ impl fmt::Debug for Sources {
     }
 }
 
-type Encoded = Result<(), fmt::Error>;
+pub(super) type Encoded = Result<(), fmt::Error>;
 
 /// Writes metrics one after another.
 pub(super) struct Page<'a>(pub DescriptorEncoder<'a>);
@@ -83,7 +83,7 @@ impl Page<'_> {
         encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 
-    fn gauge(&mut self, name: &str, help: &str, value: u64) -> Encoded {
+    pub fn gauge(&mut self, name: &str, help: &str, value: u64) -> Encoded {
         self.gauge_of(name, help, None, &value)
     }
 
@@ -111,7 +111,7 @@ impl Page<'_> {
         Ok(())
     }
 
-    fn gauges<L: EncodeLabelSet>(
+    pub fn gauges<L: EncodeLabelSet>(
         &mut self,
         name: &str,
         help: &str,
@@ -132,6 +132,7 @@ impl Collector for Sources {
         self.clock_offset(&mut page)?;
         self.certificates(&mut page)?;
         self.ranges(&mut page)?;
+        super::health::encode(&self.system.health, self.system.own.id(), &mut page)?;
         self.moves(&mut page)?;
         self.limits(&mut page)?;
         self.audit(&mut page)?;
@@ -222,9 +223,8 @@ impl Sources {
     fn certificates(&self, page: &mut Page<'_>) -> Encoded {
         let keyrings = self.encryption.keyrings();
         let now = self.clock.wall().as_secs();
-        let left = keyrings.iter().filter_map(|(section, keyring)| {
-            Some(([("section", *section)], keyring.not_after_s()?.saturating_sub(now)))
-        });
+        let left = self.encryption.expiries().into_iter();
+        let left = left.map(|(section, end)| ([("section", section)], end.saturating_sub(now)));
         page.gauges("certificate_left_seconds", "Time until the certificate expires", left)?;
         let bad_files: u64 = keyrings.iter().map(|(_, keyring)| keyring.bad_files()).sum();
         let help = "Failed attempts to reload changed certificates";
@@ -272,6 +272,8 @@ impl Sources {
         let roles = roles.into_iter().map(|(role, count)| ([("role", role)], count));
         page.gauges("replicas", "Replicas on this node by role", roles)?;
         page.gauges("replica_failed", "1 for a replica that is corrupt or cannot run", failed)?;
+        let unreadable = self.registry.unreadable().len() as u64;
+        page.gauge("unreadable_replicas", "Replicas on this node with a bad sector", unreadable)?;
         page.gauge("ranges_without_leader", "Replicas on this node with no known leader", unled)?;
         page.gauges(
             "replication_lag_entries",
@@ -296,8 +298,6 @@ impl Sources {
         let states = [("moving", figures.moving), ("waiting", figures.waiting)];
         let states = states.map(|(state, count)| ([("state", state)], count));
         page.gauges("moves", "Ranges led by this node with a planned replica move", states)?;
-        let help = "Ranges led by this node with fewer voters than their replication factor";
-        page.gauge("underreplicated_ranges", help, figures.underreplicated)?;
         let help = "Age of the oldest joint consensus among the ranges led by this node";
         page.gauge("joint_membership_seconds", help, figures.joint_for.as_secs())?;
         let divergent = self.system.verdicts.divergent_ranges().len() as u64;

@@ -4,6 +4,7 @@
 //! `holdfast_`; units are in the names.
 
 mod collect;
+mod health;
 mod limited;
 mod times;
 

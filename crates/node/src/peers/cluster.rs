@@ -13,7 +13,7 @@ use holdfast_wire::peer::v1::{
     JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest, ReportRequest, Room,
     TransferLeadershipRequest, TransferLeadershipResponse,
 };
-use holdfast_wire::v1::MapResponse;
+use holdfast_wire::v1::{MapResponse, StatusResponse};
 use tonic::{Response, Status};
 
 use super::transport::Transport;
@@ -128,6 +128,11 @@ impl OtherNodes for Transport {
             inner.reports.lock().insert(node, (address, client));
             Ok(report)
         }))
+    }
+
+    fn status(&self, node: NodeId, request: ReportRequest) -> Asked<StatusResponse> {
+        let mut client = self.dial_node(node)?;
+        Ok(Box::pin(async move { answered(client.status(request).await) }))
     }
 
     fn end_reports(&self) {

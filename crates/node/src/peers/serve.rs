@@ -431,6 +431,10 @@ mod tests {
     }
 
     impl ForwardHandler for Prompt {
+        fn status(&self) -> holdfast_wire::v1::StatusResponse {
+            Default::default()
+        }
+
         fn forward(&self, _: ForwardRequest) -> BoxFuture<'static, ForwardResponse> {
             Box::pin(pending())
         }

@@ -16,7 +16,7 @@ use holdfast_runtime::{Stop, Tasks};
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::peer::v1::hello::Class;
 use holdfast_wire::peer::v1::peer_server::{Peer, PeerServer};
-use holdfast_wire::v1::MapResponse;
+use holdfast_wire::v1::{MapResponse, StatusResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
@@ -335,6 +335,14 @@ impl Peer for PeerService {
     ) -> Result<Response<wire::NodeReport>, Status> {
         self.check_cluster(&request.into_inner().cluster_id)?;
         Ok(Response::new(self.system.report()))
+    }
+
+    async fn status(
+        &self,
+        request: Request<wire::ReportRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        self.check_cluster(&request.into_inner().cluster_id)?;
+        Ok(Response::new(self.forward.status()))
     }
 
     async fn digest(

@@ -152,7 +152,7 @@ async fn a_node_without_a_cluster_says_that_it_is_not_ready() {
     let mut cluster = v1::cluster_client::ClusterClient::new(running.channel().await);
     let error = cluster.map(v1::MapRequest {}).await.unwrap_err();
     refused(&error, Code::Unavailable, ErrorCode::NotReady);
-    let status = cluster.status(v1::StatusRequest {}).await.unwrap().into_inner();
+    let status = cluster.status(v1::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!(status.state, "empty");
     running.stop().await;
 }

@@ -243,6 +243,10 @@ impl SystemHandler for Services {
 }
 
 impl ForwardHandler for Services {
+    fn status(&self) -> holdfast_wire::v1::StatusResponse {
+        Default::default()
+    }
+
     /// Never answers for range 99; for other ranges returns the bytes that were sent.
     fn forward(&self, request: wire::ForwardRequest) -> BoxFuture<'static, wire::ForwardResponse> {
         Box::pin(async move {

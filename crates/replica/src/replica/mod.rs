@@ -71,6 +71,8 @@ pub(crate) struct Inner {
     pub(crate) health: Arc<Health>,
     pub(crate) waiting: Arc<Waiting>,
     pub(crate) standstill: Standstill,
+    /// The progress of a leader through its own log.
+    pub(crate) backlog: Standstill,
     /// Whether openraft's core has ended.
     has_ended: Arc<AtomicBool>,
     pub(crate) network: Arc<NetworkShared>,
@@ -289,6 +291,7 @@ impl Replica {
         self.inner.leadership.note_heard(is_heard);
         let is_stalled = self.is_stalled(info.role);
         self.inner.leadership.note_stalled(is_stalled);
+        self.backlog_for(info.role);
         let is_led = info.leader.is_some() && is_heard && !is_stalled && !self.is_distrusted();
         self.inner.led.send_if_modified(|known| std::mem::replace(known, is_led) != is_led);
         let is_quiet = info.role == Role::Follower && info.leader.is_some();

@@ -117,6 +117,7 @@ async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -
         health,
         waiting,
         standstill: Standstill::default(),
+        backlog: Standstill::default(),
         has_ended: Arc::default(),
         network,
         proposer,

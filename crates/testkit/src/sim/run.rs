@@ -251,6 +251,9 @@ impl Storm {
         if self.options.has_long_outage && !out.contains(&true) {
             super::liveness::return_after_long_outage(cluster, self.seed)?;
         }
+        if super::health::is_due(&self.options) && !out.contains(&true) {
+            super::health::compare(cluster, self.seed)?;
+        }
         if self.options.repeats_bootstrap && !out.contains(&true) {
             super::bootstrap::repeat_on_wiped_founder(cluster, self.seed)?;
         }

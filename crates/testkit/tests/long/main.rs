@@ -2,6 +2,7 @@
 
 mod campaigns;
 mod halfway;
+mod health;
 mod names;
 mod public_histories;
 mod runs;

@@ -1892,6 +1892,31 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("holdfast.peer.v1.Peer", "Report"));
             self.inner.unary(req, path, codec).await
         }
+        /// The receiver's status, for a client that cannot reach it. Version 0.1.0 does not have this.
+        pub async fn status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.peer.v1.Peer/Status",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.peer.v1.Peer", "Status"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Digests of the receiver's replica of a range after one entry of its log. The first
         /// answer says that the replica waits for the entry, the last one has the digests. Asked by the
         /// range's leader, first without an entry: the node then reads no other replica until that call
@@ -2026,6 +2051,14 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status>;
+        /// The receiver's status, for a client that cannot reach it. Version 0.1.0 does not have this.
+        async fn status(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::super::super::v1::StatusResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Digest method.
         type DigestStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::DigestResponse, tonic::Status>,
@@ -2416,6 +2449,25 @@ pub mod peer_server {
                             request: tonic::Request<Self::Request>,
                         ) -> crate::unary::Answer<'_, Self::Response> {
                             <T as Peer>::report(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: None,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.peer.v1.Peer/Status" => {
+                    struct Method;
+                    impl<T: Peer> crate::unary::Method<T> for Method {
+                        type Request = super::ReportRequest;
+                        type Response = super::super::super::v1::StatusResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Peer>::status(service, request)
                         }
                     }
                     let settings = crate::unary::Settings {

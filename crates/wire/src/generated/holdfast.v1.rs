@@ -4102,7 +4102,13 @@ pub struct MapResponse {
     pub partial: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StatusRequest {}
+pub struct StatusRequest {
+    /// The node whose status is wanted, or 0 for the node that receives the request. The receiver
+    /// gets another node's status over the peer port, so a client needs to reach only one node.
+    /// Version 0.1.0 ignores this field, so check the `node_id` of the response.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
 /// The status of one replica on a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaStatus {
@@ -4165,6 +4171,14 @@ pub struct ReplicaStatus {
     /// The number of keys.
     #[prost(uint64, tag = "19")]
     pub live_keys: u64,
+    /// The availability of the range as this replica sees it. A leader that has lost its quorum keeps
+    /// its role, so use this field to tell whether the range works.
+    #[prost(enumeration = "Availability", tag = "20")]
+    pub availability: i32,
+    /// Set by the leader only. The number of voters that the range has yet to gain to reach its
+    /// replication factor, as far as the nodes of the cluster allow it.
+    #[prost(uint32, tag = "21")]
+    pub missing_voters: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -4213,6 +4227,15 @@ pub struct StatusResponse {
     /// Statistics of the node. Unset if the node runs an older version.
     #[prost(message, optional, tag = "15")]
     pub figures: ::core::option::Option<NodeFigures>,
+    /// The reason why the node fails its readiness check, or empty if it is ready.
+    #[prost(string, tag = "16")]
+    pub unready: ::prost::alloc::string::String,
+    /// Conditions that need attention but do no harm yet, one sentence each.
+    #[prost(string, repeated, tag = "17")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The revision of the node's copy of the cluster map.
+    #[prost(uint64, tag = "18")]
+    pub map_revision: u64,
 }
 /// The disk usage of a node, and its counters since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4646,6 +4669,55 @@ impl KeyspaceKind {
             "KEYSPACE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
             "KEYSPACE_KIND_NATIVE" => Some(Self::Native),
             "KEYSPACE_KIND_ETCD" => Some(Self::Etcd),
+            _ => None,
+        }
+    }
+}
+/// The requests that a range can serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Availability {
+    /// Not known, or not reported by an older version.
+    Unspecified = 0,
+    /// The range has a leader that can commit, and accepts all writes.
+    Writable = 1,
+    /// The range rejects writes that add data, because its keyspace has reached a quota.
+    QuotaReached = 2,
+    /// The range rejects writes, because an etcd alarm is raised.
+    Alarm = 3,
+    /// The range rejects writes that add data, because disks or journals are full.
+    DiskFull = 4,
+    /// The range has a leader, but commits nothing: too few replicas can append to their logs.
+    Stalled = 5,
+    /// The range has no leader that is in contact with a quorum.
+    NoQuorum = 6,
+}
+impl Availability {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "AVAILABILITY_UNSPECIFIED",
+            Self::Writable => "AVAILABILITY_WRITABLE",
+            Self::QuotaReached => "AVAILABILITY_QUOTA_REACHED",
+            Self::Alarm => "AVAILABILITY_ALARM",
+            Self::DiskFull => "AVAILABILITY_DISK_FULL",
+            Self::Stalled => "AVAILABILITY_STALLED",
+            Self::NoQuorum => "AVAILABILITY_NO_QUORUM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "AVAILABILITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "AVAILABILITY_WRITABLE" => Some(Self::Writable),
+            "AVAILABILITY_QUOTA_REACHED" => Some(Self::QuotaReached),
+            "AVAILABILITY_ALARM" => Some(Self::Alarm),
+            "AVAILABILITY_DISK_FULL" => Some(Self::DiskFull),
+            "AVAILABILITY_STALLED" => Some(Self::Stalled),
+            "AVAILABILITY_NO_QUORUM" => Some(Self::NoQuorum),
             _ => None,
         }
     }

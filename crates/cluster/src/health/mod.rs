@@ -1,4 +1,7 @@
-//! The health of this node, in words for its operators.
+//! The health of this node: its status, its readiness and its problems.
+
+mod certificates;
+mod ranges;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,23 +9,31 @@ use std::time::Duration;
 
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
 use holdfast_gateway::roles::Roles;
-use holdfast_model::RangeId;
+use holdfast_model::{NodeId, RangeId};
 use holdfast_replica::Hosted;
+use holdfast_runtime::{Deadline, timeout};
+use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
 use crate::consistency::Verdicts;
-use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::deps::{CertificateExpiry, LocalReplicas, OtherNodes, SystemDeps};
 use crate::moves::MoveStatus;
+use crate::quotas::Quotas;
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::voters::votes;
 use crate::versions::{VERSION, Versions};
 
+pub use ranges::RangeView;
+
 /// Longest wait after a start for all replicas to be open and have a leader; then the node counts
 /// as settled.
 const SETTLING_MAX: Duration = Duration::from_secs(60);
+/// Longest wait for the status of another node.
+const PEER_STATUS_MAX: Duration = Duration::from_secs(2);
 
 /// The status, the readiness and the problems of this node.
 pub struct Health {
@@ -36,6 +47,8 @@ pub struct Health {
     fitness: Arc<Fitness>,
     moves: Arc<MoveStatus>,
     verdicts: Arc<Verdicts>,
+    quotas: Arc<Quotas>,
+    certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
     /// The time at which the node started.
     started: Duration,
     /// Whether all replicas were opened and all voters have heard a leader since the start.
@@ -48,6 +61,7 @@ impl Health {
         shared: &Shared,
         moves: &Arc<MoveStatus>,
         verdicts: &Arc<Verdicts>,
+        quotas: &Arc<Quotas>,
     ) -> Self {
         Self {
             clock: deps.clock.clone(),
@@ -60,6 +74,8 @@ impl Health {
             fitness: shared.fitness.clone(),
             moves: moves.clone(),
             verdicts: verdicts.clone(),
+            quotas: quotas.clone(),
+            certificates: deps.certificates.clone(),
             started: deps.clock.monotonic(),
             has_settled: AtomicBool::new(false),
         }
@@ -68,18 +84,6 @@ impl Health {
     /// Returns this node's identity, replicas and connections.
     pub fn status(&self) -> v1::StatusResponse {
         let membership = self.own.membership();
-        let hosted = self.registry.hosted();
-        let connected = self.transport.connected().into_iter().collect();
-        let mut replicas: Vec<_> = hosted.values().map(|h| h.status(&connected)).collect();
-        for (group, failure) in self.registry.not_running() {
-            replicas.push(v1::ReplicaStatus {
-                range_id: group.range.0,
-                replica_id: group.replica.0,
-                role: "stopped".into(),
-                failure,
-                ..v1::ReplicaStatus::default()
-            });
-        }
         let uptime = self.clock.monotonic().saturating_sub(self.started);
         let current = self.versions.current();
         v1::StatusResponse {
@@ -87,7 +91,7 @@ impl Health {
             node_id: membership.map_or(0, |(_, node)| node.0),
             version: VERSION.into(),
             state: self.own.phase().name().into(),
-            replicas,
+            replicas: self.replicas(),
             uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
             connected_node_ids: self.transport.connected().into_iter().map(|n| n.0).collect(),
             disk_full: self.fitness.is_disk_full(),
@@ -97,15 +101,62 @@ impl Health {
             format_version: current,
             cluster_version: current,
             newest_version: self.versions.newest(),
+            unready: self.readiness().err().unwrap_or_default(),
+            warnings: self.warnings(),
+            map_revision: self.map.peek().revision.0,
             ..v1::StatusResponse::default()
+        }
+    }
+
+    fn replicas(&self) -> Vec<v1::ReplicaStatus> {
+        let connected = self.transport.connected().into_iter().collect();
+        let view = self.view();
+        let missing = self.moves.missing_voters();
+        let hosted = self.registry.hosted();
+        let running = hosted.iter().map(|(range, hosted)| v1::ReplicaStatus {
+            availability: self.availability(&view, hosted).into(),
+            missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
+            ..hosted.status(&connected)
+        });
+        let stopped = self.registry.not_running().into_iter();
+        let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
+            range_id: group.range.0,
+            replica_id: group.replica.0,
+            role: "stopped".into(),
+            failure,
+            ..v1::ReplicaStatus::default()
+        });
+        running.chain(stopped).collect()
+    }
+
+    /// Asks another node for its status over the peer port.
+    pub(crate) async fn peer_status(
+        &self,
+        node: NodeId,
+        deadline: Deadline,
+    ) -> Result<v1::StatusResponse, ApiError> {
+        let failed = |reason: &str| {
+            let own = self.own.id().0;
+            ApiError::NotReady(format!("node {own} cannot ask node {}: {reason}", node.0))
+        };
+        if !self.transport.is_connected(node) {
+            return Err(failed("it is not connected"));
+        }
+        let request = ReportRequest { cluster_id: self.own.cluster().to_bytes().to_vec().into() };
+        let asked = self.transport.status(node, request).map_err(|error| failed(&error))?;
+        match timeout(deadline.remaining().min(PEER_STATUS_MAX), asked).await {
+            Ok(Ok(status)) if status.node_id == node.0 => Ok(status),
+            Ok(Ok(_)) => Err(failed("another node has its address")),
+            Ok(Err(error)) if error.is_empty() => Err(failed("it runs an older version")),
+            Ok(Err(error)) => Err(failed(&error)),
+            Err(_) => Err(failed("it does not respond")),
         }
     }
 
     /// Whether the node can be used: it belongs to a cluster, knows the map, and its voters hear a
     /// leader and can follow it. After a start this must be true of all voters, also of those that
     /// have yet to be opened, so that a rolling restart continues only then. Once the node has
-    /// settled, one is enough: if some ranges lose their majority, requiring all would take every
-    /// remaining node out of service.
+    /// settled, it is enough that it is not [isolated](holdfast_health::View::isolation).
     ///
     /// # Errors
     /// The problem of the first check that fails.
@@ -129,12 +180,18 @@ impl Health {
             _ => Ok(()),
         };
         let leaders = match state.is_ok() && map.is_ok() {
-            true => self.deafness().map_or(Ok(()), Err),
+            true => self.deafness().or_else(|| self.isolation()).map_or(Ok(()), Err),
             // A node without replicas would count as settled.
             false => Err("not checked yet".to_owned()),
         };
         let logs = self.standstill().map_or(Ok(()), Err);
-        vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)]
+        let mut checks = vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)];
+        let presented = (self.certificates)();
+        if !presented.is_empty() {
+            let expired = certificates::expired(&presented, self.clock.wall());
+            checks.push(("certificates", expired.map_or(Ok(()), Err)));
+        }
+        checks
     }
 
     /// Describes the replicas that hear no leader, if that makes the node useless. Until the node
@@ -193,6 +250,17 @@ impl Health {
         });
         let problems = found.into_iter().flatten().chain(unfit);
         problems.chain(self.verdicts.divergent_ranges()).collect()
+    }
+
+    /// Returns the conditions that need attention but do no harm yet.
+    fn warnings(&self) -> Vec<String> {
+        certificates::expiring(&(self.certificates)(), self.clock.wall())
+    }
+
+    /// Returns everything that the readiness check of a ready node should mention: its problems,
+    /// the ranges that cannot be written through it, and its warnings.
+    pub fn remarks(&self) -> Vec<String> {
+        [self.problems(), self.limitations(), self.warnings()].concat()
     }
 
     /// Describes why growth is refused: no room here, or on most nodes of a range it leads.
@@ -257,7 +325,7 @@ fn without_leader(silent: &[RangeId], all: usize) -> Option<String> {
 }
 
 fn ranges(count: usize) -> String {
-    if count == 1 { "1 range".into() } else { format!("{count} ranges") }
+    holdfast_health::count(count, "range")
 }
 
 #[cfg(test)]

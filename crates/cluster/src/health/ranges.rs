@@ -1,0 +1,165 @@
+//! The availability of ranges, as this node sees it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_health::{Availability, View, can_commit, count, voters};
+use holdfast_model::{NodeId, RangeId};
+use holdfast_replica::Hosted;
+use holdfast_wire::peer::v1::Room;
+
+use super::Health;
+use crate::shared::voters::votes;
+
+/// The state of a range, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RangeView {
+    /// The range.
+    pub range: RangeId,
+    /// The name of its keyspace.
+    pub keyspace: String,
+    /// The requests that it can serve.
+    pub availability: Availability,
+    /// Its leader; `None` if none is known, or this node has no voter of the range.
+    pub leader: Option<NodeId>,
+    /// Whether this node has a voter of the range.
+    pub is_hosted: bool,
+}
+
+impl Health {
+    /// Returns the state of every range in the map. Cost: a look at each of them.
+    pub fn ranges(&self) -> Vec<RangeView> {
+        self.ranges_in(&self.view())
+    }
+
+    /// Returns the number of ranges led here that have fewer reachable voters than they should.
+    pub fn underreplicated(&self) -> usize {
+        let missing = self.moves.missing_voters();
+        let lacks_one = |hosted: &Hosted| {
+            missing.contains_key(&hosted.group.range)
+                || voter_nodes(hosted).iter().flatten().any(|node| self.transport.is_away(*node))
+        };
+        self.count(|hosted| hosted.leads() && lacks_one(hosted))
+    }
+
+    /// Returns the other nodes that this one cannot reach.
+    pub fn unreachable(&self) -> BTreeSet<NodeId> {
+        self.transport.reach().unreachable
+    }
+
+    /// Returns the connections and disks of all nodes, as far as this node knows them.
+    pub(super) fn view(&self) -> View {
+        let own = self.own.id();
+        let reach = self.transport.reach();
+        let space = self.registry.space();
+        let hanging = reach.reported.keys().filter(|node| self.transport.does_disk_hang(**node));
+        let mut stalled: BTreeSet<NodeId> = hanging.copied().collect();
+        stalled.extend((space.does_disk_hang || space.do_logs_stand_still).then_some(own));
+        let reported = reach.reported.into_iter().filter_map(|(node, of)| Some((node, of?)));
+        let mut unreachable: BTreeMap<_, _> = reported.collect();
+        unreachable.insert(own, reach.unreachable);
+        View { own, unreachable, stalled }
+    }
+
+    fn ranges_in(&self, view: &View) -> Vec<RangeView> {
+        let map = self.map.load();
+        let hosted = self.registry.hosted();
+        let judged = map.ranges.values().map(|range| {
+            let voter = hosted.get(&range.id).filter(|hosted| votes(hosted));
+            let keyspace = map.keyspace_with_id(range.keyspace);
+            RangeView {
+                range: range.id,
+                keyspace: keyspace.map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
+                availability: match voter {
+                    Some(hosted) => self.availability(view, hosted),
+                    None => view.elsewhere(voters(range).collect()),
+                },
+                leader: voter.and_then(|hosted| leader(hosted)),
+                is_hosted: voter.is_some(),
+            }
+        });
+        judged.collect()
+    }
+
+    /// Returns the requests that the range of a replica can serve.
+    pub(super) fn availability(&self, view: &View, hosted: &Hosted) -> Availability {
+        let replica = &hosted.replica;
+        let Some(leader) = leader(hosted).filter(|_| replica.is_led()) else {
+            return Availability::NoQuorum;
+        };
+        match view.led_by(leader, &voter_nodes(hosted)) {
+            Availability::Writable if replica.is_commit_stalled() => Availability::Stalled,
+            // The system range accepts writes in any case, since they may be needed to free space.
+            Availability::Writable if hosted.group.range != RangeId(0) => {
+                self.admission(hosted, leader)
+            }
+            availability => availability,
+        }
+    }
+
+    /// Returns whether a range that can commit accepts writes that add data, or why it does not.
+    fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
+        let usage = self.quotas.usage(hosted.range.keyspace);
+        if !self.fitness.has_room_for(hosted) || self.fitness.room(leader) == Room::None {
+            Availability::DiskFull
+        } else if usage.is_some_and(|usage| usage.is_used_up()) {
+            Availability::QuotaReached
+        } else if hosted.leads() && hosted.replica.refuses_growth() {
+            Availability::DiskFull
+        } else if !hosted.replica.reader().alarms().is_empty() {
+            Availability::Alarm
+        } else {
+            Availability::Writable
+        }
+    }
+
+    /// Returns the ranges that clients can use through this node, and the number of all that hold
+    /// their data.
+    fn served(&self, view: &View) -> (Vec<RangeView>, usize) {
+        let mut ranges = self.ranges_in(view);
+        ranges.retain(|range| range.range != RangeId(0));
+        let all = ranges.len();
+        ranges.retain(|range| {
+            can_commit(range.availability) && range.leader.is_none_or(|node| view.reaches(node))
+        });
+        (ranges, all)
+    }
+
+    /// Returns why clients should use other nodes, if this one is cut off from the cluster.
+    pub(super) fn isolation(&self) -> Option<String> {
+        let mut view = self.view();
+        // A load balancer should not drop a node because of a momentary disturbance.
+        if let Some(unreachable) = view.unreachable.get_mut(&view.own) {
+            unreachable.retain(|node| self.transport.is_away(*node));
+        }
+        let (served, all) = self.served(&view);
+        let nodes: Vec<NodeId> = self.map.load().nodes.keys().copied().collect();
+        view.isolation(&nodes, served.len(), all)
+    }
+
+    /// Describes the ranges that clients cannot write through this node, without their keyspaces.
+    pub(super) fn limitations(&self) -> Vec<String> {
+        let (served, all) = self.served(&self.view());
+        let share = |ranges: usize, state: &str| {
+            (ranges > 0).then(|| format!("{ranges} of {} {state}", count(all, "range")))
+        };
+        let full = served.iter().filter(|range| range.availability != Availability::Writable);
+        let shares = [
+            share(all - served.len(), "unavailable through this node"),
+            share(full.count(), "rejecting writes"),
+        ];
+        shares.into_iter().flatten().collect()
+    }
+}
+
+fn leader(hosted: &Hosted) -> Option<NodeId> {
+    hosted.replica.leader().leader.map(|(_, node)| node)
+}
+
+/// Returns the nodes of each set of voters of a range.
+fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
+    let membership = hosted.replica.membership();
+    let nodes = |ids: &BTreeSet<_>| {
+        ids.iter().filter_map(|id| membership.members.get(id).copied()).collect()
+    };
+    membership.voters.iter().map(nodes).collect()
+}

@@ -1,0 +1,30 @@
+//! The one model of health behind the CLI, the console, the health checks and the metrics.
+//!
+//! Health is judged in two steps. Each node judges every range from its own [`View`], and reports
+//! the result in its status, its readiness and its metrics. An [`Assessment`] then combines the
+//! statuses of all nodes into the health of the cluster.
+//!
+//! Owns: when a range is available, when a node is cut off or down, and the text of the findings.
+//! Must never know: sockets, clocks, how a status was obtained.
+//! Invariants:
+//! * A range is available only if it has a leader that can commit. A role alone proves nothing.
+//! * A node is down only if neither the observer nor any node that responded can reach it.
+//! * A range whose state could not be observed is unknown, and the cluster is then not healthy.
+
+mod assessment;
+mod findings;
+mod links;
+mod ranges;
+#[cfg(test)]
+mod tests;
+mod view;
+mod words;
+
+pub use assessment::{
+    Assessment, Level, NodeHealth, Observation, Observations, Presence, impostor,
+};
+pub use findings::{Finding, Kind};
+pub use holdfast_wire::v1::Availability;
+pub use ranges::{RangeHealth, can_commit, voters};
+pub use view::View;
+pub use words::{count, named};

@@ -1,0 +1,134 @@
+//! The availability of each range, from the statuses of its replicas.
+
+use std::collections::BTreeMap;
+
+use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaRole};
+use holdfast_wire::v1::{Availability, ReplicaStatus, StatusResponse};
+
+use crate::assessment::{NodeHealth, Observations, Presence};
+
+/// The health of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeHealth {
+    /// The requests that it can serve; unspecified if that could not be observed.
+    pub availability: Availability,
+    /// The node of its leader, if that has a quorum.
+    pub leader: Option<NodeId>,
+    /// The nodes whose voters are disconnected from the leader, or far behind it.
+    pub behind: Vec<NodeId>,
+    /// Whether a replica is behind on a node that the leader, of an older version, does not report.
+    pub is_behind_somewhere: bool,
+    /// The number of voters that it has.
+    pub voters: usize,
+    /// The number of voters that it has yet to gain.
+    pub missing_voters: usize,
+}
+
+/// Whether a range commits log entries, even if it rejects some kinds of writes.
+pub fn can_commit(availability: Availability) -> bool {
+    use Availability::{Alarm, DiskFull, QuotaReached, Writable};
+    matches!(availability, Writable | QuotaReached | Alarm | DiskFull)
+}
+
+/// Returns the nodes whose replicas of a range vote. The range does not depend on the others yet.
+pub fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
+    let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
+    voters.map(|replica| replica.node)
+}
+
+/// The status of a replica, with that of its node.
+#[derive(Clone, Copy)]
+struct Report<'a> {
+    node: NodeId,
+    status: &'a StatusResponse,
+    replica: &'a ReplicaStatus,
+}
+
+impl Report<'_> {
+    fn reaches(&self, node: NodeId) -> bool {
+        node == self.node || self.status.connected_node_ids.contains(&node.0)
+    }
+
+    /// Returns the availability that the replica reports. Version 0.1.0 reports none, so it is
+    /// inferred from the node's connections.
+    fn availability(&self, range: &RangeDescriptor) -> Availability {
+        let reported = self.replica.availability();
+        if reported != Availability::Unspecified {
+            return reported;
+        }
+        let reached = voters(range).filter(|node| self.reaches(*node)).count();
+        if 2 * reached <= voters(range).count() {
+            Availability::NoQuorum
+        } else if self.status.disk_full && self.replica.role == "leader" && range.id != RangeId(0) {
+            Availability::DiskFull
+        } else {
+            Availability::Writable
+        }
+    }
+}
+
+/// Judges every range of `map`.
+pub(crate) fn judge(
+    map: &ClusterMap,
+    observations: &Observations<'_>,
+    nodes: &BTreeMap<NodeId, NodeHealth>,
+) -> BTreeMap<RangeId, RangeHealth> {
+    let mut reports: BTreeMap<u64, Vec<Report<'_>>> = BTreeMap::new();
+    for (node, observation) in observations {
+        let Some(status) = observation.status else { continue };
+        for replica in &status.replicas {
+            let report = Report { node: *node, status, replica };
+            reports.entry(replica.range_id).or_default().push(report);
+        }
+    }
+    let is_unobserved =
+        |node| nodes.get(&node).is_some_and(|node| node.presence == Presence::Unobserved);
+    let judged = map.ranges.values().map(|range| {
+        let reports = reports.get(&range.id.0).map_or(&[][..], Vec::as_slice);
+        let found = by_leader(range, reports);
+        let found = found.unwrap_or_else(|| by_followers(range, reports, &is_unobserved));
+        (range.id, RangeHealth { voters: voters(range).count(), ..found })
+    });
+    judged.collect()
+}
+
+/// Judges a range by the leader that has a quorum, if one has responded.
+fn by_leader(range: &RangeDescriptor, reports: &[Report<'_>]) -> Option<RangeHealth> {
+    let leaders = reports.iter().filter(|report| report.replica.role == "leader");
+    let leaders = leaders.filter(|report| report.availability(range) != Availability::NoQuorum);
+    let leader = leaders.max_by_key(|report| report.replica.term)?;
+    let replica = leader.replica;
+    Some(RangeHealth {
+        availability: leader.availability(range),
+        leader: Some(leader.node),
+        behind: voters(range).filter(|node| replica.behind_node_ids.contains(&node.0)).collect(),
+        is_behind_somewhere: !replica.fully_replicated && replica.behind_node_ids.is_empty(),
+        missing_voters: replica.missing_voters as usize,
+        ..RangeHealth::default()
+    })
+}
+
+/// Judges a range whose leader has not responded: it may be on a node that is running, but that
+/// the observer cannot reach.
+fn by_followers(
+    range: &RangeDescriptor,
+    reports: &[Report<'_>],
+    is_unobserved: &dyn Fn(NodeId) -> bool,
+) -> RangeHealth {
+    let leader_of = |report: &Report<'_>| NodeId(report.replica.leader_node_id);
+    let followers = reports.iter().filter(|report| report.replica.role == "follower");
+    let witness = followers
+        .filter(|report| is_unobserved(leader_of(report)))
+        .filter(|report| report.availability(range) != Availability::NoQuorum)
+        .max_by_key(|report| report.replica.term);
+    if let Some(witness) = witness {
+        let availability = witness.availability(range);
+        return RangeHealth { availability, leader: Some(leader_of(witness)), ..<_>::default() };
+    }
+    let unobserved = voters(range).filter(|node| is_unobserved(*node)).count();
+    let availability = match 2 * unobserved > voters(range).count() {
+        true => Availability::Unspecified,
+        false => Availability::NoQuorum,
+    };
+    RangeHealth { availability, ..RangeHealth::default() }
+}

@@ -1,0 +1,218 @@
+//! Assessments of clusters in the situations that operators meet.
+
+use std::collections::BTreeMap;
+
+use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeDescriptor, RangeId, Revision};
+use holdfast_wire::v1::{Range, Replica, ReplicaStatus, StatusResponse};
+
+use super::*;
+use crate::Availability::{DiskFull, NoQuorum, QuotaReached, Stalled, Unspecified, Writable};
+
+/// A cluster whose nodes are all connected, and whose ranges are all led by their first voter.
+struct Cluster {
+    map: ClusterMap,
+    statuses: BTreeMap<u64, StatusResponse>,
+    nodes: u64,
+}
+
+impl Cluster {
+    fn new(nodes: u64, ranges: &[&[u64]]) -> Self {
+        let status = |id| StatusResponse {
+            state: "serving".into(),
+            connected_node_ids: (1..=nodes).filter(|other| *other != id).collect(),
+            ..<_>::default()
+        };
+        let mut statuses: BTreeMap<_, _> = (1..=nodes).map(|id| (id, status(id))).collect();
+        let mut map = ClusterMap::new(ClusterId(1), Revision(1));
+        for (id, voters) in (1..).zip(ranges) {
+            let replicas = voters.iter().map(|&id| Replica { id, node_id: id, voter: true });
+            let range = Range { id, epoch: 1, replicas: replicas.collect(), ..Range::default() };
+            map.put_range(RangeDescriptor { id: RangeId(id), ..range.try_into().unwrap() });
+            for node in *voters {
+                statuses.get_mut(node).unwrap().replicas.push(ReplicaStatus {
+                    range_id: id,
+                    role: if *node == voters[0] { "leader" } else { "follower" }.into(),
+                    leader_node_id: voters[0],
+                    fully_replicated: *node == voters[0],
+                    availability: Writable.into(),
+                    ..<_>::default()
+                });
+            }
+        }
+        Self { map, statuses, nodes }
+    }
+
+    fn node(&mut self, node: u64) -> &mut StatusResponse {
+        self.statuses.get_mut(&node).unwrap()
+    }
+
+    fn replica(&mut self, node: u64, range: u64) -> &mut ReplicaStatus {
+        self.node(node).replicas.iter_mut().find(|replica| replica.range_id == range).unwrap()
+    }
+
+    fn block(&mut self, from: &[u64], to: &[u64]) {
+        for (_, status) in self.statuses.iter_mut().filter(|(id, _)| from.contains(id)) {
+            status.connected_node_ids.retain(|node| !to.contains(node));
+        }
+    }
+
+    fn kill(&mut self, node: u64) {
+        self.statuses.remove(&node);
+        self.block(&(1..=self.nodes).collect::<Vec<_>>(), &[node]);
+    }
+
+    fn observations(&self) -> Observations<'_> {
+        let observe = |id| {
+            let status = self.statuses.get(&id);
+            (NodeId(id), Observation { status, error: status.is_none().then(|| "refused".into()) })
+        };
+        (1..=self.nodes).map(observe).collect()
+    }
+
+    fn assess(&self) -> Assessment {
+        Assessment::of(&self.map, &self.observations())
+    }
+}
+
+fn texts(assessment: &Assessment) -> Vec<&str> {
+    assessment.findings.iter().map(|finding| finding.text.as_str()).collect()
+}
+
+fn availability(assessment: &Assessment) -> Vec<Availability> {
+    assessment.ranges.values().map(|range| range.availability).collect()
+}
+
+#[test]
+fn a_cluster_without_findings_is_healthy() {
+    let found = Cluster::new(3, &[&[1, 2, 3], &[2, 3, 1]]).assess();
+    assert_eq!((found.level(), texts(&found)), (Level::Good, vec![]));
+    assert_eq!(found.summary(), "Healthy: 3 nodes, all ranges available.");
+    assert_eq!(Cluster::new(1, &[]).assess().summary(), "Critical: the cluster has no ranges yet.");
+}
+
+#[test]
+fn a_node_that_is_down_is_one_finding_that_says_what_is_available() {
+    let mut cluster = Cluster::new(4, &[&[1, 2, 3], &[3, 2, 1]]);
+    cluster.kill(2);
+    cluster.replica(1, 1).behind_node_ids = vec![2];
+    let found = cluster.assess();
+    let down =
+        "node 2 is down or cut off: 2 ranges under-replicated, all ranges available (refused)";
+    assert_eq!((found.level(), texts(&found)), (Level::Warn, vec![down]));
+    assert_eq!(found.summary(), "Degraded: node 2 is unreachable. All ranges are available.");
+    cluster.kill(4);
+    let hints = |cluster: &Cluster| texts(&cluster.assess()).join("\n").matches("remove").count();
+    assert!(texts(&cluster.assess())[2].contains("`holdfast cluster remove 4`"));
+    assert_eq!(hints(&cluster), 1);
+    cluster.map.is_partial = true;
+    assert_eq!(hints(&cluster), 0);
+}
+
+#[test]
+fn a_leader_without_a_quorum_does_not_count_whatever_its_version() {
+    for reported in [NoQuorum, Unspecified] {
+        let mut cluster = Cluster::new(5, &[&[1, 2, 3], &[2, 3, 4], &[4, 5, 2]]);
+        cluster.kill(2);
+        cluster.kill(3);
+        cluster.replica(1, 1).set_availability(reported);
+        let found = cluster.assess();
+        assert_eq!(availability(&found), [NoQuorum, NoQuorum, Writable]);
+        assert_eq!((found.led_by(NodeId(1)), found.level()), (0, Level::Bad));
+        assert_eq!(texts(&found)[0], "2 ranges (1, 2) are unavailable: no leader has a quorum");
+        let summary = "Critical: 2 of 3 ranges unavailable; 2 of 5 nodes are unreachable.";
+        assert_eq!(found.summary(), summary);
+    }
+}
+
+#[test]
+fn a_range_that_rejects_writes_is_never_called_available() {
+    for (reported, kind, text) in [
+        (DiskFull, Kind::Outage, "range 1 rejects writes: free disk space on node 2"),
+        (Stalled, Kind::Outage, "range 1 is unavailable: replication is stalled"),
+        (QuotaReached, Kind::Quota, "rejects writes: its quota is reached"),
+    ] {
+        let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+        cluster.kill(3);
+        cluster.node(2).disk_full = true;
+        cluster.replica(1, 1).set_availability(reported);
+        let found = cluster.assess();
+        assert_eq!((found.level(), found.findings[0].kind), (Level::Bad, kind));
+        assert!(texts(&found)[0].contains(text), "{found:?}");
+        assert!(!texts(&found).join("\n").contains("all ranges available"), "{found:?}");
+        assert!(texts(&found).contains(&"node 2: disk full"), "{found:?}");
+    }
+}
+
+#[test]
+fn a_node_that_only_the_observer_cannot_reach_is_not_down() {
+    let mut cluster = Cluster::new(4, &[&[3, 1, 2], &[3, 4, 1], &[3]]);
+    let mut observations = cluster.observations();
+    observations.get_mut(&NodeId(3)).unwrap().error = Some("refused".into());
+    let found = Assessment::of(&cluster.map, &observations);
+    assert_eq!(found.findings.iter().map(|one| one.kind).collect::<Vec<_>>(), [Kind::Warning]);
+    assert_eq!(found.led_by(NodeId(3)), 3);
+
+    // No node relays its status, so only the followers can tell.
+    cluster.statuses.remove(&3);
+    let found = cluster.assess();
+    assert_eq!(availability(&found), [Writable, Writable, Unspecified]);
+    assert_eq!(found.nodes[&NodeId(3)].presence, Presence::Unobserved);
+    assert_eq!(found.summary(), "Critical: 1 of 3 ranges in an unknown state.");
+    assert!(!texts(&found).join("\n").contains("down"), "{found:?}");
+}
+
+#[test]
+fn a_partition_names_both_sides_and_counts_each_leader_once() {
+    let mut cluster = Cluster::new(5, &[&[1, 3, 4]]);
+    cluster.block(&[1, 2], &[3, 4, 5]);
+    let one_way = "nodes 1, 2 cannot reach nodes 3, 4, 5";
+    assert_eq!(texts(&cluster.assess()), [one_way]);
+    cluster.block(&[3, 4, 5], &[1, 2]);
+    cluster.replica(1, 1).set_availability(NoQuorum);
+    let new = cluster.replica(3, 1);
+    (new.role, new.term, new.fully_replicated) = ("leader".into(), 2, true);
+    let found = cluster.assess();
+    let partition = "nodes 1, 2 and nodes 3, 4, 5 cannot reach each other";
+    assert_eq!(found.summary(), format!("Degraded: {partition}. All ranges are available."));
+    assert_eq!([1, 3].map(|node| found.led_by(NodeId(node))), [0, 1]);
+    // Of two leaders that both believe in their quorum, the one of the later term has it.
+    cluster.replica(1, 1).set_availability(Writable);
+    assert_eq!(cluster.assess().ranges[&RangeId(1)].leader, Some(NodeId(3)));
+}
+
+#[test]
+fn ranges_that_lack_voters_or_have_lagging_ones_are_findings() {
+    let mut cluster = Cluster::new(4, &[&[1], &[1, 2], &[1, 2, 3]]);
+    cluster.replica(1, 1).missing_voters = 2;
+    cluster.replica(1, 2).missing_voters = 1;
+    // Node 4 has a learner, on which the range does not depend.
+    cluster.replica(1, 3).behind_node_ids = vec![3, 4];
+    let expected = [
+        "node 3 is behind in 1 range",
+        "range 1 still depends on one node",
+        "range 2 is not fully replicated yet",
+    ];
+    assert_eq!(texts(&cluster.assess()), expected);
+}
+
+#[test]
+fn the_problems_and_warnings_of_a_node_are_those_of_the_cluster() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+    cluster.node(1).warnings = vec!["the certificate expires".into()];
+    cluster.node(2).unready = "the journal is full".into();
+    cluster.node(2).problems = vec!["the journal is full".into(), "clock skew".into()];
+    let expected = [
+        "node 2: not ready: the journal is full",
+        "node 2: clock skew",
+        "node 1: the certificate expires",
+    ];
+    assert_eq!(texts(&cluster.assess()), expected);
+}
+
+#[test]
+fn another_node_at_the_same_address_does_not_speak_for_a_member() {
+    let found = |node_id| impostor(NodeId(2), &StatusResponse { node_id, ..<_>::default() });
+    assert_eq!(found(2), None);
+    assert_eq!(found(4).unwrap(), "its address is now used by node 4");
+    assert!(found(0).unwrap().ends_with("a node without data"));
+}

@@ -1,0 +1,32 @@
+//! Counts and lists in sentences.
+
+/// Maximum number of nodes or ranges that a sentence lists.
+const NAMED_MAX: usize = 8;
+
+/// Returns the first ones of `ids` as a list.
+pub fn named(ids: &[u64]) -> String {
+    let mut named: Vec<String> = ids.iter().take(NAMED_MAX).map(u64::to_string).collect();
+    if ids.len() > NAMED_MAX {
+        named.push("…".to_owned());
+    }
+    named.join(", ")
+}
+
+/// Returns a number with its noun, such as `1 range` or `2 ranges`.
+pub fn count(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}
+
+/// Returns `node 1` or `nodes 1, 2`.
+pub(crate) fn nodes(ids: &[u64]) -> String {
+    format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, named(ids))
+}
+
+/// Returns a sentence about ranges, whose predicate is given in the singular and the plural.
+pub(crate) fn of_ranges(ids: &[u64], [one, several]: [&str; 2]) -> Option<String> {
+    match ids {
+        [] => None,
+        [id] => Some(format!("range {id} {one}")),
+        ids => Some(format!("{} ranges ({}) {several}", ids.len(), named(ids))),
+    }
+}

@@ -1,0 +1,30 @@
+//! The metrics of the health model, on which the alert rules rest.
+
+use holdfast_cluster::{Health, RangeView};
+use holdfast_health::can_commit;
+use holdfast_model::NodeId;
+
+use super::collect::{Encoded, Page};
+
+/// Writes the health of the cluster as the node `own` sees it.
+pub(super) fn encode(health: &Health, own: NodeId, page: &mut Page<'_>) -> Encoded {
+    let is_ready = health.readiness().is_ok();
+    page.gauge("ready", "1 while the node passes its readiness check", is_ready.into())?;
+    let unreachable = health.unreachable().into_iter().map(|node| ([("node", node.0)], 1));
+    page.gauges("peer_unreachable", "1 for a node that this node cannot reach", unreachable)?;
+    // The voters of a range report it. Other nodes do so only if all of them may be down.
+    let is_reported = |range: &RangeView| range.is_hosted || !can_commit(range.availability);
+    let ranges = health.ranges().into_iter().filter(is_reported).map(|range| {
+        let role = match range.leader == Some(own) {
+            true => "leader",
+            false if range.is_hosted => "follower",
+            false => "none",
+        };
+        let id = range.range.0.to_string();
+        let labels = [("range", id), ("keyspace", range.keyspace), ("role", role.to_owned())];
+        (labels, can_commit(range.availability).into())
+    });
+    page.gauges("range_available", "1 if the range has a leader that can commit", ranges)?;
+    let help = "Ranges led by this node with fewer reachable voters than they should have";
+    page.gauge("underreplicated_ranges", help, health.underreplicated() as u64)
+}

@@ -1,0 +1,269 @@
+//! Checks that the reported health agrees with actual reads and writes once faults have lasted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_env::Disk;
+use holdfast_env::sim::Random;
+use holdfast_health::{Assessment, Availability, Observation, Presence};
+use holdfast_model::{ClusterMap, NodeId, RangeId, position};
+use holdfast_runtime::net;
+use holdfast_runtime::timeout;
+use holdfast_wire::v1::kv_client::KvClient;
+use holdfast_wire::v1::{self, StatusResponse};
+use parking_lot::Mutex;
+use tonic::transport::{Channel, Endpoint};
+
+use super::cluster::{Cluster, LinkState, Violation};
+use super::load::KEYSPACE;
+use super::options::Options;
+use super::run::{HEALING_MAX, found};
+use super::scheduled::scheduled;
+use super::trace::Trace;
+
+/// Time after which the reported health must be true.
+const LASTED: Duration = Duration::from_secs(10);
+/// Deadline of one request of a probe.
+const ATTEMPT: Duration = Duration::from_secs(2);
+/// Longest time of all probes: a connection and three requests each, twice.
+const PROBES_MAX: Duration = Duration::from_secs(15);
+/// Maximum number of faults at the same time.
+const FAULTS_MAX: u64 = 3;
+/// Number of keys among which one is sought for each range.
+const KEYS_MAX: u32 = 1_000;
+/// Free space on a full disk in bytes: too little for writes that add data, enough for deletes.
+const FULL_BYTES: u64 = 20 << 20;
+
+/// Bootstraps three or five nodes, and compares their health with reality under the faults that
+/// `seed` selects. Returns the availabilities that were reported, and the trace.
+///
+/// # Errors
+/// [`Violation`]: the reported health was wrong.
+pub fn run_health(seed: u64) -> (Result<BTreeSet<Availability>, Violation>, Trace) {
+    let nodes = if seed.is_multiple_of(2) { 3 } else { 5 };
+    let options = Options { nodes, spares: 0, is_buggified: false, ..Options::calm(seed) };
+    let reported = Arc::new(Mutex::new(BTreeSet::new()));
+    let seen = reported.clone();
+    let (outcome, trace) = scheduled(seed, options, move |cluster| {
+        found(cluster, &Trace::default(), 6)?;
+        *seen.lock() = compare(cluster, seed)?;
+        Ok(())
+    });
+    (outcome.map(|()| reported.lock().clone()), trace)
+}
+
+/// Whether a run should end with [`compare`]. Stalled tasks and wrong clocks would make ranges come
+/// and go between the report and the probes.
+pub(super) fn is_due(options: &Options) -> bool {
+    options.has_long_outage
+        && options.spares == 0
+        && !options.is_buggified
+        && options.trusts_clocks()
+}
+
+/// Strikes a healthy cluster with lasting faults, compares its health with reality, and repairs it.
+/// Returns the availabilities that were reported.
+pub(super) fn compare(
+    cluster: &mut Cluster,
+    seed: u64,
+) -> Result<BTreeSet<Availability>, Violation> {
+    let is_healthy = |cluster: &Cluster| {
+        let report = Report::of(cluster, &Faults::default());
+        report.assessment.findings.is_empty() && report.map.keyspaces.contains_key(KEYSPACE)
+    };
+    cluster.run_until("the cluster is reported healthy", HEALING_MAX, is_healthy)?;
+    let mut random = Random::new(seed ^ 0x4ea1_7400);
+    let mut faults = Faults::default();
+    for _ in 0..=random.below(FAULTS_MAX) {
+        faults.strike(cluster, &mut random);
+    }
+    cluster.run_for(LASTED)?;
+    let report = Report::of(cluster, &faults);
+    cluster.say(report.assessment.summary());
+    let probes = probe_all(cluster, &report.map)?;
+    report.check(&probes, &faults).map_err(|text| Violation(format!("health: {text}")))?;
+    faults.repair(cluster);
+    cluster.run_until("the cluster is reported healthy again", HEALING_MAX, is_healthy)?;
+    Ok(report.assessment.ranges.values().map(|range| range.availability).collect())
+}
+
+/// The faults in effect.
+#[derive(Default)]
+struct Faults {
+    /// The machines that any of them has struck.
+    victims: BTreeSet<usize>,
+    killed: BTreeSet<usize>,
+    paused: BTreeSet<usize>,
+    /// The machines with a full disk, and the size that it had.
+    full: BTreeMap<usize, u64>,
+    blocked: BTreeSet<(usize, usize)>,
+}
+
+impl Faults {
+    fn strike(&mut self, cluster: &mut Cluster, random: &mut Random) {
+        let spared: Vec<usize> =
+            (0..cluster.nodes()).filter(|m| !self.victims.contains(m)).collect();
+        let index = random.below(spared.len() as u64) as usize;
+        let Some(&victim) = spared.get(index) else { return };
+        let next = (victim + 1) % cluster.nodes();
+        let others: Vec<usize> = (0..cluster.nodes()).filter(|other| *other != victim).collect();
+        let mut blocked = Vec::new();
+        self.victims.insert(victim);
+        match random.below(12) {
+            0..2 => {
+                self.killed.insert(victim);
+                cluster.kill(victim);
+            }
+            2 => {
+                self.paused.insert(victim);
+                cluster.pause(victim, LASTED + PROBES_MAX);
+            }
+            3 => cluster.set_links(&[victim], &others, LinkState::Cut),
+            4 => {
+                self.victims.insert(next);
+                let rest: Vec<usize> = others.into_iter().filter(|other| *other != next).collect();
+                cluster.set_links(&[victim, next], &rest, LinkState::Cut);
+            }
+            5 => cluster.set_links(&[victim], &others, LinkState::OneWay { to: victim }),
+            6 => blocked.extend(others.iter().map(|other| (*other, victim))),
+            7 => blocked.extend(others.iter().map(|other| (victim, *other))),
+            8 => {
+                self.victims.insert(next);
+                blocked.push((victim, next));
+            }
+            9 => cluster.hang(victim, LASTED + PROBES_MAX),
+            _ => self.fill(cluster, victim),
+        }
+        blocked.iter().for_each(|(from, to)| cluster.block_dialing(*from, *to));
+        self.blocked.extend(blocked);
+    }
+
+    fn fill(&mut self, cluster: &Cluster, machine: usize) {
+        cluster.say(format_args!("the disk of n{} is full", machine + 1));
+        let disk = cluster.disk(machine);
+        let space = disk.space(Path::new("/data")).expect("a disk knows its size");
+        disk.set_capacity(Some(space.total_bytes - space.available_bytes + FULL_BYTES));
+        self.full.insert(machine, space.total_bytes);
+    }
+
+    fn repair(self, cluster: &mut Cluster) {
+        cluster.repair_links();
+        self.blocked.into_iter().for_each(|(from, to)| cluster.unblock_dialing(from, to));
+        self.paused.into_iter().for_each(|machine| cluster.resume(machine));
+        self.killed.into_iter().for_each(|machine| cluster.start(machine));
+        for (machine, bytes) in self.full {
+            cluster.disk(machine).set_capacity(Some(bytes));
+        }
+    }
+}
+
+/// The health as an observer gets it who can reach every running node.
+struct Report {
+    map: Arc<ClusterMap>,
+    /// The statuses by machine.
+    statuses: BTreeMap<usize, StatusResponse>,
+    assessment: Assessment,
+}
+
+impl Report {
+    fn of(cluster: &Cluster, faults: &Faults) -> Self {
+        let running = (0..cluster.nodes()).filter(|machine| !faults.paused.contains(machine));
+        let nodes: Vec<_> = running.filter_map(|m| Some((m, cluster.node(m)?))).collect();
+        let maps = nodes.iter().map(|(_, node)| Arc::clone(&node.map().load()));
+        let map = maps.max_by_key(|map| map.revision).unwrap_or_default();
+        let statuses: BTreeMap<_, _> = nodes.iter().map(|(m, node)| (*m, node.status())).collect();
+        let observations = map.nodes.keys().map(|node| {
+            let status = statuses.values().find(|status| status.node_id == node.0);
+            (*node, Observation { status, error: None })
+        });
+        let assessment = Assessment::of(&map, &observations.collect());
+        Self { map, statuses, assessment }
+    }
+
+    /// Returns the first claim that the probes contradict.
+    fn check(&self, probes: &[Probe], faults: &Faults) -> Result<(), String> {
+        for (id, range) in &self.assessment.ranges {
+            let of_range = || probes.iter().filter(|probe| probe.range == *id);
+            let actual =
+                [of_range().any(|probe| probe.puts), of_range().any(|probe| probe.commits)];
+            let claimed = range.availability;
+            let expected =
+                [claimed == Availability::Writable, holdfast_health::can_commit(claimed)];
+            if of_range().next().is_some() && actual != expected {
+                return Err(format!("{id} is reported {claimed:?}; [puts, commits]: {actual:?}"));
+            }
+        }
+        for (machine, status) in &self.statuses {
+            let number = machine + 1;
+            let through = || probes.iter().filter(|probe| probe.machine == *machine);
+            if status.unready.is_empty() && !through().any(|probe| probe.commits) {
+                return Err(format!("n{number} is ready, but serves no range"));
+            }
+            let is_spared = !faults.victims.contains(machine);
+            if !status.unready.is_empty() && is_spared && through().all(|probe| probe.commits) {
+                return Err(format!("n{number} serves all ranges, but says: {}", status.unready));
+            }
+        }
+        let is_gone = |node: &NodeId| self.statuses.values().all(|one| one.node_id != node.0);
+        let mut nodes = self.assessment.nodes.iter();
+        match nodes.find(|(id, node)| is_gone(id) != (node.presence == Presence::Down)) {
+            Some((id, node)) => Err(format!("{id} is reported {:?}", node.presence)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The requests that one range served through one node.
+#[derive(Debug)]
+struct Probe {
+    machine: usize,
+    range: RangeId,
+    /// Whether a put was acknowledged.
+    puts: bool,
+    /// Whether a delete was acknowledged, and a linearizable read after it.
+    commits: bool,
+}
+
+/// Probes every range of the clients' keyspace through every node.
+fn probe_all(cluster: &mut Cluster, map: &ClusterMap) -> Result<Vec<Probe>, Violation> {
+    let range_of = |key: &String| Some(map.lookup(KEYSPACE, position(key.as_bytes())).ok()?.id);
+    let keys = (0..KEYS_MAX).map(|number| format!("health/{number}"));
+    let keys: BTreeMap<_, _> = keys.filter_map(|key| Some((range_of(&key)?, key))).collect();
+    let (environment, addresses) = cluster.client_parts();
+    let results = Arc::new(Mutex::new(None));
+    let done = results.clone();
+    cluster.run_client("health", ATTEMPT, move |_| async move {
+        let mut probes = Vec::new();
+        for (machine, address) in addresses.iter().enumerate() {
+            let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("it is valid");
+            let kv = KvClient::new(net::channel(environment.net.clone(), &endpoint, ATTEMPT));
+            probes.extend(keys.iter().map(|(range, key)| probe(kv.clone(), machine, *range, key)));
+        }
+        let probes = join_all(probes).await;
+        *done.lock() = Some(probes);
+    });
+    cluster.run_until("all ranges are probed", PROBES_MAX, |_| results.lock().is_some())?;
+    Ok(results.lock().take().unwrap_or_default())
+}
+
+async fn probe(mut kv: KvClient<Channel>, machine: usize, range: RangeId, key: &str) -> Probe {
+    let keyspace = || KEYSPACE.to_owned();
+    let key = || key.to_owned().into();
+    let mut probe = Probe { machine, range, puts: false, commits: false };
+    // The first request may go to a leader that the node has not heard from since the fault.
+    for _ in 0..2 {
+        let put = v1::PutRequest { keyspace: keyspace(), key: key(), ..Default::default() };
+        probe.puts |= succeeds(kv.put(put)).await;
+        let delete = v1::DeleteRequest { keyspace: keyspace(), key: key(), ..Default::default() };
+        let get = v1::GetRequest { keyspace: keyspace(), key: key(), ..Default::default() };
+        probe.commits |= succeeds(kv.delete(delete)).await && succeeds(kv.get(get)).await;
+    }
+    probe
+}
+
+async fn succeeds<T>(request: impl Future<Output = Result<T, tonic::Status>>) -> bool {
+    timeout(ATTEMPT, request).await.is_ok_and(|response| response.is_ok())
+}
