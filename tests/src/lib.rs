@@ -24,6 +24,7 @@ mod link;
 mod load;
 mod members;
 pub mod nemesis;
+mod nginx;
 mod node;
 pub mod noise;
 mod report;
@@ -46,6 +47,7 @@ pub use load::{
     DEMANDED, Load, PUNCTUALITY, Seen, Stopped, busy, failures, fault, gets_at, punctuality,
     read_beside,
 };
+pub use nginx::Nginx;
 pub use node::{Node, WrongClock};
 pub use report::Report;
 pub use rpc::{RawCodec, Rpc, refusal};
