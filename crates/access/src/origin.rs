@@ -6,6 +6,12 @@
 //! be known to be its own, because the owner of a foreign page can make a domain resolve to this
 //! server, and its pages then seem to come from here.
 //!
+//! A reverse proxy may replace `Host`, so that it differs from the address of the page. The browser
+//! must then vouch that both have the same origin: by `Sec-Fetch-Site`, which it sends only over
+//! HTTPS and to localhost, or by letting the page set `Holdfast-Same-Origin`, which for another
+//! origin takes a CORS preflight that no node grants. The name in the page's address is then
+//! checked as well. Over HTTPS that is unnecessary: no proxy has a certificate for a foreign name.
+//!
 //! The content type decides little: only the one that nothing but HTML forms send is refused. The
 //! types that `curl -d` and `fetch` of Node.js send may come from pages as well.
 
@@ -16,6 +22,8 @@ use tonic::Status;
 
 /// Header, sent by browsers alone, that relates the requesting page to this server.
 const FETCH_SITE: &str = "sec-fetch-site";
+/// Header that a page can add only to requests to its own origin. Its value is ignored.
+const SAME_ORIGIN: &str = "holdfast-same-origin";
 /// Headers, sent by browsers alone, that name the requesting page.
 const PAGE_HEADERS: [&str; 2] = ["origin", "referer"];
 /// Content type of a form with files.
@@ -32,6 +40,19 @@ pub enum Foreign {
     /// A page of another server sent it.
     #[error("cross-origin requests from web pages are not allowed")]
     Page,
+    /// A page sent it whose address is not the one in `Host`, and nothing shows that a proxy is the
+    /// reason.
+    #[error(
+        "cross-origin requests from web pages are not allowed: the page is at {page:?}, but Host \
+         is {host:?}; a reverse proxy must preserve that header (nginx: `proxy_set_header Host \
+         $http_host;`)"
+    )]
+    Host {
+        /// The host and port of the page.
+        page: String,
+        /// The host and port of the request.
+        host: String,
+    },
     /// It names this server in a way that a foreign page could.
     #[error(
         "host name {0:?} is not allowed; use an IP address, or add the name to listen.http_names"
@@ -43,7 +64,9 @@ impl From<Foreign> for Status {
     fn from(foreign: Foreign) -> Self {
         match foreign {
             Foreign::Form => Self::invalid_argument(foreign.to_string()),
-            Foreign::Page | Foreign::Name(_) => Self::permission_denied(foreign.to_string()),
+            Foreign::Page | Foreign::Host { .. } | Foreign::Name(_) => {
+                Self::permission_denied(foreign.to_string())
+            }
         }
     }
 }
@@ -87,12 +110,20 @@ pub fn check_posted(
         return Err(Foreign::Page);
     }
     let host = host_of(headers, uri).ok_or(Foreign::Page)?;
-    let is_of_host = |page: &str| {
-        let page = page.parse::<Uri>().ok();
-        page.is_some_and(|page| page.authority().is_some_and(|page| page == host))
-    };
-    if !pages.all(|page| page.to_str().is_ok_and(is_of_host)) {
-        return Err(Foreign::Page);
+    let is_same_origin = site.is_some_and(|site| site == b"same-origin");
+    for page in pages {
+        let page = Uri::try_from(page.as_bytes()).map_err(|_| Foreign::Page)?;
+        let (Some(scheme @ ("http" | "https")), Some(page)) = (page.scheme_str(), page.authority())
+        else {
+            return Err(Foreign::Page);
+        };
+        if page == host || is_same_origin && scheme == "https" {
+            continue;
+        }
+        if !is_same_origin && !headers.contains_key(SAME_ORIGIN) {
+            return Err(Foreign::Host { page: page.to_string(), host: host.to_owned() });
+        }
+        check_name(name_of(page.as_str()), &has_name)?;
     }
     check_name(name_of(host), &has_name)
 }
@@ -172,7 +203,8 @@ mod tests {
             ("sec-fetch-site", "same-site"),
         ];
         for page in foreign {
-            assert_eq!(ask(&[host, page]), Err(Foreign::Page), "{page:?}");
+            let refused = ask(&[host, page]);
+            assert!(matches!(refused, Err(Foreign::Page | Foreign::Host { .. })), "{page:?}");
         }
         let form = ("content-type", "Multipart/Form-Data; boundary=x");
         assert_eq!(ask(&[host, form]), Err(Foreign::Form));
@@ -192,6 +224,45 @@ mod tests {
         // Its owner can make it resolve to any address, even that of this machine.
         for host in ["evil.example:7421", "127.0.0.1.evil.example", "evil.example."] {
             assert!(matches!(own(host), Err(Foreign::Name(_))), "{host}");
+        }
+    }
+
+    #[test]
+    fn behind_a_proxy_that_replaces_host_the_browser_must_vouch_for_the_page() {
+        let (site, marked) = (("sec-fetch-site", "same-origin"), (SAME_ORIGIN, "1"));
+        for host in ["127.0.0.1:7421", "holdfast_nodes", "db.example.org"] {
+            let from = |page, proof| ask(&[("host", host), ("origin", page), proof]);
+            for page in ["https://kv.example.com", "http://localhost:8080"] {
+                assert_eq!(from(page, site), Ok(()), "{page}");
+            }
+            for page in ["http://10.0.0.5:8080", "http://db.example.org:8080", "http://kv"] {
+                assert_eq!(from(page, marked), Ok(()), "{page}");
+                let remedy = from(page, ("accept", "*/*")).unwrap_err().to_string();
+                assert!(remedy.contains("proxy_set_header Host $http_host;"), "{remedy}");
+            }
+            for page in ["null", "chrome-extension://abc"] {
+                assert_eq!(from(page, marked), Err(Foreign::Page), "{page}");
+            }
+        }
+        let page = ("origin", "https://db.example.org");
+        for other in ["same-site", "cross-site"] {
+            let headers = [("host", "kv"), page, marked, ("sec-fetch-site", other)];
+            assert_eq!(ask(&headers), Err(Foreign::Page));
+        }
+    }
+
+    #[test]
+    fn a_rebound_name_is_refused_behind_a_proxy_too() {
+        let rebound = Err(Foreign::Name("evil.example".into()));
+        for proof in [("sec-fetch-site", "same-origin"), (SAME_ORIGIN, "1")] {
+            for name in PAGE_HEADERS {
+                assert_eq!(
+                    ask(&[("host", "kv"), (name, "http://evil.example:80/"), proof]),
+                    rebound
+                );
+            }
+            let page = ("origin", "https://evil.example");
+            assert_eq!(ask(&[("host", "evil.example"), page, proof]), rebound);
         }
     }
 

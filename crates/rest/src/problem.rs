@@ -154,7 +154,9 @@ impl Problem {
     pub fn foreign(foreign: &Foreign) -> Self {
         let (status, code) = match foreign {
             Foreign::Form => (StatusCode::UNSUPPORTED_MEDIA_TYPE, "Invalid"),
-            Foreign::Page | Foreign::Name(_) => (StatusCode::FORBIDDEN, "PermissionDenied"),
+            Foreign::Page | Foreign::Host { .. } | Foreign::Name(_) => {
+                (StatusCode::FORBIDDEN, "PermissionDenied")
+            }
         };
         Self::new(status, code, foreign.to_string())
     }
