@@ -14,9 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
-use holdfast_runtime::request::contain;
-use holdfast_runtime::{Deadline, spawn, timeout};
-use http::{HeaderMap, header};
+use holdfast_runtime::Deadline;
 use http_body::Body;
 
 use crate::errors::ApiError;
@@ -26,32 +24,6 @@ use crate::limits::at_most;
 const UNCOUNTED_BYTES_MAX: usize = 16 * 1024;
 /// Time that a caller should wait after it was refused because the budget was used up.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Longest time for which the body of a refused request is received and discarded.
-const DISCARD_MAX: Duration = Duration::from_secs(10);
-/// Longest pause in such a body.
-const DISCARD_PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// Discards the body of a request that is refused unread, while its response is sent. A client that
-/// sends its whole request first would otherwise get a reset connection instead of the response.
-pub fn discard<B: Body + Send + Unpin + 'static>(headers: &HeaderMap, mut body: B) {
-    // A client that waits for `100 Continue` would get it as soon as the body is read.
-    if headers.contains_key(header::EXPECT) || body.is_end_stream() {
-        return;
-    }
-    let deadline = Deadline::after(DISCARD_MAX);
-    spawn(contain(Box::pin(async move {
-        while !deadline.has_passed() {
-            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context).map(is_frame));
-            if timeout(DISCARD_PAUSE_MAX, frame).await != Ok(true) {
-                break;
-            }
-        }
-    })));
-}
-
-fn is_frame<T, E>(polled: Option<Result<T, E>>) -> bool {
-    matches!(polled, Some(Ok(_)))
-}
 
 /// The budget of a node. Clones share it.
 #[derive(Clone, Debug)]

@@ -19,6 +19,7 @@ pub mod excerpt;
 pub mod hot_keys;
 mod interval;
 pub mod limits;
+pub mod lingering;
 pub mod lock_owners;
 pub mod origin;
 pub mod rates;

@@ -19,6 +19,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::Either;
+use holdfast_gateway::Lingering;
 use holdfast_runtime::net::{BoxFuture, Ends, Listener, Stream};
 use holdfast_runtime::{Stop, Tasks, sleep, timeout};
 use hyper::body::{Frame, Incoming, SizeHint};
@@ -129,6 +130,7 @@ async fn answer(
 ) -> hyper::Result<()> {
     let ends = stream.ends();
     let service = service_fn(move |request: hyper::Request<Incoming>| {
+        let request = Lingering::wrap(request);
         pages.answer(request.map(|body| Body::new(Arriving::of(body))), ends.clone())
     });
     let stream = TokioIo::new(Patient { stream, silence: Silence::default() });
@@ -209,12 +211,12 @@ impl AsyncWrite for Patient {
 
 /// The body of a request, which has to arrive without long pauses.
 struct Arriving {
-    body: Incoming,
+    body: Lingering<Incoming>,
     silence: Silence,
 }
 
 impl Arriving {
-    fn of(body: Incoming) -> Self {
+    fn of(body: Lingering<Incoming>) -> Self {
         Self { body, silence: Silence::default() }
     }
 }

@@ -53,9 +53,10 @@ mod watch;
 
 use holdfast_access::{arrivals, charges, errors, hot_keys, lock_owners, rates};
 
-pub use arrivals::{Arrival, Arrivals, discard};
+pub use arrivals::{Arrival, Arrivals};
 pub use disk::{READ_THREADS, READS_MAX};
 pub use forward::{ForwardError, ForwardHandler, ForwardSender};
+pub use holdfast_access::lingering::Lingering;
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
 pub use router::answer_by;

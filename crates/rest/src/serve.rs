@@ -14,7 +14,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Gateway};
-use holdfast_gateway::{Arrival, answer_by, discard, limits, origin};
+use holdfast_gateway::{Arrival, answer_by, limits, origin};
 use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on};
 use tokio::sync::Semaphore;
@@ -118,10 +118,7 @@ impl Api {
             0 => Default::default(),
             most => {
                 let target = (route.endpoint, keyspace.as_str(), &subject);
-                if let Err(refused) = crate::body::admit(gateway, &call, &head, target).await {
-                    discard(&head.headers, body);
-                    return Err(refused);
-                }
+                crate::body::admit(gateway, &call, &head, target).await?;
                 let body = read_body(gateway, body, most).await?;
                 // The time limit does not include the upload.
                 call.deadline = ApiRequest::deadline(gateway, &parameters)?;

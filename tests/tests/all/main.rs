@@ -13,6 +13,7 @@ mod hot_keys;
 mod http;
 mod keys;
 mod locks;
+mod refused_uploads;
 mod rest;
 mod spread;
 #[path = "../support/mod.rs"]

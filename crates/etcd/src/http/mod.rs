@@ -24,7 +24,7 @@ use axum::{Json, Router};
 use holdfast_gateway::api::{ApiError, Call, Gateway, Get};
 use holdfast_gateway::audit::Steps;
 use holdfast_gateway::auth::Identity;
-use holdfast_gateway::{discard, origin};
+use holdfast_gateway::origin;
 use holdfast_kv::command::EtcdAlarmKind;
 use holdfast_runtime::net::Ends;
 use holdfast_runtime::request::{Panicked, contain};
@@ -235,7 +235,6 @@ async fn call(State(pages): State<Arc<Pages>>, request: Request) -> Response {
         return json::refusal(&foreign.into());
     }
     if let Err(refused) = pages.authenticate(&node.gateway, method, &head, &mut body).await {
-        discard(&head.headers, body);
         return json::refusal_of(method, &refused);
     }
     // Base64 turns three bytes into four.

@@ -12,6 +12,7 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::sync::Arc;
 
+use holdfast_gateway::Lingering;
 use holdfast_gateway::api::Gateway;
 use holdfast_runtime::Stop;
 use holdfast_runtime::net::Ends;
@@ -173,7 +174,7 @@ impl Router {
     /// Answers a request that is not gRPC.
     fn page(&mut self, request: Request<Incoming>) -> Answer {
         if let Some(pages) = &mut self.port.pages {
-            let answer = pages.call(with_ends(request, &self.ends));
+            let answer = pages.call(with_ends(Lingering::wrap(request), &self.ends));
             return self.port.until_stop(answer);
         }
         let mut refused = Response::new(Body::empty());
@@ -208,7 +209,10 @@ impl Router {
 }
 
 /// Returns the request for a service that all connections share.
-fn with_ends(request: Request<Incoming>, ends: &Ends) -> Request<Body> {
+fn with_ends<B>(request: Request<B>, ends: &Ends) -> Request<Body>
+where
+    B: http_body::Body<Data = bytes::Bytes, Error = hyper::Error> + Send + 'static,
+{
     let mut request = request.map(Body::new);
     request.extensions_mut().insert(ends.clone());
     request
