@@ -13,7 +13,7 @@ use crate::asked::{ApiRequest, is_json};
 use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
 use crate::serve::keeping;
-use crate::tags::Tag;
+use crate::tags::{Tag, Tags};
 
 /// Header: revision of an entry.
 pub(crate) const REVISION: &str = "holdfast-revision";
@@ -32,6 +32,7 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
     let read = asked.read_options()?;
     let level = Some(read.level);
     let revision = Revision(asked.parameters.number("revision")?.unwrap_or(0));
+    let required = Tags::required(&asked.headers)?;
     let keyspace = asked.keyspace.clone();
     let key = asked.subject.clone();
     let get = Get { keyspace, key, read, revision };
@@ -39,11 +40,15 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
     let answer = asked.done(Operation::Get, level, started, answer)?;
     let GetResult { entry, now_ms, staleness, held } = answer.value;
     let Some(entry) = entry else { return Err(Problem::no_key()) };
+    let is_current = |tags: Tags| tags.include(&asked, answer.header.range, entry.revision);
+    if !required.is_none_or(is_current) {
+        return Err(Problem::condition(Some(entry.revision)));
+    }
     let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
     let as_json = is_json(&asked.headers, header::ACCEPT);
     let tag = Tag::of(&asked, &answer.header, entry.revision);
     let mut headers = headers_of(&entry, tag, now_ms, staleness);
-    if has_current(&asked.headers, tag) {
+    if Tags::parse(&asked.headers, header::IF_NONE_MATCH).is_some_and(is_current) {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     if as_json {
@@ -75,20 +80,6 @@ fn headers_of(entry: &Entry, tag: Tag, now_ms: u64, staleness: Option<Staleness>
         headers.insert(STALENESS, bound_ms.into());
     }
     headers
-}
-
-/// Whether the client already has this value, as it says in `If-None-Match`.
-fn has_current(headers: &HeaderMap, current: Tag) -> bool {
-    if !headers.contains_key(header::IF_NONE_MATCH) {
-        return false;
-    }
-    let values = headers.get_all(header::IF_NONE_MATCH).iter();
-    let mut tags = values.filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
-    tags.any(|tag| {
-        let tag = tag.trim();
-        let known = Tag::parse(tag.strip_prefix("W/").unwrap_or(tag));
-        tag == "*" || known == Some(current) || known == Some(Tag::bare(current.revision))
-    })
 }
 
 /// A page of a listing.
@@ -178,19 +169,4 @@ pub(crate) async fn history(asked: ApiRequest) -> Result<Response, Problem> {
         EventKind::Delete => Version::Removed { deleted: true, revision: event.entry.revision.0 },
     });
     forms::json(&Past { versions: versions.collect(), complete: is_complete })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_client_has_the_current_version_if_one_of_its_tags_says_so() {
-        let has = |value: &str| {
-            let headers = [(header::IF_NONE_MATCH, value.parse().unwrap())].into_iter().collect();
-            has_current(&headers, Tag::bare(Revision(7)))
-        };
-        assert!(has("\"7\"") && has("\"6\", W/\"7\"") && has("*"));
-        assert!(!has("\"77\"") && !has("7") && !has(""));
-    }
 }

@@ -6,15 +6,69 @@
 //! the ones that must not match later. Representations share a tag; `Vary` tells them apart.
 //!
 //! Clients also build tags from revisions. Such a tag matches that revision in any range.
+//!
+//! Proxies that compress a response make its tag weak (`W/"7"`) or append the coding (`"7-gzip"`).
+//! The tag still identifies exactly one stored value, so it matches even in `If-Match`, for which
+//! RFC 9110 prescribes the strong comparison.
 
-use axum::http::HeaderValue;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use holdfast_gateway::api::Header;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, RangeId, Revision};
 
 use crate::asked::ApiRequest;
+use crate::problem::Problem;
 
 /// The first cluster version with tags that are more than a revision. Earlier nodes refuse them.
 const SUFFIXES_VERSION: u32 = 5;
+/// The suffixes that compressing proxies append to a tag.
+const CODINGS: [&str; 4] = ["-gzip", "-br", "-zstd", "-deflate"];
+
+/// The value of `If-Match` or `If-None-Match`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Tags {
+    /// `*`.
+    Any,
+    /// A list, without the tags that no node can have issued, since those match nothing.
+    Listed(Vec<Tag>),
+}
+
+impl Tags {
+    /// Reads `If-Match`; `None` if the request has none.
+    pub fn required(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
+        if !headers.contains_key(header::IF_MATCH) {
+            return Ok(None);
+        }
+        let text = "If-Match must be * or a list of ETags in double quotes, such as \"7\"";
+        Self::parse(headers, header::IF_MATCH).map(Some).ok_or_else(|| Problem::invalid(text))
+    }
+
+    /// Reads all lines of a header as one list; `None` if it is missing or malformed.
+    pub fn parse(headers: &HeaderMap, name: HeaderName) -> Option<Self> {
+        let lines = headers.get_all(name).into_iter().map(|line| line.to_str().ok());
+        let text = lines.collect::<Option<Vec<_>>>()?.join(",");
+        let mut rest = text.trim_matches([' ', '\t', ',']);
+        match rest {
+            "" => return None,
+            "*" => return Some(Self::Any),
+            _ => {}
+        }
+        let mut tags = Vec::new();
+        while !rest.is_empty() {
+            let quoted = rest.strip_prefix("W/").unwrap_or(rest);
+            let (tag, after) = quoted.strip_prefix('"')?.split_once('"')?;
+            tags.extend(Tag::parse(tag));
+            rest = after.trim_start_matches([' ', '\t', ',']);
+        }
+        Some(Self::Listed(tags))
+    }
+
+    /// Whether they match the value that has `revision` in `range`.
+    pub fn include(&self, asked: &ApiRequest, range: RangeId, revision: Revision) -> bool {
+        let Self::Listed(tags) = self else { return true };
+        let is_of_range = |tag: &Tag| tag.range(asked).is_none_or(|own| own == range);
+        tags.iter().any(|tag| tag.revision == revision && is_of_range(tag))
+    }
+}
 
 /// An entity tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,9 +100,9 @@ impl Tag {
         Self { revision, scope: (!is_permanent).then(scope) }
     }
 
-    /// Reads a strong tag with its quotes; `None` if it has another form.
-    pub fn parse(text: &str) -> Option<Self> {
-        let text = text.strip_prefix('"')?.strip_suffix('"')?;
+    /// Reads the text between the quotes of a tag; `None` if it has another form.
+    fn parse(text: &str) -> Option<Self> {
+        let text = CODINGS.iter().find_map(|coding| text.strip_suffix(coding)).unwrap_or(text);
         let (revision, scope) = match text.split_once('-') {
             None => (text, None),
             Some((revision, scope)) => {
@@ -91,10 +145,27 @@ mod tests {
     fn a_tag_is_read_as_it_is_written_and_other_forms_are_refused() {
         for text in ["7", "7-12.00ffee42"] {
             let quoted = format!("\"{text}\"");
-            assert_eq!(Tag::parse(&quoted).unwrap().header(), quoted);
+            assert_eq!(Tag::parse(text).unwrap().header(), quoted);
         }
         for text in ["", "0", "-7", "7-", "7-12", "7-12.x", "7-json"] {
-            assert_eq!(Tag::parse(&format!("\"{text}\"")), None, "{text}");
+            assert_eq!(Tag::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_list_keeps_the_tags_of_holdfast_whatever_a_proxy_has_added() {
+        let read = |lines: &[&str]| {
+            let lines = lines.iter().map(|line| (header::IF_MATCH, line.parse().unwrap()));
+            Tags::parse(&lines.collect(), header::IF_MATCH)
+        };
+        let listed = |revisions: &[u64]| {
+            Some(Tags::Listed(revisions.iter().map(|one| Tag::bare(Revision(*one))).collect()))
+        };
+        assert_eq!(read(&["*"]), Some(Tags::Any));
+        assert_eq!(read(&[r#"W/"6", "a,7",, "8-gzip""#, r#""9""#]), listed(&[6, 8, 9]));
+        assert_eq!(read(&[r#""0""#]), listed(&[]));
+        for malformed in ["", "7", "W/7", r#""7"#, r#""7", 8"#, r#"*, "7""#] {
+            assert_eq!(read(&[malformed]), None, "{malformed}");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::forms;
 use crate::keys::{REVISION, VERSION};
 use crate::parameters::duration;
 use crate::problem::{Effect, Problem};
-use crate::tags::Tag;
+use crate::tags::{Tag, Tags};
 
 /// Number of the only write of a session. Batches count up from here.
 pub(crate) const FIRST: u64 = 1;
@@ -32,61 +32,62 @@ const ATTEMPTS_MAX: usize = 16;
 const TTL_MIN_MS: u64 = holdfast_model::limits::TTL_MIN.as_secs() * 1_000;
 
 /// The condition of a write, from its headers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Precondition {
     None,
     /// `If-None-Match: *`.
     Absent,
-    /// `If-Match: *`.
-    Exists,
-    /// `If-Match: "7"`.
-    Tag(Tag),
+    /// `If-Match`.
+    Matches(Tags),
 }
 
 impl Precondition {
     fn of(headers: &HeaderMap) -> Result<Self, Problem> {
-        for name in [header::IF_MATCH, header::IF_NONE_MATCH] {
-            once_only(headers, &name)?;
-        }
-        let matches = headers.get(header::IF_MATCH).map(|value| value.to_str().unwrap_or(""));
+        once_only(headers, &header::IF_NONE_MATCH)?;
         let differs = headers.get(header::IF_NONE_MATCH).map(|value| value.to_str().unwrap_or(""));
-        match (matches, differs) {
+        match (Tags::required(headers)?, differs) {
             (None, None) => Ok(Self::None),
             (None, Some("*")) => Ok(Self::Absent),
             (None, Some(_)) => Err(Problem::invalid("If-None-Match must be * on a write")),
             (Some(_), Some(_)) => {
                 Err(Problem::invalid("If-Match and If-None-Match cannot be combined"))
             }
-            (Some("*"), None) => Ok(Self::Exists),
-            (Some(tag), None) => {
-                let text = "If-Match must be * or a single ETag, such as \"7\"";
-                Tag::parse(tag).map(Self::Tag).ok_or_else(|| Problem::invalid(text))
-            }
+            (Some(tags), None) => Ok(Self::Matches(tags)),
+        }
+    }
+
+    /// Returns its tag, if it has exactly one.
+    fn single(&self) -> Option<Tag> {
+        match self {
+            Self::Matches(Tags::Listed(tags)) if tags.len() == 1 => tags.first().copied(),
+            _ => None,
         }
     }
 
     /// The condition that needs no look at the current entry; `None` if one is needed.
-    fn direct(self) -> Option<Option<Condition>> {
+    fn direct(&self) -> Option<Option<Condition>> {
         match self {
             Self::None => Some(None),
             Self::Absent => Some(Some(Condition::IfAbsent(()))),
-            Self::Tag(tag) => Some(Some(Condition::IfRevision(tag.revision.0))),
-            Self::Exists => None,
+            Self::Matches(_) => {
+                self.single().map(|tag| Some(Condition::IfRevision(tag.revision.0)))
+            }
         }
     }
 
     /// Returns the only range in which it can hold, if it names one.
-    fn range(self, asked: &ApiRequest) -> Option<RangeId> {
-        if let Self::Tag(tag) = self { tag.range(asked) } else { None }
+    fn range(&self, asked: &ApiRequest) -> Option<RangeId> {
+        self.single()?.range(asked)
     }
 
-    /// Whether it holds for the current entry.
-    fn holds(self, entry: Option<&Entry>) -> bool {
+    /// Whether it holds for the current entry, which was read in `range`.
+    fn holds(&self, asked: &ApiRequest, range: RangeId, entry: Option<&Entry>) -> bool {
         match self {
             Self::None => true,
             Self::Absent => entry.is_none(),
-            Self::Exists => entry.is_some(),
-            Self::Tag(tag) => entry.is_some_and(|entry| entry.revision == tag.revision),
+            Self::Matches(tags) => {
+                entry.is_some_and(|entry| tags.include(asked, range, entry.revision))
+            }
         }
     }
 }
@@ -149,7 +150,7 @@ pub(crate) async fn put(mut asked: ApiRequest) -> Result<Response, Problem> {
                 .await?
         }
         None => {
-            replace(&asked, Operation::Put, condition, |present, now_ms| {
+            replace(&asked, Operation::Put, &condition, |present, now_ms| {
                 let condition = Some(match present {
                     Some(entry) => Condition::IfRevision(entry.revision.0),
                     None => Condition::IfAbsent(()),
@@ -202,7 +203,7 @@ pub(crate) async fn delete(asked: ApiRequest) -> Result<Response, Problem> {
             write_in(&asked, Operation::Delete, &asked.subject, range, delete).await?
         }
         None => {
-            replace(&asked, Operation::Delete, condition, |present, _| {
+            replace(&asked, Operation::Delete, &condition, |present, _| {
                 let revision = present.map_or(0, |entry| entry.revision.0);
                 let condition = Some(Condition::IfRevision(revision));
                 Delete { condition, ..delete.clone() }.into()
@@ -281,12 +282,13 @@ async fn write_in(
 async fn replace(
     asked: &ApiRequest,
     kind: Operation,
-    condition: Precondition,
+    condition: &Precondition,
     operation: impl Fn(Option<&Entry>, u64) -> kv::Operation,
 ) -> Result<Answer<Outcome>, Problem> {
     if asked.once()?.is_some() {
         // The second attempt of the client would be another write.
-        let text = "Idempotency-Key cannot be combined with keep_ttl or If-Match: *";
+        let text = "Idempotency-Key cannot be combined with keep_ttl, or with an If-Match that is \
+                    not exactly one ETag of this API";
         return Err(Problem::invalid(text));
     }
     for _ in 0..ATTEMPTS_MAX {
@@ -296,8 +298,7 @@ async fn replace(
         let found = asked.gateway.get(&asked.call, get).await;
         let Answer { header, value } = found.map_err(|error| asked.problem(&error))?;
         let present = value.entry.as_ref();
-        let is_elsewhere = condition.range(asked).is_some_and(|range| range != header.range);
-        if is_elsewhere || !condition.holds(present) {
+        if !condition.holds(asked, header.range, present) {
             return Err(Problem::condition(present.map(|entry| entry.revision)));
         }
         let now_ms = asked.gateway.range_time_ms(&header, value.now_ms);
@@ -396,19 +397,14 @@ mod tests {
     fn a_condition_is_understood_or_refused_and_never_ignored() {
         let (is, is_not) = (header::IF_MATCH, header::IF_NONE_MATCH);
         assert_eq!(condition(&[]), Some(Precondition::None));
-        let seventh = Precondition::Tag(Tag::bare(7.into()));
+        let seventh = Precondition::Matches(Tags::Listed(vec![Tag::bare(7.into())]));
         assert_eq!(condition(&[(is.clone(), "\"7\"")]), Some(seventh));
-        assert_eq!(condition(&[(is.clone(), "*")]), Some(Precondition::Exists));
+        assert_eq!(condition(&[(is.clone(), "*")]), Some(Precondition::Matches(Tags::Any)));
         assert_eq!(condition(&[(is_not.clone(), "*")]), Some(Precondition::Absent));
-        for tag in ["7", "\"0\"", "W/\"7\"", "\"7\", \"8\"", "\"x\"", ""] {
+        for tag in ["7", ""] {
             assert_eq!(condition(&[(is.clone(), tag)]), None, "{tag}");
         }
         assert_eq!(condition(&[(is_not.clone(), "\"7\"")]), None);
-        let mut twice = HeaderMap::new();
-        for tag in ["\"7\"", "\"8\""] {
-            twice.append(is.clone(), tag.parse().unwrap());
-        }
-        assert!(Precondition::of(&twice).is_err());
         assert_eq!(condition(&[(is, "\"7\""), (is_not, "*")]), None);
     }
 

@@ -58,3 +58,27 @@ async fn the_tag_in_a_permanent_keyspace_is_the_revision_in_both_representations
     running.ask_with("PUT /v1/keys/k", &[("if-match", tag)], "x").await.expect(412);
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn weak_tags_and_lists_match_the_current_value_and_no_other() {
+    let running = Running::start().await;
+    running.at_newest_version().await;
+    running.create_lone("shop").await;
+    let forms = [r#"W/"TAG""#, r#""TAG-gzip""#, r#""999", "other", W/"TAG""#];
+    for (form, what) in forms.into_iter().flat_map(|form| [(form, PUT), (form, DELETE)]) {
+        let read = running.ask(PUT, "read").await.expect(200);
+        let tags = form.replace("TAG", read.header("etag").trim_matches('"'));
+        let condition = [("if-match", tags.as_str())];
+        assert_eq!(running.ask_with(GET, &condition, "").await.expect(200).body, "read");
+        running.ask_with(GET, &[("if-none-match", &tags)], "").await.expect(304);
+        running.ask_with(what, &condition, "swapped").await.expect(200);
+        let later = running.ask(PUT, "later").await.expect(200).json();
+        for what in [what, GET] {
+            let refused = running.ask_with(what, &condition, "").await.expect(412).json();
+            assert_eq!(refused["revision"], later["revision"], "{what} {tags}");
+        }
+    }
+    running.ask_with(PUT, &[("if-match", r#""other""#)], "lost").await.expect(412);
+    assert_eq!(running.ask_with(GET, &[("if-match", "*")], "").await.expect(200).body, "later");
+    running.stop().await;
+}
