@@ -177,6 +177,20 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let kind = [(header::CONTENT_TYPE, "application/problem+json")];
-        (status, kind, serde_json::to_string(&self).unwrap_or_default()).into_response()
+        let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+        let challenge = (status == StatusCode::UNAUTHORIZED).then_some(challenge);
+        (status, kind, challenge, serde_json::to_string(&self).unwrap_or_default()).into_response()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_401_states_the_authentication_scheme() {
+        let response = |status| Problem::of(status, "refused").into_response();
+        assert_eq!(response(StatusCode::UNAUTHORIZED).headers()["www-authenticate"], "Bearer");
+        assert!(!response(StatusCode::FORBIDDEN).headers().contains_key("www-authenticate"));
     }
 }

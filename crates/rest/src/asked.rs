@@ -16,6 +16,7 @@ use crate::names::Names;
 use crate::parameters::Parameters;
 use crate::problem::{Effect, Problem};
 
+const JSON: &str = "application/json";
 /// Names a write, so that it happens once however often it is sent.
 const ONCE_HEADER: &str = "idempotency-key";
 /// Longest such name, bytes.
@@ -136,13 +137,36 @@ pub(crate) fn effect_of_write(headers: &HeaderMap) -> Effect {
     if headers.contains_key(ONCE_HEADER) { Effect::Once } else { Effect::Each }
 }
 
-/// Whether a header names JSON as its content type, or among the accepted ones.
-pub(crate) fn is_json(headers: &HeaderMap, name: header::HeaderName) -> bool {
-    let mut values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.any(|value| {
-        let mut kinds = value.split(',').filter_map(|kind| kind.split(';').next());
-        kinds.any(|kind| kind.trim().eq_ignore_ascii_case("application/json"))
+/// Whether the body of a request is JSON.
+pub(crate) fn is_json(headers: &HeaderMap) -> bool {
+    media_types(headers, header::CONTENT_TYPE).any(|(kind, _)| kind.eq_ignore_ascii_case(JSON))
+}
+
+/// Whether a client lists JSON as acceptable, and does not prefer raw bytes to it.
+pub(crate) fn accepts_json(headers: &HeaderMap) -> bool {
+    let weight = |wanted: &str| {
+        let mut listed = media_types(headers, header::ACCEPT);
+        let found = listed.find(|(kind, _)| kind.eq_ignore_ascii_case(wanted));
+        found.map_or(0.0, |(_, parameters)| weight_in(parameters))
+    };
+    let json = weight(JSON);
+    json > 0.0 && json >= weight("application/octet-stream")
+}
+
+/// Returns the media types in a header, each with its parameters.
+fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = (&str, &str)> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(|item| {
+        let (kind, parameters) = item.split_once(';').unwrap_or((item, ""));
+        (kind.trim(), parameters)
     })
+}
+
+/// Returns the parameter `q`, which is 1 by default.
+fn weight_in(parameters: &str) -> f32 {
+    let mut pairs = parameters.split(';').filter_map(|pair| pair.trim().split_once('='));
+    let weight = pairs.find(|(name, _)| name.eq_ignore_ascii_case("q"));
+    weight.and_then(|(_, weight)| weight.parse().ok()).unwrap_or(1.0)
 }
 
 #[cfg(test)]
@@ -153,10 +177,13 @@ mod tests {
     fn json_is_recognized_among_others_and_with_parameters() {
         let asks = |value: &str| {
             let headers = [(header::ACCEPT, value.parse().unwrap())].into_iter().collect();
-            is_json(&headers, header::ACCEPT)
+            accepts_json(&headers)
         };
         assert!(asks("application/json") && asks("text/html, Application/JSON; q=0.9"));
         assert!(!asks("*/*") && !asks("application/problem+json"));
+        assert!(!asks("application/json;q=0") && !asks("*/*, application/json; Q=0.000"));
+        assert!(!asks("application/json;q=0.5, application/octet-stream"));
+        assert!(asks("application/json, application/octet-stream;q=0.5"));
     }
 
     #[test]

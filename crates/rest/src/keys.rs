@@ -9,7 +9,7 @@ use holdfast_kv::{Entry, EventKind, Versions};
 use holdfast_model::Revision;
 use serde::Serialize;
 
-use crate::asked::{ApiRequest, is_json};
+use crate::asked::{ApiRequest, accepts_json};
 use crate::forms::{self, EntryJson};
 use crate::problem::Problem;
 use crate::serve::keeping;
@@ -45,7 +45,7 @@ pub(crate) async fn read(asked: ApiRequest) -> Result<Response, Problem> {
         return Err(Problem::condition(Some(entry.revision)));
     }
     let now_ms = asked.gateway.range_time_ms(&answer.header, now_ms);
-    let as_json = is_json(&asked.headers, header::ACCEPT);
+    let as_json = accepts_json(&asked.headers);
     let tag = Tag::of(&asked, &answer.header, entry.revision);
     let mut headers = headers_of(&entry, tag, now_ms, staleness);
     if Tags::parse(&asked.headers, header::IF_NONE_MATCH).is_some_and(is_current) {

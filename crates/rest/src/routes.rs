@@ -139,6 +139,7 @@ pub(crate) fn find<'a>(
         }
         if !allowed.contains(&route.method) {
             allowed.push(route.method);
+            allowed.extend((route.method == "GET").then_some("HEAD"));
         }
     }
     match allowed.is_empty() {

@@ -19,7 +19,7 @@ use holdfast_runtime::request::{Panicked, contain};
 use holdfast_runtime::{BoxFuture, JoinHandle, Reactors, spawn_on};
 use tokio::sync::Semaphore;
 
-use crate::asked::{ApiRequest, effect_of_write, is_json};
+use crate::asked::{ApiRequest, accepts_json, effect_of_write, is_json};
 use crate::names::Names;
 use crate::parameters::{Parameters, decoded, not_encoded};
 use crate::problem::{Effect, Problem};
@@ -240,8 +240,8 @@ async fn handle(endpoint: Endpoint, asked: ApiRequest) -> Result<Response, Probl
 fn is_long(endpoint: Endpoint, headers: &HeaderMap) -> bool {
     use Endpoint as E;
     match endpoint {
-        E::ReadKey => is_json(headers, header::ACCEPT),
-        E::WriteKey => is_json(headers, header::CONTENT_TYPE),
+        E::ReadKey => accepts_json(headers),
+        E::WriteKey => is_json(headers),
         E::DeleteKey | E::Increment => false,
         E::ReadLock | E::AcquireLock | E::RenewLock | E::ReleaseLock => false,
         _ => true,
@@ -256,9 +256,7 @@ fn is_conditional(endpoint: Endpoint) -> bool {
 /// Returns the longest body that a route takes, bytes; 0 if it reads none.
 fn body_bytes_max(endpoint: Endpoint, limits: &limits::Limits, head: &Parts) -> usize {
     match endpoint {
-        Endpoint::WriteKey if !is_json(&head.headers, header::CONTENT_TYPE) => {
-            limits.value_bytes_max
-        }
+        Endpoint::WriteKey if !is_json(&head.headers) => limits.value_bytes_max,
         // Base64 turns three bytes into four, and JSON a control character into six.
         Endpoint::WriteKey => 2 * limits.value_bytes_max + LOCK_BODY_BYTES_MAX,
         Endpoint::Transaction | Endpoint::ReadMany | Endpoint::WriteMany => {

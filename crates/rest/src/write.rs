@@ -119,7 +119,7 @@ struct GivenEntry {
 
 fn value_of(asked: &mut ApiRequest) -> Result<Bytes, Problem> {
     let (body, _arrival) = asked.take_body();
-    if !is_json(&asked.headers, header::CONTENT_TYPE) {
+    if !is_json(&asked.headers) {
         return Ok(body);
     }
     let hint = "to store a JSON document unchanged, send it as application/octet-stream";

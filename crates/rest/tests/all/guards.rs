@@ -56,7 +56,7 @@ async fn a_wrong_request_is_told_what_is_wrong() {
     assert_eq!(unknown["code"], "UnknownKeyspace");
     running.ask("GET /v1/nothing", "").await.expect(404);
     let wrong = running.ask("PATCH /v1/keys/k", "").await.expect(405);
-    assert_eq!(wrong.header("allow"), "GET, PUT, DELETE");
+    assert_eq!(wrong.header("allow"), "GET, HEAD, PUT, DELETE");
     running.put("text", "v").await;
     let no_number = running.ask("POST /v1/increment/text", "").await.expect(409).json();
     assert_eq!((&no_number["code"], &no_number["retry"]), (&"NotANumber".into(), &"never".into()));
