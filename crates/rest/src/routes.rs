@@ -1,7 +1,9 @@
 //! The routes, in the words of the OpenAPI description; a test compares the two.
 
 use axum::http::Method;
+use bytes::Bytes;
 
+use crate::parameters::{Parameters, decoded, not_encoded};
 use crate::problem::Problem;
 
 /// The work that a request asks for.
@@ -53,10 +55,15 @@ pub const ROUTES: [Route; 17] = [
         "GET",
         "/v1/keys/{key}",
         Endpoint::ReadKey,
-        &["revision", "read", "max_staleness", "keyspace", "timeout"],
+        &["key", "revision", "read", "max_staleness", "keyspace", "timeout"],
     ),
-    route("PUT", "/v1/keys/{key}", Endpoint::WriteKey, &["ttl", "keep_ttl", "keyspace", "timeout"]),
-    route("DELETE", "/v1/keys/{key}", Endpoint::DeleteKey, &["keyspace", "timeout"]),
+    route(
+        "PUT",
+        "/v1/keys/{key}",
+        Endpoint::WriteKey,
+        &["key", "ttl", "keep_ttl", "keyspace", "timeout"],
+    ),
+    route("DELETE", "/v1/keys/{key}", Endpoint::DeleteKey, &["key", "keyspace", "timeout"]),
     route(
         "GET",
         "/v1/keys",
@@ -78,7 +85,7 @@ pub const ROUTES: [Route; 17] = [
         "POST",
         "/v1/increment/{key}",
         Endpoint::Increment,
-        &["by", "ttl", "keyspace", "timeout"],
+        &["key", "by", "ttl", "keyspace", "timeout"],
     ),
     route("POST", "/v1/txn", Endpoint::Transaction, &["keyspace", "timeout"]),
     route(
@@ -145,6 +152,20 @@ pub(crate) fn find<'a>(
     match allowed.is_empty() {
         true => Err(Problem::no_route(path)),
         false => Err(Problem::no_method(&allowed.join(", "))),
+    }
+}
+
+/// Returns the key or name of a request, given the part of its path that [`find`] has returned.
+///
+/// Clients and proxies normalize paths, but leave queries alone. So the key may be given as a
+/// parameter, with `-` in its place in the path.
+pub(crate) fn subject_of(in_path: &str, parameters: &Parameters) -> Result<Bytes, Problem> {
+    match (in_path, parameters.bytes("key")) {
+        ("", _) | (_, None) => decoded(in_path, false).ok_or_else(|| not_encoded("the path")),
+        ("-", Some(key)) => Ok(key.clone()),
+        (_, Some(_)) => Err(Problem::invalid(
+            "the key is given both in the path and as a parameter; write - in the path",
+        )),
     }
 }
 

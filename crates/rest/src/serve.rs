@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 
 use crate::asked::{ApiRequest, accepts_json, effect_of_write, is_json};
 use crate::names::Names;
-use crate::parameters::{Parameters, decoded, not_encoded};
+use crate::parameters::Parameters;
 use crate::problem::{Effect, Problem};
 use crate::routes::{self, Endpoint};
 use crate::{DESCRIPTION, batch, keys, locks, txn, watch, write};
@@ -101,9 +101,9 @@ impl Api {
         let gateway = if is_long { &gateways.documents } else { &gateways.port };
         origin::check(&head.headers, &head.uri, |name| gateway.has_name(name))
             .map_err(|foreign| Problem::foreign(&foreign))?;
-        let subject = decoded(subject, false).ok_or_else(|| not_encoded("the path"))?;
         let query = head.uri.query().unwrap_or_default();
         let parameters = Parameters::of(query, route.parameters)?;
+        let subject = routes::subject_of(subject, &parameters)?;
         let effect = if route.method == "GET" || route.endpoint == Endpoint::ReadMany {
             Effect::None
         } else {

@@ -177,3 +177,20 @@ async fn a_number_grows_and_a_key_tells_its_versions() {
     assert_eq!((some["versions"].as_array().unwrap().len(), &some["complete"]), (2, &json!(false)));
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_can_be_given_in_the_query_instead_of_the_path() {
+    let running = Running::start().await;
+    running.put("-", "dash").await;
+    running.ask("PUT /v1/keys/-?key=/a/..//b", "1").await.expect(200);
+    running.ask("POST /v1/increment/-?key=/a/..//b", "").await.expect(200);
+    for path in ["-?key=/a/..//b", "%2Fa%2F..%2F%2Fb"] {
+        assert_eq!(running.ask(&format!("GET /v1/keys/{path}"), "").await.body, "2");
+    }
+    for path in ["other?key=/a/..//b", "-?key="] {
+        running.ask(&format!("DELETE /v1/keys/{path}"), "").await.expect(400);
+    }
+    assert_eq!(running.json("DELETE /v1/keys/-?key=/a/..//b").await["deleted"], 1);
+    assert_eq!(running.ask("GET /v1/keys/-", "").await.body, "dash");
+    running.stop().await;
+}
