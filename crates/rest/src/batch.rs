@@ -16,9 +16,10 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::asked::ApiRequest;
 use crate::forms::{self, EntryJson, Few};
+use crate::once::{FIRST, session};
 use crate::problem::Problem;
 use crate::serve::keeping;
-use crate::write::{FIRST, session, ttl_from};
+use crate::write::ttl_from;
 
 /// A key: as text, or as an object with the field `key_base64`.
 enum GivenKey {

@@ -20,6 +20,7 @@ mod forms;
 mod keys;
 mod locks;
 mod names;
+mod once;
 mod parameters;
 mod problem;
 mod routes;

@@ -8,6 +8,7 @@
 //! Closing the sessions earlier is no way out: they hold the answers to repeated writes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
@@ -30,7 +31,11 @@ const KEPT_S: u32 = SESSION_IDLE_MAX.as_secs() as u32 + 5 * 60;
 
 /// The names that this node has admitted, by range.
 #[derive(Debug, Default)]
-pub(crate) struct Names(Mutex<BTreeMap<u64, Share>>);
+pub(crate) struct Names {
+    shares: Mutex<BTreeMap<u64, Share>>,
+    /// The time at which this process first kept the names of users apart.
+    per_user_since: OnceLock<Duration>,
+}
 
 /// The names that count in one range.
 #[derive(Debug, Default)]
@@ -55,7 +60,7 @@ impl Names {
         now: Duration,
     ) -> Result<BTreeSet<RangeId>, ApiError> {
         let now_s = u32::try_from(now.as_secs()).unwrap_or(u32::MAX - KEPT_S);
-        let mut shares = self.0.lock();
+        let mut shares = self.shares.lock();
         for range in ranges {
             let share = shares.entry(range.0 % SHARES).or_default();
             let wait_s = share.wait_s(name_in(client, *range), now_s);
@@ -73,9 +78,16 @@ impl Names {
         Ok(new)
     }
 
+    /// Whether all sessions have expired that were opened while users shared their names. Call it
+    /// only once they no longer do: the time counts from the first call.
+    pub fn has_outlived_shared(&self, now: Duration) -> bool {
+        let since = *self.per_user_since.get_or_init(|| now);
+        now.saturating_sub(since).as_secs() > u64::from(KEPT_S)
+    }
+
     /// Ceases to count a name for which no session was opened.
     pub fn forget(&self, client: ClientId, range: RangeId) {
-        if let Some(share) = self.0.lock().get_mut(&(range.0 % SHARES)) {
+        if let Some(share) = self.shares.lock().get_mut(&(range.0 % SHARES)) {
             share.ends_s.remove(&name_in(client, range));
         }
     }
@@ -170,6 +182,13 @@ mod tests {
         }
         assert_eq!(admit(&names, NAMES_MAX, &[1], START + KEPT), Err(MINUTE));
         assert_eq!(admit(&names, NAMES_MAX, &[1], later + KEPT), Ok(1));
+    }
+
+    #[test]
+    fn shared_names_are_looked_for_until_their_sessions_are_gone() {
+        let names = Names::default();
+        let outlived = [START, START + KEPT, START + KEPT + MINUTE];
+        assert_eq!(outlived.map(|now| names.has_outlived_shared(now)), [false, false, true]);
     }
 
     #[test]

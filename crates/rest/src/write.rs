@@ -1,31 +1,24 @@
-//! Writes of one key, their conditions, and the sessions in which they happen once.
-
-use std::collections::BTreeSet;
+//! Writes of one key, and their conditions.
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures_util::future::try_join_all;
-use holdfast_gateway::api::{
-    Answer, ApiError, Get, Operation, Session, SessionOf, SessionTag, Write,
-};
+use holdfast_gateway::api::{Answer, ApiError, Get, Operation, Write};
 use holdfast_kv::command::{Condition, Delete, Increment, Put};
 use holdfast_kv::{self as kv, Entry, Outcome};
-use holdfast_model::{ClientId, LeaseId, RangeId};
+use holdfast_model::{LeaseId, RangeId};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use crate::asked::{ApiRequest, is_json, once_only};
 use crate::forms;
 use crate::keys::{REVISION, VERSION};
+use crate::once::session;
 use crate::parameters::duration;
-use crate::problem::{Effect, Problem};
+use crate::problem::Problem;
 use crate::tags::{Tag, Tags};
 
-/// Number of the only write of a session. Batches count up from here.
-pub(crate) const FIRST: u64 = 1;
 /// Attempts at a write that depends on the entry it replaces.
 const ATTEMPTS_MAX: usize = 16;
 /// Shortest time to live that can be given, milliseconds.
@@ -324,66 +317,6 @@ fn refusal(asked: &ApiRequest, what: &str, outcome: Outcome) -> Problem {
     }
 }
 
-/// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of
-/// `keys`; `None` if the request has no such key.
-///
-/// The client of the session is derived from the key, so every node finds the same one. It ends by
-/// itself after a quarter of an hour. A key for which this node has no room is refused before
-/// anything is sent.
-pub(crate) async fn session(
-    asked: &ApiRequest,
-    keys: &[&Bytes],
-) -> Result<Option<SessionTag>, Problem> {
-    let Some(name) = asked.once()? else { return Ok(None) };
-    let client = client_of(name);
-    let mut ranges = BTreeSet::new();
-    for key in keys {
-        let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
-        ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
-    }
-    let new = asked.names.admit(client, &ranges, asked.gateway.now());
-    let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
-    let opened = ranges.into_iter().map(|range| {
-        let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
-        let is_new = new.contains(&range);
-        async move {
-            let opened = Session::open(&asked.gateway, &asked.call, session).await;
-            // If that is unknown, there may be a session.
-            if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
-                asked.names.forget(client, range);
-            }
-            opened
-        }
-    });
-    try_join_all(opened).await.map_err(not_opened)?;
-    Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
-}
-
-/// Returns the problem of a session that was not opened. The write was not sent this time.
-fn not_opened(error: ApiError) -> Problem {
-    match error {
-        ApiError::SessionExpired => Problem::forgotten(
-            "the Idempotency-Key was last used more than 15 minutes ago; check whether that write \
-             was applied, then use a new Idempotency-Key",
-        ),
-        // Opening a session again changes nothing.
-        error if error.is_unknown() => {
-            let text = "could not confirm the session for the Idempotency-Key";
-            Problem::of(&ApiError::NotReady(text.into()), Effect::None)
-        }
-        // A session belongs to the user who has opened it.
-        error @ ApiError::PermissionDenied => Problem::of(&error, Effect::None)
-            .with("another user may have used the same Idempotency-Key"),
-        error => Problem::of(&error, Effect::None),
-    }
-}
-
-fn client_of(name: &[u8]) -> ClientId {
-    let digest = Sha256::new().chain_update(b"idempotency-key").chain_update(name).finalize();
-    let bytes = digest.first_chunk::<16>().copied().unwrap_or_default();
-    ClientId(u128::from_be_bytes(bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -419,25 +352,5 @@ mod tests {
         assert_eq!(kept(0, 90_000, 89_999), (0, 1_000));
         assert_eq!(kept(0, 0, 50_000), (0, 0));
         assert_eq!(kept(7, 0, 50_000), (7, 0));
-    }
-
-    #[test]
-    fn a_name_that_cannot_be_used_again_says_what_became_of_the_write() {
-        let told = |error| serde_json::from_str::<serde_json::Value>(&not_opened(error).json());
-        let expired = told(ApiError::SessionExpired).unwrap();
-        assert_eq!((&expired["status"], &expired["retry"]), (&409.into(), &"never".into()));
-        assert_eq!(expired["may_have_happened"], true);
-        let lost = ApiError::OutcomeUnknown { reason: "lost".into(), deadline: false };
-        let lost = told(lost).unwrap();
-        assert_eq!((&lost["status"], &lost["retry"]), (&503.into(), &"safe".into()));
-        assert_eq!(lost["may_have_happened"], false);
-        let taken = told(ApiError::PermissionDenied).unwrap();
-        assert!(taken["detail"].to_string().contains("another user"), "{taken}");
-    }
-
-    #[test]
-    fn every_node_derives_the_same_client_from_a_key() {
-        assert_eq!(client_of(b"order-7"), client_of(b"order-7"));
-        assert_ne!(client_of(b"order-7"), client_of(b"order-8"));
     }
 }

@@ -20,7 +20,8 @@ use holdfast_node::registry::Environment;
 use holdfast_node::versions::NEWEST;
 use holdfast_node::{Encryption, Node, World};
 use holdfast_rest::{Api, KEYS};
-use holdfast_runtime::net::RealNet;
+use holdfast_runtime::net::{Ends, RealNet};
+use holdfast_runtime::tls::Proven;
 use holdfast_runtime::{Deadline, Workers, sleep, timeout};
 use holdfast_wire::v1;
 use holdfast_wire::v1::change_users_request::Change;
@@ -69,6 +70,12 @@ pub struct Answer {
 }
 
 impl Answer {
+    async fn read(response: axum::response::Response) -> Self {
+        let (status, headers) = (response.status().as_u16(), response.headers().clone());
+        let body = soon(to_bytes(response.into_body(), ANSWER_BYTES_MAX)).await.unwrap();
+        Self { status, headers, body }
+    }
+
     pub fn json(&self) -> Value {
         let text = || self.body.escape_ascii().to_string();
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}", text()))
@@ -176,8 +183,27 @@ impl Running {
         headers: &[(&str, &str)],
         body: impl Into<Body>,
     ) -> axum::response::Response {
+        self.send(Request::builder(), what, headers, body).await
+    }
+
+    /// Sends a request without a body over a connection with the certificate of `user`.
+    pub async fn ask_as(&self, user: &str, what: &str, headers: &[(&str, &str)]) -> Answer {
+        let address = "127.0.0.1:1".parse().unwrap();
+        let proven =
+            Proven { user: user.into(), is_node: false, not_after_s: u64::MAX, serial: "1".into() };
+        let ends = Ends { proven: Some(Arc::new(proven)), ..Ends::plain(address, address) };
+        Answer::read(self.send(Request::builder().extension(ends), what, headers, "").await).await
+    }
+
+    async fn send(
+        &self,
+        request: axum::http::request::Builder,
+        what: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> axum::response::Response {
         let (method, path) = what.split_once(' ').unwrap();
-        let mut request = Request::builder().method(method).uri(path);
+        let mut request = request.method(method).uri(path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -196,10 +222,7 @@ impl Running {
         headers: &[(&str, &str)],
         body: impl Into<Body>,
     ) -> Answer {
-        let response = self.open(what, headers, body).await;
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        let body = soon(to_bytes(response.into_body(), ANSWER_BYTES_MAX)).await.unwrap();
-        Answer { status, headers, body }
+        Answer::read(self.open(what, headers, body).await).await
     }
 
     pub async fn ask(&self, what: &str, body: impl Into<Body>) -> Answer {

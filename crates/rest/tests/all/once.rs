@@ -3,7 +3,12 @@
 use std::future::ready;
 
 use futures_util::{StreamExt, stream};
+use holdfast_gateway::api::{Call, Kv, Session, SessionOf, SessionTag, Write};
+use holdfast_gateway::auth::Identity;
+use holdfast_kv::command::Increment;
+use holdfast_model::ClientId;
 use serde_json::json;
+use sha2::{Digest, Sha256};
 
 use super::harness::{Answer, Running};
 
@@ -28,7 +33,8 @@ async fn a_repeated_write_has_one_effect_and_the_same_answer() {
     assert_eq!(first.json(), again.json());
     assert_eq!(running.ask("GET /v1/keys/n", "").await.body, "5");
     // Another write under the same name is a mistake of the client.
-    running.ask_with("POST /v1/increment/n?by=6", &name, "").await.expect(400);
+    let reused = running.ask_with("POST /v1/increment/n?by=6", &name, "").await.expect(422).json();
+    assert!(reused["detail"].to_string().contains("Idempotency-Key"), "{reused}");
     let other = [("idempotency-key", "order-8")];
     let more = running.ask_with("POST /v1/increment/n?by=5", &other, "").await.expect(200);
     assert_eq!(more.json()["value"], 10);
@@ -128,5 +134,38 @@ async fn a_busy_script_leaves_sessions_of_its_range_to_others() {
     }
     assert_eq!(running.ask("GET /v1/keys/n", "").await.body, NAMES_MAX.to_string());
     running.ask("POST /v1/increment/n", "").await.expect(200);
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_user_has_its_own_names() {
+    let running = Running::start().await;
+    running.at_newest_version().await;
+    for (user, value) in [("anna", 1), ("ben", 2), ("anna", 1), ("ben", 2)] {
+        let added = running.ask_as(user, "POST /v1/increment/n", &[("idempotency-key", "7")]).await;
+        assert_eq!(added.expect(200).json()["value"], value, "{user}");
+    }
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_from_before_the_upgrade_is_not_repeated_after_it() {
+    let running = Running::start().await;
+    running.at_newest_version().await;
+    // The write as version 0.1.0 sends it, in a session that is derived from its name alone.
+    let digest = Sha256::digest(b"idempotency-key7");
+    let client = ClientId(u128::from_be_bytes(*digest.first_chunk().unwrap()));
+    let (gateway, key) = (running.gateway(), bytes::Bytes::from_static(b"n"));
+    let call = Call { identity: Identity::named("anna"), ..running.call() };
+    let range = gateway.range_of_key(&call, "", &key).await.unwrap();
+    let session = SessionOf { keyspace: String::new(), range, client, watermark: 0 };
+    Session::open(gateway, &call, session).await.unwrap();
+    let operation = Increment { key, delta: 1, ttl_ms: 0 }.into();
+    let session = Some(SessionTag { client, seq: 1, watermark: 0 });
+    Kv::write(gateway, &call, Write { keyspace: String::new(), operation, session }).await.unwrap();
+    for (user, value) in [("anna", 1), ("ben", 2)] {
+        let added = running.ask_as(user, "POST /v1/increment/n", &[("idempotency-key", "7")]).await;
+        assert_eq!(added.expect(200).json()["value"], value, "{user}");
+    }
     running.stop().await;
 }

@@ -1,0 +1,149 @@
+//! The sessions in which writes with an `Idempotency-Key` happen once.
+//!
+//! The client of a session is derived from the key, so every node finds the same one. From cluster
+//! version 5 on it is also derived from the user, so that users do not take each other's keys.
+//! A write and its retry may lie on different sides of that upgrade. Around it, a node therefore
+//! first looks for a session of the other derivation.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use holdfast_gateway::api::{ApiError, Session, SessionOf, SessionTag};
+use holdfast_gateway::auth::Identity;
+use holdfast_model::{ClientId, RangeId};
+use sha2::{Digest, Sha256};
+
+use crate::asked::ApiRequest;
+use crate::problem::{Effect, Problem};
+
+/// Number of the only write of a session. Batches count up from here.
+pub(crate) const FIRST: u64 = 1;
+/// The first cluster version in which each user has its own keys.
+const PER_USER_VERSION: u32 = 5;
+
+/// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of
+/// `keys`; `None` if the request has no such key.
+///
+/// The session ends by itself after a quarter of an hour. A key for which this node has no room is
+/// refused before one is opened.
+pub(crate) async fn session(
+    asked: &ApiRequest,
+    keys: &[&Bytes],
+) -> Result<Option<SessionTag>, Problem> {
+    let Some(name) = asked.once()? else { return Ok(None) };
+    let mut ranges = BTreeSet::new();
+    for key in keys {
+        let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
+        ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
+    }
+    let client = choose_client(asked, name, &ranges).await.map_err(not_opened)?;
+    let new = asked.names.admit(client, &ranges, asked.gateway.now());
+    let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
+    let opened = ranges.into_iter().map(|range| {
+        let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
+        let is_new = new.contains(&range);
+        async move {
+            let opened = Session::open(&asked.gateway, &asked.call, session).await;
+            // If that is unknown, there may be a session.
+            if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
+                asked.names.forget(client, range);
+            }
+            opened
+        }
+    });
+    try_join_all(opened).await.map_err(not_opened)?;
+    Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
+}
+
+/// Returns the client whose session holds the write called `name`, or is to hold it.
+async fn choose_client(
+    asked: &ApiRequest,
+    name: &[u8],
+    ranges: &BTreeSet<RangeId>,
+) -> Result<ClientId, ApiError> {
+    let shared = client_of(name);
+    let Some(user) = user_of(&asked.call.identity) else { return Ok(shared) };
+    let own = client_of_user(user, name);
+    let (usual, other) = match asked.gateway.version() >= PER_USER_VERSION {
+        true if asked.names.has_outlived_shared(asked.gateway.now()) => return Ok(own),
+        true => (own, shared),
+        // Another node may have learned of the upgrade already.
+        false => (shared, own),
+    };
+    // A write is sent only after its session was opened in all its ranges.
+    let Some(&range) = ranges.first() else { return Ok(usual) };
+    let session =
+        SessionOf { keyspace: asked.keyspace.clone(), range, client: other, watermark: 0 };
+    match Session::keep_alive(&asked.gateway, &asked.call, session).await {
+        Ok(_) => Ok(other),
+        Err(ApiError::SessionExpired | ApiError::PermissionDenied) => Ok(usual),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the name of a user, if every node knows it. Only the replicas of a keyspace can read the
+/// tokens of its own users.
+fn user_of(identity: &Identity) -> Option<&str> {
+    let has_keyspace_token = identity.token().is_some() && identity.may_be_of_keyspace();
+    Some(identity.name()).filter(|name| !name.is_empty() && !has_keyspace_token)
+}
+
+/// Returns the problem of a session that was not opened. The write was not sent this time.
+fn not_opened(error: ApiError) -> Problem {
+    match error {
+        ApiError::SessionExpired => Problem::forgotten(
+            "the Idempotency-Key was last used more than 15 minutes ago; check whether that write \
+             was applied, then use a new Idempotency-Key",
+        ),
+        // Opening a session again changes nothing.
+        error if error.is_unknown() => {
+            let text = "could not confirm the session for the Idempotency-Key";
+            Problem::of(&ApiError::NotReady(text.into()), Effect::None)
+        }
+        // A session belongs to the user who has opened it.
+        error @ ApiError::PermissionDenied => Problem::of(&error, Effect::None)
+            .with("another user may have used the same Idempotency-Key"),
+        error => Problem::of(&error, Effect::None),
+    }
+}
+
+fn client_of(name: &[u8]) -> ClientId {
+    client_from(Sha256::new().chain_update(b"idempotency-key").chain_update(name))
+}
+
+fn client_of_user(user: &str, name: &[u8]) -> ClientId {
+    // A header contains no NUL, so no other user and key give the same bytes.
+    let hasher = Sha256::new().chain_update(b"user-idempotency-key").chain_update(name);
+    client_from(hasher.chain_update([0]).chain_update(user))
+}
+
+fn client_from(hasher: Sha256) -> ClientId {
+    let bytes = hasher.finalize().first_chunk::<16>().copied().unwrap_or_default();
+    ClientId(u128::from_be_bytes(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_cannot_be_used_again_says_what_became_of_the_write() {
+        let told = |error| serde_json::from_str::<serde_json::Value>(&not_opened(error).json());
+        let expired = told(ApiError::SessionExpired).unwrap();
+        assert_eq!((&expired["status"], &expired["retry"]), (&409.into(), &"never".into()));
+        assert_eq!(expired["may_have_happened"], true);
+        let lost = ApiError::OutcomeUnknown { reason: "lost".into(), deadline: false };
+        let lost = told(lost).unwrap();
+        assert_eq!((&lost["status"], &lost["retry"]), (&503.into(), &"safe".into()));
+        assert_eq!(lost["may_have_happened"], false);
+        let taken = told(ApiError::PermissionDenied).unwrap();
+        assert!(taken["detail"].to_string().contains("another user"), "{taken}");
+    }
+
+    #[test]
+    fn every_node_derives_the_same_client_from_a_key() {
+        assert_eq!(client_of(b"order-7"), client_of(b"order-7"));
+        assert_ne!(client_of(b"order-7"), client_of(b"order-8"));
+    }
+}
