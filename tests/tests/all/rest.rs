@@ -313,3 +313,24 @@ fn a_watch_goes_on_at_another_node_after_the_death_of_its_own() {
         Ok(())
     });
 }
+
+#[test]
+fn a_node_that_has_not_joined_yet_is_unavailable_under_its_advertised_name() {
+    let options = Options::nodes(1).left_empty().set("advertise.http=n1.example.org:7421");
+    scenario(options, async |cluster| {
+        cluster.node_mut(1).start()?;
+        cluster.answers(1).await?;
+        let http = &cluster.node(1).http;
+        let get = |host: &str| run(&format!("curl -s -H 'Host: {host}' http://{http}/v1/keys/k"));
+        // Until the node has started, it gives 503 under every name.
+        eventually(READY_LIMIT, async || {
+            let foreign = get("other.example.org:7421")?;
+            ensure!(foreign.contains(r#""status":403"#), "{foreign}");
+            Ok(())
+        })
+        .await?;
+        let own: Value = serde_json::from_str(&get("n1.example.org:7421")?)?;
+        ensure!(own["status"] == 503 && own["retry"] == "safe", "{own}");
+        Ok(())
+    });
+}

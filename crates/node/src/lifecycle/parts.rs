@@ -156,6 +156,14 @@ fn arriving_bytes_max(config: &Config) -> usize {
     proposed.max(config.limits.request_bytes_max)
 }
 
+/// Returns the configured names of this node. The map has its advertised ones only once it has
+/// joined a cluster.
+fn http_names(config: &Config) -> Vec<String> {
+    let advertised = [&config.advertise.client, &config.advertise.peer, &config.advertise.http];
+    let advertised = advertised.into_iter().filter(|address| !address.is_empty());
+    config.listen.http_names.iter().chain(advertised).cloned().collect()
+}
+
 pub(super) fn gateway(
     prepared: &Prepared,
     map: &Arc<MapCache>,
@@ -184,6 +192,6 @@ pub(super) fn gateway(
         password_pool: prepared.password_pool.clone(),
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
-        http_names: prepared.config.listen.http_names.clone(),
+        http_names: http_names(&prepared.config),
     })
 }
