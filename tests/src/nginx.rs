@@ -14,7 +14,7 @@ use crate::binaries::scratch;
 use crate::guardian;
 use crate::wait::eventually;
 
-/// Where distributions install nginx. It is often not in the `PATH` of ordinary users.
+/// The directory of nginx in most distributions. It is often not in the `PATH` of ordinary users.
 const SYSTEM_DIRECTORY: &str = "/usr/sbin";
 /// Longest wait for nginx to listen.
 const START_MAX: Duration = Duration::from_secs(30);
