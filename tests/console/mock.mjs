@@ -17,6 +17,8 @@ const policy = /POLICY: &str = "(.*?)";/s
 // --- The cluster ---
 
 const began = Date.now();
+/** The port of node 1, which is this server. */
+let ownPort;
 const nodes = [1, 2, 3].map((id) => ({ id, zone: "abc"[id - 1], isDown: false }));
 const keyspaces = [
   ["default", "native", 8],
@@ -100,7 +102,7 @@ const overview = () => {
       id,
       zone,
       client: `127.0.0.1:740${id}`,
-      http: `127.0.0.1:742${id}`,
+      http: `127.0.0.1:${id === 1 ? ownPort : 7420 + id}`,
       standing: "",
       requests_per_s: isDown ? null : Math.round(now("reads") * (0.3 + id / 30)),
       silence: isDown ? "Connection refused (os error 111)" : null,
@@ -419,7 +421,7 @@ function rest(request, answer, path, query, body) {
     return json(answer, {
       leases: [{ lease: "7587821338341a07", ttl_ms: 7400, granted_ttl_ms: 10_000 }],
     });
-  const key = percent(path.slice("/v1/keys/".length));
+  const key = query.key ?? percent(path.slice("/v1/keys/".length));
   if (request.method !== "GET") return change(request, answer, keyspace, key, query, body);
   const entry = latest(keyspace, key);
   if (!entry) return problem(answer, 404, "key not found", { code: "NotFound" });
@@ -483,7 +485,10 @@ export function start(port = 0) {
     request.on("end", () => serve(request, answer, Buffer.concat(parts).toString("latin1")));
   });
   return new Promise((done) => {
-    server.listen(port, "127.0.0.1", () => done(`http://127.0.0.1:${server.address().port}`));
+    server.listen(port, "127.0.0.1", () => {
+      ownPort = server.address().port;
+      done(`http://127.0.0.1:${ownPort}`);
+    });
   });
 }
 

@@ -1,7 +1,7 @@
 // The frame around the pages: address, navigation, and what concerns all of them.
 
 import { h, show } from "./dom.js";
-import { cluster, complaint, isAboutCaller, start } from "./data.js";
+import { cluster, complaint, consoleOf, isAboutCaller, start } from "./data.js";
 import * as overview from "./overview.js";
 import * as ring from "./ring.js";
 import * as ranges from "./ranges.js";
@@ -84,10 +84,10 @@ function banner() {
   if (!error) return show(part("banner"));
   // The next request comes within a second, with the token.
   if (isAboutCaller(error)) return show(part("banner"), complaint(error, () => {}));
-  const others = overview?.nodes.filter((node) => node.id !== overview.node && node.http) ?? [];
+  const others = overview?.nodes.filter((node) => consoleOf(overview, node)) ?? [];
   const link = (node) => [
     " ",
-    h("a", { href: `${location.protocol}//${node.http}/${location.hash}` }, `node ${node.id}`),
+    h("a", { href: consoleOf(overview, node) + location.hash }, `node ${node.id}`),
   ];
   return show(
     part("banner"),

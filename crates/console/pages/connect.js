@@ -1,19 +1,28 @@
 // Commands and code that reach this cluster, with its addresses.
 
 import { copier, h, show } from "./dom.js";
-import { onOverview } from "./data.js";
+import { BASE, isDirect, onOverview } from "./data.js";
 
 const quoted = (list) => list.map((one) => `"${one}"`).join(", ");
 
 const CERTIFICATES =
   "TLS is enabled. Pass --cacert, --cert and --key to curl, and the same files to other clients.";
+const PROXIED =
+  "The curl and Python examples use the address of this page. The others connect to the nodes " +
+  "directly.";
+
+/** A link to this page may contain characters that a shell would interpret. */
+const URL_IN_CODE = BASE.replace(
+  /[^\w.:/%[\]~-]/g,
+  (character) => `%${character.charCodeAt(0).toString(16).padStart(2, "0")}`,
+);
 
 const SNIPPETS = {
-  curl: ({ scheme, http }) => `curl -X PUT --data hello ${scheme}//${http}/v1/keys/greeting
-curl ${scheme}//${http}/v1/keys/greeting
+  curl: ({ url }) => `curl -X PUT --data hello ${url}/v1/keys/greeting
+curl ${url}/v1/keys/greeting
 
 # Watch for changes
-curl -N '${scheme}//${http}/v1/watch?prefix=config/'`,
+curl -N '${url}/v1/watch?prefix=config/'`,
   "Command line": ({ clients }) => `export HOLDFAST_ENDPOINTS=${clients.join(",")}
 holdfast put greeting hello
 holdfast get greeting
@@ -53,9 +62,9 @@ func main() {
 \t}
 \tfmt.Println(string(resp.Kvs[0].Value))
 }`,
-  Python: ({ scheme, http }) => `from urllib.request import Request, urlopen
+  Python: ({ url }) => `from urllib.request import Request, urlopen
 
-url = "${scheme}//${http}/v1/keys/greeting"
+url = "${url}/v1/keys/greeting"
 headers = {"Content-Type": "application/octet-stream"}
 urlopen(Request(url, data=b"hello", headers=headers, method="PUT"))
 print(urlopen(url).read())`,
@@ -65,14 +74,13 @@ export function open(root) {
   return onOverview((overview) => show(root, page(overview)));
 }
 
-function page({ nodes, node }) {
-  const own = nodes.find((one) => one.id === node);
-  const [scheme, http] = [location.protocol, own?.http || location.host];
-  const places = { scheme, clients: nodes.map((one) => one.client), http };
+function page(overview) {
+  const places = { url: URL_IN_CODE, clients: overview.nodes.map((one) => one.client) };
+  const note = isDirect(overview) ? location.protocol === "https:" && CERTIFICATES : PROXIED;
   return [
     h("h1", null, "Connect"),
     h("p", { class: "note" }, "Clients can connect to any node. One reachable address is enough."),
-    scheme === "https:" && h("p", { class: "note" }, CERTIFICATES),
+    note && h("p", { class: "note" }, note),
     Object.entries(SNIPPETS).map(([name, text]) =>
       h(
         "section",

@@ -4,6 +4,22 @@ import { ask, h } from "./dom.js";
 
 const PERIOD = 1000;
 
+/** The URL of this node as the browser reaches it, with any path prefix and no final slash. */
+export const BASE = location.origin + new URL("..", import.meta.url).pathname.slice(0, -1);
+
+/** Whether the browser reaches this node on its own port, without a proxy or a forwarded port. */
+export function isDirect({ nodes, node }) {
+  const port = location.port || (location.protocol === "https:" ? 443 : 80);
+  const own = nodes.find((one) => one.id === node);
+  return BASE === location.origin && Boolean(own?.http?.endsWith(`:${port}`));
+}
+
+/** Returns the URL of another node's console; `null` if the browser is unlikely to reach it. */
+export const consoleOf = (overview, node) =>
+  node.http && node.id !== overview.node && isDirect(overview)
+    ? `${location.protocol}//${node.http}/`
+    : null;
+
 /** The token, or API key, for what has users. It is forgotten with the page. */
 let token = "";
 
@@ -51,7 +67,7 @@ export function complaint(error, again) {
 /** An answer that is an error. `problem` is its body, if it has one. */
 export class Refusal extends Error {
   constructor(status, problem) {
-    super(problem?.detail || problem?.title || `the node responded with status ${status}`);
+    super(problem?.detail || problem?.title || `the server responded with status ${status}`);
     this.status = status;
     this.problem = problem ?? {};
   }
@@ -61,7 +77,9 @@ export class Refusal extends Error {
 export async function request(path, options = {}) {
   const headers = new Headers(options.headers);
   if (token) headers.set("authorization", `Bearer ${token}`);
-  const answer = await fetch(path, { cache: "no-store", ...options, headers });
+  // A page of another origin cannot send this header. Behind a proxy, it may be the only proof.
+  headers.set("holdfast-same-origin", "1");
+  const answer = await fetch(BASE + path, { cache: "no-store", ...options, headers });
   if (answer.ok) return answer;
   const isProblem = answer.headers.get("content-type")?.includes("json");
   const problem = isProblem ? await answer.json().catch(() => null) : null;

@@ -1,7 +1,7 @@
 // The state of the cluster: one sentence, the figures behind it, its nodes and keyspaces.
 
 import { h, s, show, table } from "./dom.js";
-import { onOverview } from "./data.js";
+import { consoleOf, onOverview } from "./data.js";
 import { brief, clock, count, micros, size, span } from "./format.js";
 
 /** Seconds that the lines show. */
@@ -115,10 +115,8 @@ function nodeTable(overview) {
     const state = node.silence
       ? h("span", { class: "bad", title: node.silence }, "unreachable")
       : [status.state, node.standing && `, ${node.standing}`];
-    const address =
-      node.http && node.id !== overview.node
-        ? h("a", { href: `${location.protocol}//${node.http}/` }, node.client)
-        : node.client;
+    const href = consoleOf(overview, node);
+    const address = href ? h("a", { href }, node.client) : node.client;
     return {
       key: node.id,
       cells: [

@@ -3,7 +3,7 @@
 // A key is kept as it stands in an address: percent-encoded bytes. So every key can be named, also
 // one that is no text.
 
-import { Refusal, isPassing, request } from "./data.js";
+import { isPassing, request } from "./data.js";
 
 const UNRESERVED = /[A-Za-z0-9\-_.!~*'()]/;
 
@@ -89,12 +89,14 @@ function at(path, keyspace, query = {}) {
   return `${path}?${given.map(([name, value]) => `${name}=${value}`).join("&")}`;
 }
 
-function place(key) {
-  // Browsers take these for folders of the address, however they are encoded.
-  if (/^(\.|%2E){1,2}$/i.test(key)) {
-    throw new Refusal(400, { detail: "Browsers cannot request this key. Use the CLI instead." });
-  }
-  return `/v1/keys/${key}`;
+/** Keys that browsers or proxies change or reject in a path, however they are encoded. */
+const NORMALIZED = /^\/|\/\/|(^|\/)\.\.?(\/|$)|\0/;
+
+/** Returns the address of a key. */
+function place(key, keyspace, query = {}) {
+  return NORMALIZED.test(String.fromCharCode(...bytesOf(key)))
+    ? at("/v1/keys/-", keyspace, { key, ...query })
+    : at(`/v1/keys/${key}`, keyspace, query);
 }
 
 const read = async (...asked) => (await request(...asked)).json();
@@ -121,7 +123,7 @@ function tagOf(answer, revision) {
 export async function get(keyspace, key) {
   try {
     const headers = { accept: "application/json" };
-    const answer = await request(at(place(key), keyspace), { headers });
+    const answer = await request(place(key, keyspace), { headers });
     const ttl = answer.headers.get("holdfast-ttl-ms");
     const entry = entryOf(await answer.json(), ttl && Number(ttl));
     return { ...entry, tag: tagOf(answer, entry.revision) };
@@ -141,14 +143,14 @@ export async function put(keyspace, key, value, tag, ttl) {
   const headers = { "content-type": "application/octet-stream", ...condition(tag) };
   const query = ttl === null ? { keep_ttl: true } : { ttl: ttl ? `${ttl}s` : null };
   const options = { method: "PUT", headers, body: value };
-  const answer = await request(at(place(key), keyspace, query), options);
+  const answer = await request(place(key, keyspace, query), options);
   const { revision } = await answer.json();
   return { revision, tag: tagOf(answer, revision) };
 }
 
 /** Deletes a key if it still has this `tag`. */
 export const remove = (keyspace, key, tag) =>
-  read(at(place(key), keyspace), { method: "DELETE", headers: condition(tag) });
+  read(place(key, keyspace), { method: "DELETE", headers: condition(tag) });
 
 /** Returns the versions of a key, the newest first, and whether they go back to its creation. */
 export async function history(keyspace, key, limit = 50) {

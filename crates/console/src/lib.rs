@@ -41,6 +41,9 @@ use port::Pages;
 
 /// The page without metrics.
 const NO_FIGURES: &str = "# EOF\n";
+/// The response to a path that has no route.
+const UNKNOWN_PATH: &str = "unknown path; the console is at / and the REST API at /v1/, so a \
+                            reverse proxy must remove its own path prefix\n";
 
 /// The name of a check, and the problem if it failed.
 pub type Check = (&'static str, Result<(), String>);
@@ -240,7 +243,8 @@ pub async fn serve(
     let listener = net.bind(address).await?;
     let bound = listener.local_address();
     let Limits { connections_max, demand_certificates } = limits;
-    let router = router(source).merge(surviving(more));
+    let unknown = async || (StatusCode::NOT_FOUND, UNKNOWN_PATH);
+    let router = router(source).merge(surviving(more)).fallback(unknown);
     let pages = Pages { router, direct, demand_certificates };
     tasks.spawn(port::serve(listener, pages, connections_max, tasks.clone()));
     Ok(bound)

@@ -10,8 +10,11 @@ use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-/// The policy that browsers apply to the pages. Trusted types forbid turning text into markup.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+/// The policy that browsers apply to the pages. Trusted types forbid turning text into markup. The
+/// hash is that of the script in `index.html`.
+const POLICY: &str = "default-src 'none'; script-src 'self' \
+                      'sha256-YDGwP4WKPZDoCSWieXqLRFlYKpC3zAP39cWYjDUpirQ='; \
+                      style-src 'self'; img-src 'self'; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'; require-trusted-types-for 'script'";
 
@@ -76,7 +79,9 @@ fn file(name: &str, asked: &HeaderMap) -> Response {
     // Kept, but checked at every use: after an upgrade the address is the same.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if let Ok(tag) = HeaderValue::from_str(&TAG) {
-        let is_known = asked.get(header::IF_NONE_MATCH) == Some(&tag);
+        // A proxy that compresses makes the tag weak, or appends the coding to it.
+        let mut known = asked.get_all(header::IF_NONE_MATCH).iter().flat_map(HeaderValue::to_str);
+        let is_known = known.any(|tags| tags.contains(TAG.trim_end_matches('"')));
         headers.insert(header::ETAG, tag);
         if is_known {
             return (StatusCode::NOT_MODIFIED, headers).into_response();
@@ -98,6 +103,9 @@ fn guards() -> [(HeaderName, &'static str); 5] {
 
 #[cfg(test)]
 mod tests {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use sha2::{Digest, Sha256};
+
     use super::*;
 
     /// Maximum size of all files together in bytes: the console opens at once, even over a slow
@@ -113,6 +121,14 @@ mod tests {
                 assert!(!text.contains(word), "{name}: {word}");
             }
         }
+    }
+
+    #[test]
+    fn the_policy_allows_the_script_in_the_page() {
+        let (_, rest) = FILES[0].2.split_once("<script>").unwrap();
+        let (script, _) = rest.split_once("</script>").unwrap();
+        let source = format!("'sha256-{}'", BASE64_STANDARD.encode(Sha256::digest(script)));
+        assert!(POLICY.contains(&source), "the policy must contain {source}");
     }
 
     #[test]

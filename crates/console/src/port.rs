@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::Either;
@@ -64,6 +64,9 @@ impl Pages {
         let is_admitted = !self.demand_certificates || ends.proven.is_some();
         // The client ports do the same.
         request.extensions_mut().insert(ends);
+        if let Some(uri) = with_one_slash(request.uri()) {
+            *request.uri_mut() = uri;
+        }
         let path = request.uri().path();
         if !is_admitted && !OPEN_PAGES.contains(&path) {
             let refused = (StatusCode::FORBIDDEN, NO_CERTIFICATE).into_response();
@@ -75,6 +78,13 @@ impl Pages {
         }
         Either::Right(self.router.clone().oneshot(request))
     }
+}
+
+/// Returns `uri` with one leading slash, if it has several. A proxy sends two when it replaces a
+/// path prefix that was configured without its trailing slash by `/`.
+fn with_one_slash(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix("//")?;
+    format!("/{}", rest.trim_start_matches('/')).parse().ok()
 }
 
 /// Serves `pages` on the connections of `listener` until `tasks` stop, `connections_max` at once.

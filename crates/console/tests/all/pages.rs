@@ -41,7 +41,7 @@ async fn the_page_and_its_scripts_run_nothing_from_elsewhere() {
         assert!(headers["content-type"].to_str().unwrap().starts_with(kind), "{path}");
         assert!(body.starts_with(begin), "{path}");
         let policy = headers["content-security-policy"].to_str().unwrap();
-        assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
+        assert!(policy.starts_with("default-src 'none'; script-src 'self' 'sha256-"), "{policy}");
         assert!(!policy.contains("unsafe") && !policy.contains("  "), "{policy}");
         assert_eq!(headers["x-content-type-options"], "nosniff");
     }
@@ -53,10 +53,13 @@ async fn the_page_and_its_scripts_run_nothing_from_elsewhere() {
 #[tokio::test]
 async fn a_browser_that_has_a_file_does_not_get_it_again() {
     let (_, headers, _) = get("/").await;
-    let known = Request::get("/").header("if-none-match", &headers["etag"]);
-    let (status, headers, body) = ask(known.body(Body::empty()).unwrap()).await;
-    assert_eq!((status, body.as_str()), (StatusCode::NOT_MODIFIED, ""));
-    assert!(headers.contains_key("content-security-policy"));
+    let tag = headers["etag"].to_str().unwrap();
+    for tag in [tag, &format!("W/{tag}")] {
+        let known = Request::get("/").header("if-none-match", tag);
+        let (status, headers, body) = ask(known.body(Body::empty()).unwrap()).await;
+        assert_eq!((status, body.as_str()), (StatusCode::NOT_MODIFIED, ""));
+        assert!(headers.contains_key("content-security-policy"));
+    }
 }
 
 #[tokio::test]
