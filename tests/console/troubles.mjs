@@ -169,7 +169,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.keyboard.press("Enter");
     await page.getByLabel("API key or token").fill(" secret ");
     await page.keyboard.press("Enter");
-    await page.getByRole("heading", { name: "Leases" }).waitFor();
+    await page.getByRole("heading", { name: "Leases", exact: true }).waitFor();
     await close(page);
   },
 
@@ -210,7 +210,7 @@ export const troubles = ({ nodes, open, close, put }) => ({
     await page.goto(`${nodes.url}/#/locks`);
     await page.getByLabel("Keyspace").selectOption("etcd");
     go();
-    await page.getByRole("heading", { name: "Leases" }).waitFor();
+    await page.getByRole("heading", { name: "Leases", exact: true }).waitFor();
     assert.equal(await page.getByText("late").count(), 0);
     await close(page);
   },
