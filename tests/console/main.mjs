@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { cluster } from "./cluster.mjs";
+import { RESOLVER, proxies } from "./proxies.mjs";
 import { troubles } from "./troubles.mjs";
 import { values } from "./values.mjs";
 import { views } from "./views.mjs";
@@ -25,7 +26,7 @@ const QUIET = [
 ];
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 
-const browser = await chromium.launch({ executablePath: CHROMIUM, args: QUIET });
+const browser = await chromium.launch({ executablePath: CHROMIUM, args: [...QUIET, RESOLVER] });
 const nodes = await cluster(process.argv[2] === "mock", WORK, HOLDFAST_BINARY);
 
 /** Writes a value by the REST API, as another program would. */
@@ -43,9 +44,10 @@ async function put(key, value) {
  * Opens a page, in which `before` runs before its scripts. Whatever they complain about fails the
  * scenario.
  */
-async function open(place, { width = 1280, scheme = "light", before } = {}) {
+async function open(place, { width = 1280, scheme = "light", before, url } = {}) {
   const options = { viewport: { width, height: 860 }, colorScheme: scheme };
-  const page = await browser.newPage(options);
+  // The certificate of the tests' proxy is self-signed.
+  const page = await browser.newPage({ ...options, ignoreHTTPSErrors: true });
   if (before) await page.addInitScript(before);
   page.problems = [];
   page.on("pageerror", (error) => page.problems.push(error.stack));
@@ -53,9 +55,11 @@ async function open(place, { width = 1280, scheme = "light", before } = {}) {
   page.on("console", (message) => {
     // A request that fails is expected where nodes are killed; the pages say so themselves.
     const isRequest = message.text().startsWith("Failed to load resource");
-    if (message.type() === "error" && !isRequest) page.problems.push(message.text());
+    // Chromium notes on plain HTTP that it ignores this header.
+    const isNotice = message.text().startsWith("The Cross-Origin-Opener-Policy header has been");
+    if (message.type() === "error" && !isRequest && !isNotice) page.problems.push(message.text());
   });
-  await page.goto(`${nodes.url}/#/${place}`);
+  await page.goto(`${url ?? `${nodes.url}/`}#/${place}`);
   await page.locator("h1").waitFor();
   return page;
 }
@@ -212,7 +216,7 @@ const scenarios = {
 };
 
 const tools = { nodes, open, close, put };
-Object.assign(scenarios, troubles(tools), values(tools), views(tools));
+Object.assign(scenarios, troubles(tools), values(tools), views(tools), proxies(tools));
 
 const counts = { passed: 0, failed: 0, skipped: 0 };
 const wanted = Object.entries(scenarios).filter(([name]) => name.includes(process.env.ONLY ?? ""));

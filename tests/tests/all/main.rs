@@ -15,6 +15,7 @@ mod keys;
 mod locks;
 mod refused_uploads;
 mod rest;
+mod reverse_proxy;
 mod spread;
 #[path = "../support/mod.rs"]
 mod support;
