@@ -6,6 +6,23 @@ use clap::Args;
 
 use crate::format::Format;
 
+/// A format that `load` reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum InputFormat {
+    /// One record per line: the key, a tab, and the value.
+    Tsv,
+    /// One JSON object per line.
+    Jsonl,
+    /// Values separated by commas or semicolons, with optional quotes.
+    Csv,
+    /// A JSON array of records, or any other JSON that `load` detects.
+    Json,
+    /// The output of `consul kv export`, whose values are Base64.
+    Consul,
+    /// The output of `etcdctl get -w json`, whose keys and values are Base64.
+    Etcd,
+}
+
 /// `holdfast load …`
 #[derive(Debug, Args)]
 pub struct LoadArgs {
@@ -15,10 +32,19 @@ pub struct LoadArgs {
     /// Resume an interrupted load of the same files.
     #[arg(long)]
     pub resume: bool,
-    /// Input format [default: detected for each line].
+    /// Input format [default: detected from the content].
     #[arg(long, value_enum)]
-    pub format: Option<Format>,
-    /// Skip the first line. If it is a title, also skip the column names below it.
+    pub format: Option<InputFormat>,
+    /// Read the files as CSV with this delimiter: a punctuation character, or `tab` [default: a
+    /// comma or a semicolon, detected from the content].
+    #[arg(long, value_parser = delimiter, value_name = "CHARACTER")]
+    pub delimiter: Option<u8>,
+    /// Read the files as CSV with keys and values in these columns, counted from 1 [default: the
+    /// columns named `key` and `value`, or 1,2].
+    #[arg(long, value_parser = columns, value_name = "KEY,VALUE")]
+    pub columns: Option<[usize; 2]>,
+    /// Skip the column names, and a title above them. In CSV, this is the default for names such as
+    /// `key` and `value`.
     #[arg(long, conflicts_with = "no_header")]
     pub header: bool,
     /// Load the first line as a record, even if it looks like column names.
@@ -33,7 +59,7 @@ pub struct LoadArgs {
     #[arg(long)]
     pub no_crlf: bool,
     /// Remove the double quotes that a spreadsheet added around cells. Tabs and line feeds inside
-    /// the quotes are part of the cell.
+    /// the quotes are part of the cell. This is the default in CSV.
     #[arg(long, conflicts_with = "no_quoted")]
     pub quoted: bool,
     /// Keep all quotes in keys and values, even if they look like spreadsheet quoting.
@@ -43,6 +69,10 @@ pub struct LoadArgs {
     /// until they are deleted.
     #[arg(long)]
     pub with_leased: bool,
+    /// Load the output of `etcdctl get` even if it has no values, as with `--keys-only`. The keys
+    /// get empty values.
+    #[arg(long)]
+    pub empty_values: bool,
 }
 
 /// `holdfast dump …`
@@ -55,4 +85,22 @@ pub struct DumpArgs {
     /// With `tsv`, such records are skipped and the command exits with code 2.
     #[arg(long, value_enum)]
     pub format: Option<Format>,
+}
+
+fn delimiter(text: &str) -> Result<u8, String> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" | b"\t" => Ok(b'\t'),
+        [byte] if byte.is_ascii_punctuation() && *byte != b'"' => Ok(*byte),
+        _ => {
+            Err("expected `tab` or one punctuation character other than a quote, such as ';'"
+                .into())
+        }
+    }
+}
+
+/// Parses two column numbers, and returns them as indexes.
+fn columns(text: &str) -> Result<[usize; 2], String> {
+    let index = |number: &str| number.trim().parse::<usize>().ok()?.checked_sub(1);
+    let both = text.split_once(',').and_then(|(key, value)| Some([index(key)?, index(value)?]));
+    both.ok_or_else(|| "expected two column numbers, counted from 1, such as 1,3".into())
 }

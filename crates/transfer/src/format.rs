@@ -13,6 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use holdfast_terminal::output;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -23,7 +24,10 @@ use crate::quotes::is_ambiguous;
 pub const OTHER_JSON: &str = "is JSON but not valid UTF-8; convert the file first, for example \
                               with `iconv -f WINDOWS-1252 -t UTF-8 FILE | holdfast load -`";
 
-/// A text format.
+/// Maximum number of bytes of a file that a message quotes.
+const SHOWN_BYTES_MAX: usize = 300;
+
+/// A format with one record per line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
     /// One record per line: the key, a tab, and the value.
@@ -139,15 +143,56 @@ const COLUMNS: [&[&str]; 2] = [
     &["value", "values", "setting"],
 ];
 
+/// Whether a cell has one of these `names`.
+fn is_named(cell: &[u8], names: &[&str]) -> bool {
+    let cell = cell.trim_ascii();
+    let cell = cell.strip_prefix(b"\"").and_then(|c| c.strip_suffix(b"\"")).unwrap_or(cell);
+    names.iter().any(|name| cell.eq_ignore_ascii_case(name.as_bytes()))
+}
+
 /// Whether a TSV line contains column names instead of a record.
 pub fn is_header(line: &[u8]) -> bool {
     let mut cells = line.split(|b| *b == b'\t');
-    let is_one_of = |cell: Option<&[u8]>, names: &[&str]| {
-        let cell = cell.unwrap_or_default().trim_ascii();
-        let cell = cell.strip_prefix(b"\"").and_then(|c| c.strip_suffix(b"\"")).unwrap_or(cell);
-        names.iter().any(|name| cell.eq_ignore_ascii_case(name.as_bytes()))
+    COLUMNS.iter().all(|names| is_named(cells.next().unwrap_or_default(), names))
+}
+
+/// Whether the second cell of a TSV line is a name for the value column.
+pub fn names_values(line: &[u8]) -> bool {
+    let [_, values] = COLUMNS;
+    line.split(|b| *b == b'\t').nth(1).is_some_and(|cell| is_named(cell, values))
+}
+
+/// Returns the indexes of the cells that could name the key column, and of those that could name
+/// the value column; `None` unless there are both. `key` and `value` exclude other names.
+pub fn column_names<'a>(cells: impl Iterator<Item = &'a [u8]> + Clone) -> Option<[Vec<usize>; 2]> {
+    let find = |choices: &[&[&str]]| {
+        let named = |names: &&[&str]| -> Vec<usize> {
+            let cells = cells.clone().enumerate();
+            cells.filter(|(_, cell)| is_named(cell, names)).map(|(index, _)| index).collect()
+        };
+        choices.iter().map(named).find(|found| !found.is_empty())
     };
-    COLUMNS.iter().all(|names| is_one_of(cells.next(), names))
+    let [keys, values] = COLUMNS;
+    let keys = find(&[&["key"], keys, &["setting"]])?;
+    let values = find(&[&["value"], values])?;
+    (keys != values).then_some([keys, values])
+}
+
+/// Returns bytes of a file for a message: escaped, so that they cannot control a terminal, and
+/// shortened.
+pub fn shown(bytes: &[u8]) -> String {
+    match bytes.get(..SHOWN_BYTES_MAX) {
+        Some(beginning) => output::escaped(beginning) + "…",
+        None => output::escaped(bytes),
+    }
+}
+
+/// Returns the text of a JSON error without its position, which is not that in the file. The text
+/// may quote the file, such as the name of an unknown field.
+pub fn json_reason(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    shown(text.strip_suffix(&position).unwrap_or(&text).as_bytes())
 }
 
 /// Whether the key of a TSV line is in quotes, as spreadsheets write text.
@@ -163,7 +208,7 @@ pub fn begins_json(line: &[u8]) -> bool {
 }
 
 /// Whether a line that begins like JSON is TSV with such a key, and not truncated JSON.
-fn has_json_key(line: &[u8]) -> bool {
+pub fn has_json_key(line: &[u8]) -> bool {
     let Some(tab) = line.iter().position(|b| *b == b'\t') else { return false };
     let key = serde_json::from_slice::<IgnoredAny>(line.get(..tab).unwrap_or_default());
     !key.is_err_and(|error| error.is_eof())
@@ -192,8 +237,12 @@ pub fn is_other_json(format: Option<Format>, line: &[u8]) -> bool {
 
 fn parse_json(line: &[u8]) -> Result<Record, String> {
     let line = std::str::from_utf8(line).map_err(|_| OTHER_JSON.to_owned())?;
-    let line: Line<'_> =
-        serde_json::from_str(line).map_err(|e| format!("invalid JSON record: {e}"))?;
+    let line: Line<'_> = serde_json::from_str(line).map_err(|error| match error.is_data() {
+        true => format!("invalid JSON record: {}", json_reason(&error)),
+        false => {
+            format!("invalid JSON record: {} at column {}", json_reason(&error), error.column())
+        }
+    })?;
     Ok(Record {
         key: field("key", line.key, line.key_base64)?,
         value: field("value", line.value, line.value_base64)?,
@@ -290,7 +339,19 @@ fn write_json(record: &Record, out: &mut Vec<u8>) -> serde_json::Result<()> {
         Some(text) => line.value = Some(text),
         None => line.value_base64 = Some(BASE64.encode(&record.value)),
     }
-    serde_json::to_writer(out, &line)
+    let text = serde_json::to_string(&line)?;
+    // JSON allows DEL and the C1 controls unescaped, but a terminal would obey them.
+    if memchr::memchr2(0x7f, 0xc2, text.as_bytes()).is_none() {
+        out.extend_from_slice(text.as_bytes());
+        return Ok(());
+    }
+    for character in text.chars() {
+        match character.is_control() {
+            true => out.extend(format!("\\u{:04x}", u32::from(character)).bytes()),
+            false => out.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+        }
+    }
+    Ok(())
 }
 
 /// Returns the bytes as text, unless JSON would need more than two bytes for each on average: a
@@ -396,6 +457,21 @@ mod tests {
         // Keys that are JSON themselves, which TSV has always allowed.
         assert_eq!(parse(None, b"{\"id\":7}\tv"), Ok(record(b"{\"id\":7}", b"v")));
         assert_eq!(parse(None, b"{\"id\":7}/x\tv"), Ok(record(b"{\"id\":7}/x", b"v")));
+    }
+
+    #[test]
+    fn neither_messages_nor_dumps_contain_control_characters() {
+        let why = parse(None, br#"{"key":"a","\u001b[2J\u009b\n":1}"#).unwrap_err();
+        assert!(
+            why.contains("unknown field `\\x1b[2J") && !why.contains(char::is_control),
+            "{why}"
+        );
+        let long = format!("{{\"{}\":1}}", "x".repeat(100_000));
+        assert!(parse(None, long.as_bytes()).unwrap_err().len() < 2 * SHOWN_BYTES_MAX);
+        let record = record(b"k", "°\u{9b}2J\u{7f}".as_bytes());
+        let line = line(None, &record).unwrap();
+        assert_eq!(line, r#"{"key":"k","value":"°\u009b2J\u007f"}"#.as_bytes());
+        assert_eq!(parse(None, &line), Ok(record));
     }
 
     #[test]

@@ -7,15 +7,27 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod args;
+mod cells;
+mod columns;
+mod csv;
+mod detect;
+mod document;
 mod dump;
+mod foreign;
 mod format;
 mod lanes;
+mod lines;
 mod load;
 mod note;
 mod quotes;
+mod scanner;
 mod send;
 mod source;
+mod split;
 mod table;
+#[cfg(test)]
+mod testing;
+mod text;
 mod utf16;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

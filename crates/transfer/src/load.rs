@@ -4,7 +4,8 @@
 //!
 //! Progress is recorded in `$XDG_STATE_HOME/holdfast` (default `~/.local/state/holdfast`): the
 //! number of leading lines whose records are all acknowledged. `--resume` continues there. Loading
-//! a line twice is harmless, because all lines after it are loaded again too.
+//! a line twice is harmless, because all lines after it are loaded again too. In a JSON
+//! document, which may be a single line, the numbers of the records stand for those of lines.
 //!
 //! Puts run in sessions, although each range then gets two more log entries. A put that is repeated
 //! without one may be carried out again much later, by a node that was paused meanwhile, and undo a
@@ -27,17 +28,19 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use crate::args::LoadArgs;
+use crate::args::{InputFormat, LoadArgs};
 use crate::format::Record;
 use crate::lanes::Lanes;
 use crate::note::Note;
 use crate::send::{Sent, is_rejection, send};
-use crate::source::{Asked, LineRead, Lines, open};
+use crate::source::{Asked, Item, Source, open};
 
 /// Maximum number of chunks of a file in the queue; each may contain one record of any length.
 const CHUNKS_READ_AHEAD: usize = 4;
 /// Maximum number of lines in a chunk.
 const CHUNK_LINES_MAX: usize = 1_000;
+/// Size of the records at which a chunk is closed.
+const CHUNK_BYTES: usize = 1 << 18;
 /// Interval of [`Lanes::beat`]: a record waits for others for at most two of them.
 const BEAT: Duration = Duration::from_millis(500);
 /// Number of rejected lines that are reported individually.
@@ -64,16 +67,20 @@ struct Tally {
     path: String,
     /// Prefix of line numbers in messages if there are several files.
     file: String,
+    /// The unit of the numbers in messages: "line" or "record".
+    unit: &'static str,
+    /// Whether the file can be read only once.
+    is_pipe: bool,
 }
 
 impl Tally {
     fn reject(&mut self, line: u64, why: &str) {
         self.rejected += 1;
         if self.rejected <= REPORTED_MAX {
-            output::note(&format!("{}line {line} rejected: {why}", self.file));
+            output::note(&format!("{}{} {line} rejected: {why}", self.file, self.unit));
             self.rejections.push(json!({"file": self.path, "line": line, "reason": why}));
         } else if self.rejected == REPORTED_MAX + 1 {
-            output::note("further rejected lines are counted but not listed");
+            output::note(&format!("further rejected {}s are counted but not listed", self.unit));
         }
     }
 
@@ -121,28 +128,30 @@ type LineChunk = Vec<(u64, LineContent)>;
 /// Reads the lines after the first `skip` on a separate thread: a pipe may be silent for a long
 /// time, and earlier lines are written meanwhile. Lines that arrive together are handed over
 /// together, since handing over wakes a thread.
-fn read(mut lines: Lines, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
+fn read(mut source: Source, file: String, skip: u64) -> mpsc::Receiver<LineChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_READ_AHEAD);
     std::thread::spawn(move || {
         let mut chunk = LineChunk::new();
+        let mut bytes = 0;
         loop {
-            let found = match lines.next() {
-                Ok(LineRead::End) => Some(LineContent::End),
-                Ok(LineRead::Blank) => None,
-                Ok(_) if lines.number <= skip => None,
-                Ok(LineRead::TooLong) => Some(LineContent::Rejected(
-                    "the line exceeds the maximum size of a record".to_owned(),
-                )),
-                Ok(LineRead::Refused(why)) => Some(LineContent::Rejected(why)),
-                Ok(LineRead::Line(line)) => {
-                    Some(lines.parse(&line).map_or_else(LineContent::Rejected, LineContent::Record))
+            let found = match source.next(skip) {
+                Ok(Item::End) => Some(LineContent::End),
+                Ok(Item::Skipped) => None,
+                Ok(Item::Rejected(why) | Item::Refused(why)) => Some(LineContent::Rejected(why)),
+                Ok(Item::Record(record)) => {
+                    bytes += record.key.len() + record.value.len();
+                    Some(LineContent::Record(record))
                 }
-                Err(error) => Some(LineContent::Failed(format!("cannot read the file: {error}"))),
+                Err(why) => Some(LineContent::Failed(why)),
             };
-            lines.notes.drain(..).for_each(|note| output::note(&format!("{file}{note}")));
+            source.notes().for_each(|note| output::note(&format!("{file}{note}")));
             let is_last = matches!(found, Some(LineContent::Failed(_) | LineContent::End));
-            chunk.extend(found.map(|found| (lines.number, found)));
-            let is_whole = is_last || !lines.is_next_here || chunk.len() >= CHUNK_LINES_MAX;
+            chunk.extend(found.map(|found| (source.number(), found)));
+            let is_full = chunk.len() >= CHUNK_LINES_MAX || bytes >= CHUNK_BYTES;
+            let is_whole = is_last || !source.is_next_here() || is_full;
+            if is_whole {
+                bytes = 0;
+            }
             let is_due = is_whole && !chunk.is_empty();
             // Without a receiver, loading has ended.
             if is_due && sender.blocking_send(std::mem::take(&mut chunk)).is_err() || is_last {
@@ -295,14 +304,24 @@ impl<'w> Loading<'w> {
 }
 
 /// Returns the user's decisions on the format of the files.
-fn asked(arguments: &LoadArgs) -> Asked {
+///
+/// # Errors
+/// They contradict each other.
+fn asked(arguments: &LoadArgs) -> Result<Asked> {
     let decision = |yes: bool, no: bool| yes.then_some(true).or(no.then_some(false));
-    Asked {
-        format: arguments.format,
+    let is_csv = arguments.delimiter.is_some() || arguments.columns.is_some();
+    if is_csv && arguments.format.is_some_and(|format| format != InputFormat::Csv) {
+        return Err(refused("--delimiter and --columns apply only to CSV; omit --format"));
+    }
+    Ok(Asked {
+        format: arguments.format.or(is_csv.then_some(InputFormat::Csv)),
+        delimiter: arguments.delimiter,
+        columns: arguments.columns,
         has_header: decision(arguments.header, arguments.no_header),
         has_crlf: decision(arguments.crlf, arguments.no_crlf),
         is_quoted: decision(arguments.quoted, arguments.no_quoted),
-    }
+        has_empty_values: arguments.empty_values,
+    })
 }
 
 /// Returns the ids of the cluster and of its keyspace `name`. Others with the same addresses and
@@ -336,11 +355,13 @@ async fn load_files(
     arguments: &LoadArgs,
 ) -> Result<Exit> {
     let started = Instant::now();
-    let asked = asked(arguments);
+    let asked = asked(arguments)?;
     let mut files = Vec::new();
     for file in &arguments.files {
-        let lines = open(file, asked).map_err(|e| refused(format!("{}: {e}", file.display())))?;
-        files.push((file, lines));
+        let name = file.display();
+        let (source, notes) = open(file, asked).map_err(|e| refused(format!("{name}: {e}")))?;
+        notes.iter().for_each(|note| output::note(&format!("{name}: {note}")));
+        files.push((file, source));
     }
     // Records are assigned to lanes by the map.
     client.ready().await?;
@@ -352,12 +373,14 @@ async fn load_files(
     let mut tally = Tally::default();
     let mut skipped = 0;
     let bar = bar();
-    for (index, ((file, lines), note)) in files.into_iter().zip(&notes).enumerate() {
+    for (index, ((file, source), note)) in files.into_iter().zip(&notes).enumerate() {
         tally.path = file.display().to_string();
+        tally.unit = source.unit();
+        tally.is_pipe = source.is_pipe();
         if arguments.files.len() > 1 {
             tally.file = format!("{}: ", tally.path);
         }
-        let skip = if arguments.resume { note.read() } else { 0 };
+        let skip = if arguments.resume && !tally.is_pipe { note.read() } else { 0 };
         skipped += skip;
         let mut loading = Loading::new(client, forks, tally, skip, arguments.with_leased);
         let mut noted = Instant::now();
@@ -371,7 +394,7 @@ async fn load_files(
                 noted = Instant::now();
             }
         };
-        let found = read(lines, loading.tally.file.clone(), skip);
+        let found = read(source, loading.tally.file.clone(), skip);
         loading.run(found, progress).await?;
         let settled = loading.lanes.settled(loading.read);
         tally = loading.tally;
@@ -394,10 +417,10 @@ async fn load_files(
 
 /// Reports the error that has ended loading after line `settled`; returns the exit code for it.
 fn stopped(form: Output, error: &Error, tally: &Tally, settled: u64) -> Exit {
-    let line = format!("{}line {settled}", tally.file);
-    let text = match (tally.path.as_str(), error) {
-        // Standard input cannot be read again.
-        ("-", _) => format!("stopped after {line}: {error}"),
+    let line = format!("{}{} {settled}", tally.file, tally.unit);
+    // Standard input and pipes cannot be read again.
+    let text = match (tally.is_pipe || tally.path == "-", error) {
+        (true, _) => format!("stopped after {line}: {error}"),
         (_, Error::UnknownKeyspace(_)) => format!("stopped: {error}"),
         _ => format!("stopped: {error}; `load --resume` continues after {line}"),
     };
@@ -439,7 +462,8 @@ fn report(form: Output, tally: &Tally, skip: u64, took: Duration) -> Result<()> 
         return Ok(());
     }
     let rate = tally.loaded as f64 / seconds.max(1e-3);
-    let skipped = if skip > 0 { format!(", {skip} lines skipped") } else { String::new() };
+    let skipped =
+        if skip > 0 { format!(", {skip} {}s skipped", tally.unit) } else { String::new() };
     output::line(&format!(
         "{} records loaded, {} rejected{skipped} in {seconds:.1} s ({rate:.0}/s)",
         tally.loaded, tally.rejected,

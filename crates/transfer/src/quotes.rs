@@ -1,5 +1,4 @@
-//! Cells in double quotes, as spreadsheets save them: quotes inside of a cell are doubled, and TABs
-//! and line feeds stand for themselves.
+//! Whether the quotes in a TSV file were added by a spreadsheet, or belong to the data.
 //!
 //! Spreadsheets put only those cells into quotes that need it, so their files look like any other
 //! TSV. But lines that were written by hand, or by a program, may have quotes of their own, and so
@@ -7,23 +6,20 @@
 //!
 //! Lines that are records with their quotes are loaded with them, as scripts expect, and the user
 //! is told. Quotes that join lines are asked about. [`Search`] finds both.
-//!
-//! The `csv` and `csv-core` crates cannot replace [`Row`]. They accept every input, so `"a" b` and
-//! a quote that is never closed would be loaded as other values, instead of being refused with
-//! their line. They also hide whether a cell was in quotes, which [`Search`] needs. Removing the
-//! quotes takes one short loop over the same states.
 
 use bytes::Bytes;
-use memchr::memchr;
+use memchr::{memchr, memchr_iter};
 
+use crate::cells::Row;
 use crate::format::{
     Format, Record, begins_json, checked, is_blank, is_header, is_quoted, parse as parse_line,
     without_cr,
 };
+use crate::split::Ends;
 
 /// The reason to refuse a line with a [`Finding::Row`].
 pub const QUESTION: &str = "has a cell in spreadsheet-style quotes; pass --quoted to remove the \
-                            quotes, or --no-quoted to load them unchanged";
+                            quotes, or --no-quoted to load each line on its own";
 
 /// Returns the remark on a line with quotes around `what`, which are loaded.
 pub fn remark(line: u64, what: &str) -> String {
@@ -41,128 +37,47 @@ pub fn unmatched(first: u64) -> String {
     )
 }
 
-/// The state of the cell that is being read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum CellState {
-    /// At the beginning of a cell.
-    #[default]
-    Start,
-    /// In a cell without quotes around it.
-    Plain,
-    /// Between the quotes around a cell.
-    Quoted,
-    /// After a quote that ends the cell or is the first of two.
-    Closed,
-    /// After a cell that goes on behind its closing quote, which no spreadsheet writes.
-    Wrong,
-}
-
-impl CellState {
-    fn after(self, byte: u8) -> Self {
-        match (self, byte) {
-            (Self::Start | Self::Closed, b'"') => Self::Quoted,
-            (Self::Quoted, b'"') => Self::Closed,
-            (Self::Quoted, _) => Self::Quoted,
-            (Self::Start | Self::Plain | Self::Closed, b'\t') => Self::Start,
-            (Self::Start | Self::Plain, _) => Self::Plain,
-            (Self::Closed | Self::Wrong, _) => Self::Wrong,
-        }
-    }
-}
-
-/// The state of a row of cells, as far as it has been read.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Row {
-    cell: CellState,
-    /// Number of TABs between its cells.
-    tabs: usize,
-    /// Whether the quotes around a cell enclose a quote or a TAB, and so were needed.
-    has_need: bool,
-}
-
-impl Row {
-    /// Reads one more line of the row, without its end.
-    pub fn take(&mut self, line: &[u8]) {
-        for byte in without_cr(line) {
-            let next = self.cell.after(*byte);
-            self.tabs += usize::from(next == CellState::Start);
-            let is_needed = self.cell == CellState::Closed || *byte == b'\t';
-            self.has_need |= next == CellState::Quoted && is_needed;
-            self.cell = next;
-        }
-    }
-
-    /// Returns the number of TABs between its cells.
-    pub fn tabs(&self) -> usize {
-        self.tabs
-    }
-
-    /// Whether the next line belongs to the same cell.
-    pub fn is_open(&self) -> bool {
-        self.cell == CellState::Quoted
-    }
-
-    /// Whether the quotes are not those of a spreadsheet.
-    pub fn is_wrong(&self) -> bool {
-        self.cell == CellState::Wrong
-    }
-
-    /// Whether the row is complete and has quotes that hardly anything but a spreadsheet writes.
-    fn is_telling(&self) -> bool {
-        self.has_need && !self.is_open() && !self.is_wrong()
-    }
-}
-
 /// Whether the TSV line of a record would look as if a spreadsheet had written it.
 pub fn is_ambiguous(key: &str, value: &str) -> bool {
-    let mut row = Row::default();
-    [key, "\t", value].iter().for_each(|part| row.take(part.as_bytes()));
+    // Building a parser takes longer than writing a record.
+    let may_need =
+        has_quoted_cell(value.as_bytes()) && (value.contains("\"\"") || value.contains('\t'));
+    if !may_need && !key.starts_with('"') {
+        return false;
+    }
+    let mut row = tsv_row();
+    row.begin(format!("{key}\t{value}").as_bytes(), b"");
     row.is_telling()
 }
 
-/// Parses a row without its end, after removing the quotes that a spreadsheet has added.
+/// Returns the record in the `cells` of `row`.
 ///
 /// # Errors
 /// As those of [`parse_line`].
-pub fn parse(format: Option<Format>, row: &[u8]) -> Result<Record, String> {
-    if begins_json(row) {
-        return parse_line(format, row);
-    }
-    let (text, key_length) = unpack(row);
-    match key_length.and_then(|length| text.split_at_checked(length)) {
+pub fn parse(format: Option<Format>, row: &[u8], cells: &Row) -> Result<Record, String> {
+    let text = [cells.text(), trailing_cr(row)].concat();
+    match cells.cells().next().filter(|_| cells.delimiters() > 0) {
         // The first TAB belongs to the key, not to the line.
-        Some((key, rest))
-            if key.contains(&b'\t') && !begins_json(key) && format != Some(Format::Jsonl) =>
-        {
-            let value = Bytes::copy_from_slice(rest.get(1..).unwrap_or_default());
+        Some(key) if key.contains(&b'\t') && !begins_json(key) && format != Some(Format::Jsonl) => {
+            let value = Bytes::copy_from_slice(text.get(key.len() + 1..).unwrap_or_default());
             checked(Record { key: Bytes::copy_from_slice(key), value, ..Record::default() })
         }
         _ => parse_line(format, &text),
     }
 }
 
-/// Returns a row without the quotes around its cells, and the length of its first cell unless that
-/// is the only one.
-fn unpack(row: &[u8]) -> (Vec<u8>, Option<usize>) {
-    let mut text = Vec::with_capacity(row.len());
-    let mut key_length = None;
-    let mut cell = CellState::Start;
-    for byte in row {
-        let next = cell.after(*byte);
-        if next == CellState::Start {
-            key_length.get_or_insert(text.len());
-        }
-        // Of two quotes inside of a cell, the second one is kept.
-        let is_added = matches!(
-            (cell, next),
-            (CellState::Start, CellState::Quoted) | (CellState::Quoted, CellState::Closed)
-        );
-        if !is_added {
-            text.push(*byte);
-        }
-        cell = next;
-    }
-    (text, key_length)
+/// Returns the CRs at the end of a line.
+pub fn trailing_cr(line: &[u8]) -> &[u8] {
+    line.get(without_cr(line).len()..).unwrap_or_default()
+}
+
+fn tsv_row() -> Row {
+    Row::new(b'\t', Ends::Lf, true)
+}
+
+/// Whether a cell of a TSV line begins with a quote.
+fn has_quoted_cell(line: &[u8]) -> bool {
+    line.starts_with(b"\"") || memchr_iter(b'\t', line).any(|tab| line.get(tab + 1) == Some(&b'"'))
 }
 
 /// Quotes that hardly anything but a spreadsheet writes.
@@ -175,10 +90,14 @@ pub enum Finding {
 }
 
 /// The search for quotes that a spreadsheet has added to a file.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Search {
-    /// The row whose last cell is open, and whether one of its lines holds no record of its own.
-    open: Option<(Row, bool)>,
+    /// The last line, as a row of its own.
+    alone: Row,
+    /// The row that began in an earlier line, as long as its last cell is open.
+    joined: Row,
+    /// Whether one of the lines of `joined` holds no record of its own.
+    has_rest: bool,
     /// Whether there was a [`Finding::Record`].
     has_record: bool,
     /// The guess that there are quotes around all keys.
@@ -198,34 +117,53 @@ struct Guess {
     is_wrong: bool,
 }
 
+impl Default for Search {
+    fn default() -> Self {
+        Self {
+            alone: tsv_row(),
+            joined: tsv_row(),
+            has_rest: false,
+            has_record: false,
+            keys: Guess::default(),
+            commas: Guess::default(),
+            texts: Guess::default(),
+        }
+    }
+}
+
 impl Search {
     /// Reads a line; returns what it ends, if hardly anything but a spreadsheet writes that.
     pub fn take(&mut self, number: u64, line: &[u8]) -> Option<Finding> {
         let has_quote = memchr(b'"', line).is_some();
         self.weigh(number, line, has_quote);
-        if self.open.is_none() && !has_quote {
+        if !self.joined.is_open() && !has_quoted_cell(line) {
             return None;
         }
-        let mut alone = Row::default();
-        alone.take(line);
-        let is_telling = alone.is_telling() && !begins_json(line);
+        self.alone.begin(without_cr(line), b"\n");
+        let is_telling = self.alone.is_telling() && !begins_json(line);
+        let has_tab = self.alone.delimiters() > 0;
         // A single cell can only hold a record as JSON.
-        if is_telling && alone.tabs == 0 && line.starts_with(b"\"{\"\"") {
+        if is_telling && !has_tab && line.starts_with(b"\"{\"\"") {
             return Some(Finding::Row);
         }
         let is_rest = !line.contains(&b'\t') && !is_blank(line);
-        if let Some((mut row, has_rest)) = self.open.take() {
-            row.take(line);
-            if row.is_open() {
-                self.open = Some((row, has_rest || is_rest));
+        if self.joined.is_open() {
+            self.joined.extend(without_cr(line), b"\n");
+            // The quote may never be closed.
+            self.joined.forget_text();
+            self.has_rest |= is_rest;
+            if self.joined.is_open() {
                 return None;
             }
-            if (has_rest || is_rest) && row.tabs > 0 && !row.is_wrong() {
+            if self.has_rest && self.joined.delimiters() > 0 && !self.joined.is_wrong() {
                 return Some(Finding::Row);
             }
         }
-        self.open = alone.is_open().then_some((alone, is_rest));
-        let is_first = is_telling && alone.tabs > 0 && !self.has_record;
+        if self.alone.is_open() {
+            std::mem::swap(&mut self.alone, &mut self.joined);
+            self.has_rest = is_rest;
+        }
+        let is_first = is_telling && has_tab && !self.has_record;
         self.has_record |= is_first;
         is_first.then_some(Finding::Record)
     }
@@ -280,6 +218,8 @@ fn is_text(cell: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::source::Asked;
+    use crate::testing::read;
 
     fn find(text: &str) -> Option<(u64, Finding)> {
         let mut search = Search::default();
@@ -361,7 +301,8 @@ mod tests {
             ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"", "a", "1"),
             ("{\"key\":\"a\",\"value\":\"\\\"1\\\"\"}", "a", "\"1\""),
         ] {
-            let record = parse(None, row.as_bytes()).unwrap();
+            let asked = Asked { is_quoted: Some(true), ..Asked::default() };
+            let record = read(format!("{row}\n").as_bytes(), asked).unwrap().records.remove(0);
             assert_eq!((&record.key[..], &record.value[..]), (key.as_bytes(), value.as_bytes()));
         }
     }

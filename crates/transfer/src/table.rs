@@ -1,16 +1,18 @@
-//! Titles, names of columns and further columns, which tables have besides their records.
+//! Titles, names of columns and further columns, which TSV files have besides their records.
 //!
 //! A title looks like a key without a value, names of columns like a record, and a further column
 //! like a part of the value. They can be just that, so they are loaded, and the user is told.
 //! A CSV library has no counterpart: it is told whether the first row is a header, and finds
 //! neither titles nor names.
 
-use crate::format::{Format, begins_json, is_header};
-use crate::quotes::Row;
+use crate::format::{Format, begins_json, column_names, is_header, names_values};
 
 /// Remark about a line that looks like names of columns.
 pub const NAMES: &str =
     "looks like column names but is loaded as a record; --header skips it and all lines above it";
+
+/// Number of lines at the beginning of a file that may belong to its header.
+const HEADER_LINES_MAX: u64 = 5;
 
 /// The role of a line in its table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,10 +32,15 @@ pub struct Table {
     has_header: Option<bool>,
     /// Whether lines can be TSV.
     is_tsv: bool,
-    /// Whether TABs between quotes belong to a cell.
-    is_quoted: bool,
-    /// Whether a line has been read.
-    has_begun: bool,
+    /// Number of lines that have been read.
+    lines: u64,
+    /// Number of the first line.
+    first: u64,
+    /// A line with column names that `--header` does not cover: they are below a row of group
+    /// names, or in another order.
+    names: Option<u64>,
+    /// Whether the first line names the value column, and has an unknown name or a key before it.
+    is_half_named: bool,
     /// Whether the next line may still name columns: no line so far has a value.
     is_above: bool,
     /// The last line with a key and no value above the first record. Once that record has been
@@ -46,12 +53,14 @@ pub struct Table {
 
 impl Table {
     /// Creates a table of which nothing has been read.
-    pub fn new(has_header: Option<bool>, is_quoted: bool, format: Option<Format>) -> Self {
+    pub fn new(has_header: Option<bool>, format: Option<Format>) -> Self {
         Self {
             has_header,
             is_tsv: format != Some(Format::Jsonl),
-            is_quoted,
-            has_begun: false,
+            lines: 0,
+            first: 0,
+            names: None,
+            is_half_named: false,
             is_above: has_header != Some(false),
             title: None,
             // TSV that is asked for is loaded byte for byte.
@@ -60,11 +69,26 @@ impl Table {
     }
 
     /// Reads the next line that is not blank. `number` is that of its end: with quotes, a line can
-    /// contain line feeds.
-    pub fn take(&mut self, number: u64, line: &[u8]) -> Role {
-        let is_first = !std::mem::replace(&mut self.has_begun, true);
+    /// contain line feeds, and `tabs` is the number of TABs outside of them.
+    pub fn take(&mut self, number: u64, line: &[u8], tabs: Option<usize>) -> Role {
+        self.lines += 1;
+        let is_first = self.lines == 1;
+        if is_first {
+            self.first = number;
+        }
+        let role = self.role(number, line, tabs, is_first);
+        let may_name = self.is_tsv && self.has_header != Some(false) && role == Role::Record;
+        let cells = line.split(|byte| *byte == b'\t');
+        if may_name && self.lines <= HEADER_LINES_MAX && column_names(cells).is_some() {
+            self.names.get_or_insert(number);
+        }
+        self.is_half_named |= may_name && is_first && names_values(line);
+        role
+    }
+
+    fn role(&mut self, number: u64, line: &[u8], tabs: Option<usize>, is_first: bool) -> Role {
         if !self.is_above {
-            self.count(line);
+            self.count(line, tabs);
             return Role::Record;
         }
         let has_names = self.is_tsv && is_header(line);
@@ -82,21 +106,15 @@ impl Table {
         } else {
             let feeds = line.iter().filter(|byte| **byte == b'\n').count() as u64;
             self.title = self.title.filter(|title| title + 1 + feeds < number);
-            self.count(line);
+            self.count(line, tabs);
         }
         Role::Record
     }
 
     /// Counts the columns of a record.
-    fn count(&mut self, line: &[u8]) {
+    fn count(&mut self, line: &[u8], tabs: Option<usize>) {
         let Some((records, known)) = self.columns else { return };
-        let tabs = if self.is_quoted {
-            let mut row = Row::default();
-            row.take(line);
-            row.tabs()
-        } else {
-            line.iter().filter(|byte| **byte == b'\t').count()
-        };
+        let tabs = tabs.unwrap_or_else(|| line.iter().filter(|byte| **byte == b'\t').count());
         let is_alike = tabs > 1 && (records == 0 || tabs == known) && !begins_json(line);
         self.columns = is_alike.then_some((records + 1, tabs));
     }
@@ -104,11 +122,22 @@ impl Table {
     /// Returns remarks about what is loaded, although it may not belong to the records.
     pub fn doubts(self) -> impl Iterator<Item = String> {
         let title = self.title.filter(|_| !self.is_above).map(|line| {
+            let remedy = match line == self.first {
+                true => "--header skips it",
+                false => "delete it and the lines above it if they are not records",
+            };
             format!(
                 "line {line} looks like a title but is loaded as a key with an empty value; \
-                 --header skips the first line"
+                 {remedy}"
             )
         });
+        let names = self.names.map(|line| {
+            format!(
+                "line {line} looks like column names but is loaded as a record; to skip it and \
+                 find the key and value columns by name, pass --delimiter tab --header"
+            )
+        });
+        let names = names.or(self.is_half_named.then(|| format!("line {} {NAMES}", self.first)));
         let columns = self.columns.filter(|(records, _)| *records > 1).map(|(_, tabs)| {
             format!(
                 "all records have {} columns: everything after the first TAB is loaded as one \
@@ -117,12 +146,12 @@ impl Table {
                 tabs + 1
             )
         });
-        title.into_iter().chain(columns)
+        title.into_iter().chain(names).chain(columns)
     }
 }
 
 /// Whether a line has text in a single cell, like a title or the name of a group of columns.
-fn is_title(line: &[u8]) -> bool {
+pub fn is_title(line: &[u8]) -> bool {
     let cells = line.split(|byte| *byte == b'\t').filter(|cell| !cell.trim_ascii().is_empty());
     cells.count() < 2 && !begins_json(line)
 }
@@ -134,9 +163,9 @@ mod tests {
 
     /// Returns the roles of all lines that are not blank, and the remarks.
     fn read(text: &str, has_header: Option<bool>) -> (Vec<Role>, Vec<String>) {
-        let mut table = Table::new(has_header, false, None);
+        let mut table = Table::new(has_header, None);
         let lines = (1..).zip(text.lines()).filter(|(_, line)| !is_blank(line.as_bytes()));
-        let roles = lines.map(|(number, line)| table.take(number, line.as_bytes())).collect();
+        let roles = lines.map(|(number, line)| table.take(number, line.as_bytes(), None)).collect();
         (roles, table.doubts().collect())
     }
 
@@ -159,6 +188,9 @@ mod tests {
         for (text, clause) in [
             ("Rates\t\n\t\na\t1\n", "line 1 looks like a title"),
             ("Rates\t\t\nof May\t\t\n\na\t1\t\nb\t2\t\n", "line 2 looks like a title"),
+            ("Details\tValues\nKey\tValue\na\t1\n", "line 2 looks like column names"),
+            ("Details\tValues\na\t1\n", "line 1 looks like column names"),
+            ("Value\tKey\n1\ta\n", "line 1 looks like column names"),
             ("a\t1\t\nb\t2\t\n", "3 columns"),
             ("a\t1\tx\ty\nb\t2\t\tz\n", "4 columns"),
         ] {
@@ -183,10 +215,10 @@ mod tests {
 
     #[test]
     fn a_cell_in_quotes_is_one_column_and_one_line() {
-        let mut table = Table::new(None, true, None);
-        assert_eq!(table.take(1, b"Rates\t"), Role::Record);
-        assert_eq!(table.take(3, b"a\t\"one\ntwo\t2\""), Role::Record);
-        assert_eq!(table.take(4, b"b\t\"1\t2\""), Role::Record);
+        let mut table = Table::new(None, None);
+        assert_eq!(table.take(1, b"Rates\t", Some(1)), Role::Record);
+        assert_eq!(table.take(3, b"a\t\"one\ntwo\t2\"", Some(1)), Role::Record);
+        assert_eq!(table.take(4, b"b\t\"1\t2\"", Some(1)), Role::Record);
         assert_eq!(table.doubts().count(), 0);
     }
 }

@@ -319,15 +319,16 @@ pub enum Command {
         #[arg(long, value_parser = duration, default_value = "10s")]
         ttl: Duration,
     },
-    /// Load records from TSV or JSON Lines files, optionally compressed with gzip.
+    /// Load records from TSV, CSV or JSON files, optionally compressed with gzip.
     ///
-    /// Each line is either a key and a value separated by a tab, or a JSON object
-    /// `{"key": …, "value": …}`, with `key_base64` and `value_base64` for binary data. `dump` and
-    /// `scan -o json` print these formats.
+    /// `dump` and `scan -o json` print one record per line: either a key and a value separated by a
+    /// tab, or a JSON object `{"key": …, "value": …}`, with `key_base64` and `value_base64` for
+    /// binary data. `load` also reads CSV with commas or semicolons, a JSON array of such objects,
+    /// and the output of `consul kv export` and `etcdctl get -w json`.
     ///
     /// The format is detected from the content of a file, not from its name. UTF-16, byte order
     /// marks and CRLF line endings are supported. Text in other encodings is loaded byte for byte
-    /// from TSV, and rejected in JSON.
+    /// from TSV, and refused in CSV and JSON.
     ///
     /// If several lines have the same key, the last one wins. A record is skipped if its
     /// `expires_at_ms`, a wall-clock time, has passed.

@@ -17,7 +17,7 @@ use crate::lock::eventually;
 use crate::mock::{Mock, sessions};
 
 /// Returns the records that the node has got, as `KEY=VALUE`.
-fn written(mock: &Mock) -> Vec<String> {
+pub fn written(mock: &Mock) -> Vec<String> {
     let items = mock.batches().into_iter().flat_map(|batch| batch.items);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let record = |item: holdfast_wire::v1::BatchWriteItem| match item.operation {
@@ -28,14 +28,14 @@ fn written(mock: &Mock) -> Vec<String> {
 }
 
 /// Runs `holdfast load` with `input`; returns its exit code and standard error.
-fn load(mock: &Mock, arguments: &[&str], input: impl Into<Stdio>) -> (Option<i32>, String) {
+pub fn load(mock: &Mock, arguments: &[&str], input: impl Into<Stdio>) -> (Option<i32>, String) {
     let mut command = mock.holdfast(&[&["load"][..], arguments].concat());
     let output = command.stdin(input).output().unwrap();
     (output.status.code(), String::from_utf8(output.stderr).unwrap())
 }
 
 /// Returns the reading end of a pipe that contains `text`.
-fn pipe(text: impl AsRef<[u8]>) -> Stdio {
+pub fn pipe(text: impl AsRef<[u8]>) -> Stdio {
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(text.as_ref()).unwrap();
     reader.into()
@@ -131,7 +131,7 @@ fn an_interrupted_load_goes_on_only_in_the_cluster_that_has_its_first_records() 
 }
 
 /// Runs `holdfast load --resume` in `folder`; returns its exit code and report.
-fn resume(mock: &Mock, folder: &Path, arguments: &[&str]) -> (Option<i32>, serde_json::Value) {
+pub fn resume(mock: &Mock, folder: &Path, arguments: &[&str]) -> (Option<i32>, serde_json::Value) {
     let mut command = mock.holdfast(&["-o", "json", "load", "--resume"]);
     command.args(arguments).current_dir(folder).env("XDG_STATE_HOME", folder);
     let output = command.output().unwrap();
@@ -330,13 +330,13 @@ fn a_pipe_goes_on_after_a_first_line_without_a_record_and_one_that_may_name_colu
     let mut load = command.spawn().unwrap();
     let mut pipe = load.stdin.take().unwrap();
     let mut said = BufReader::new(load.stderr.take().unwrap()).lines();
-    for (line, answer) in
-        [("# flags\n", "line 1 rejected"), ("key\tvalue\n", "line 2 looks like column names")]
-    {
-        pipe.write_all(line.as_bytes()).unwrap();
-        let said = said.next().unwrap().unwrap();
-        assert!(said.contains(answer), "{said}");
-    }
+    pipe.write_all(b"# flags\n").unwrap();
+    pipe.write_all(b"key\tvalue\n").unwrap();
+    let both = said.by_ref().take(2).map(Result::unwrap).collect::<String>();
+    assert!(
+        both.contains("line 1 rejected") && both.contains("line 2 looks like column"),
+        "{both}"
+    );
     pipe.write_all(b"beta\t1\n").unwrap();
     drop(pipe);
     assert_eq!(load.wait().unwrap().code(), Some(2));

@@ -4,6 +4,7 @@
 
 mod cert;
 mod endpoints;
+mod imports;
 mod inspect;
 mod json;
 mod load;

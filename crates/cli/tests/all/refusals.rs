@@ -103,9 +103,9 @@ fn no_file_is_loaded_if_one_of_them_cannot_be() {
         path
     };
     let good = file("good.tsv", "a\t1\n").display().to_string();
-    let commas = file("commas.csv", "a,1\nb,2\n").display().to_string();
+    let other = file("other.env", "A=1\nB=2\n").display().to_string();
     let header = file("header.tsv", "key\tvalue\na\t1\n").display().to_string();
-    assert!(refusal(&["load", &good, &commas]).contains("commas.csv: is separated by commas"));
+    assert!(refusal(&["load", &good, &other]).contains("other.env: looks like NAME=VALUE lines"));
     assert!(refusal(&["load", &folder.path().display().to_string()]).contains("directory"));
     // If all files can be loaded, the cluster is asked, and only once.
     for files in [&[&*good, &header][..], &["--header", &header]] {

@@ -1,0 +1,401 @@
+//! Chooses the format of a text from its first lines.
+//!
+//! Invariants:
+//! * A text whose lines are all TSV or JSON records is read as such, whatever else it could be.
+//! * A text is refused only when enough of it has arrived, so a slow pipe is not at a disadvantage.
+
+use holdfast_model::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use serde::de::IgnoredAny;
+
+use crate::args::InputFormat;
+use crate::columns::{Plan, ROWS_MAX, Sample};
+use crate::document::RESPONSE_MEMBERS;
+use crate::foreign::{self, FORMATS, OBJECT};
+use crate::format::{begins_json, has_json_key, is_blank, is_other_json, parse};
+use crate::lines::ask_about_quotes;
+use crate::source::Asked;
+use crate::split::Ends;
+use crate::table::is_title;
+use crate::text::{HEAD_BYTES, Text};
+
+/// The way in which a text holds its records.
+#[derive(Debug)]
+pub enum Layout {
+    /// TSV and JSON Lines.
+    Lines(Ends),
+    Csv(Plan),
+    /// JSON documents.
+    Document,
+}
+
+/// Reads a text until its format is clear.
+///
+/// # Errors
+/// It is ambiguous or in another format: the text says what to do.
+pub fn detect(text: &mut Text, asked: Asked) -> Result<Layout, String> {
+    let ends = ends(text, asked);
+    loop {
+        let head = Head::of(text, ends, asked);
+        if text.is_over() || text.head.len() >= HEAD_BYTES || head.lines.len() >= ROWS_MAX {
+            return head.evident().unwrap_or_else(|| head.inferred());
+        }
+        if let Some(layout) = head.evident().filter(|layout| !head.may_be_titles(layout)) {
+            return layout;
+        }
+        text.read_line(HEAD_BYTES);
+    }
+}
+
+/// Returns what ends the lines of a text. In a text without LF, a CR can also be a part of the only
+/// value; then no record follows it.
+fn ends(text: &mut Text, asked: Asked) -> Ends {
+    let head = &text.head;
+    if asked.has_crlf == Some(false) || head.contains(&b'\n') || !head.contains(&b'\r') {
+        return Ends::Lf;
+    }
+    let mut lines = head.split(|byte| *byte == b'\r').filter(|line| !is_blank(line));
+    if !lines.next().is_some_and(|first| first.contains(&b'\t')) {
+        return Ends::Cr;
+    }
+    // It is the only value for certain if an LF follows within the length of a record.
+    text.read_line(KEY_BYTES_MAX + VALUE_BYTES_MAX + HEAD_BYTES);
+    let lines = text.head.split(|byte| *byte == b'\r').filter(|line| !is_blank(line));
+    let mut others =
+        lines.skip(1).map(|line| line.contains(&b'\t') || begins_json(line)).peekable();
+    let are_records = others.peek().is_some() && others.all(|is_record| is_record);
+    let is_cr = are_records || text.head.ends_with(b"\r") || !text.is_whole;
+    if is_cr && !text.head.contains(&b'\n') { Ends::Cr } else { Ends::Lf }
+}
+
+/// The first lines of a text.
+struct Head<'a> {
+    text: &'a Text,
+    ends: Ends,
+    asked: Asked,
+    /// The text up to the end of its last whole line; all of it if there is none.
+    whole: &'a [u8],
+    /// Whether the only line continues after what has been read.
+    is_cut: bool,
+    /// All lines, with the blank ones.
+    all: Vec<&'a [u8]>,
+    /// The lines that are neither blank nor a header that the user has announced.
+    lines: Vec<&'a [u8]>,
+    /// Number of the lines that are TSV or JSON records.
+    records: usize,
+    /// The lines that are neither records nor comments.
+    others: Vec<&'a [u8]>,
+}
+
+impl<'a> Head<'a> {
+    fn of(text: &'a Text, ends: Ends, asked: Asked) -> Self {
+        // A little more than the first line may have been read, or much more.
+        let is_end = |byte: &u8| *byte == ends.byte();
+        let beyond = text.head.iter().skip(HEAD_BYTES).position(is_end).map(|at| HEAD_BYTES + at);
+        let last = text.head.iter().rposition(is_end).filter(|_| !text.is_whole);
+        let end = beyond.or(last);
+        let whole = end.and_then(|end| text.head.get(..=end)).unwrap_or(&text.head);
+        let all: Vec<&[u8]> = whole.split(is_end).collect();
+        let lines = all.iter().copied().filter(|line| !is_blank(line));
+        let lines: Vec<&[u8]> = lines.skip(usize::from(asked.has_header == Some(true))).collect();
+        let is_cut = end.is_none() && !text.is_whole;
+        let is_record = |line: &&[u8]| {
+            let format = asked.line_format();
+            let is_quoted_json = asked.is_quoted == Some(true) && line.starts_with(b"\"{");
+            match is_cut {
+                // Keys are shorter than what has been read.
+                true => line.contains(&b'\t') || begins_json(line) || line.starts_with(b"\"{"),
+                false => {
+                    parse(format, line).is_ok() || is_other_json(format, line) || is_quoted_json
+                }
+            }
+        };
+        let (records, mut others): (Vec<&[u8]>, Vec<&[u8]>) =
+            lines.iter().copied().partition(is_record);
+        others.retain(|line| !is_comment(line));
+        Self { text, ends, asked, whole, is_cut, all, lines, records: records.len(), others }
+    }
+
+    /// Returns the layout if more lines would not change it.
+    fn evident(&self) -> Option<Result<Layout, String>> {
+        let lines = Ok(Layout::Lines(self.ends));
+        let is_all = self.records > 0 && self.others.is_empty();
+        match self.asked.format {
+            Some(InputFormat::Json | InputFormat::Consul | InputFormat::Etcd) => {
+                Some(Ok(Layout::Document))
+            }
+            Some(InputFormat::Tsv | InputFormat::Jsonl) => {
+                // The last element of an array can be a line like any other.
+                (self.records > 0 && (is_all || !self.is_document())).then_some(lines)
+            }
+            Some(InputFormat::Csv) => {
+                let sample = Sample::of(self.whole, self.asked).ok()?;
+                let is_told =
+                    self.asked.delimiter.is_some() && self.asked.has_header == Some(false);
+                let is_evident = sample.is_announced() || is_told;
+                (is_evident && sample.has_columns()).then(|| sample.plan().map(Layout::Csv))
+            }
+            None if is_all && self.asked.has_header == Some(true) => Some(lines),
+            None if self.is_document() => Some(Ok(Layout::Document)),
+            None if is_all => Some(lines),
+            None => match Sample::of(self.whole, self.asked) {
+                Ok(sample) if self.is_announced(&sample) => Some(sample.plan().map(Layout::Csv)),
+                // The records of a pipe do not wait because of a title.
+                _ if self.records > 0 => self.inferred().ok().map(Ok),
+                _ => None,
+            },
+        }
+    }
+
+    /// Whether column names may still follow, with which `--header` skips all lines so far.
+    fn may_be_titles(&self, layout: &Result<Layout, String>) -> bool {
+        matches!(layout, Ok(Layout::Lines(_)))
+            && self.asked.has_header == Some(true)
+            && self.all.iter().all(|line| is_title(line))
+    }
+
+    /// Returns the layout that the lines suggest.
+    fn inferred(&self) -> Result<Layout, String> {
+        if self.asked.format == Some(InputFormat::Csv) {
+            let sample = Sample::of(self.whole, self.asked)?;
+            if !sample.has_columns() && !self.lines.is_empty() {
+                let wanted = self.asked.delimiter.map(|byte| format!("{:?}", char::from(byte)));
+                return Err(format!(
+                    "has no columns separated by {}; pass its delimiter with --delimiter",
+                    wanted.as_deref().unwrap_or("commas or semicolons")
+                ));
+            }
+            return sample.plan().map(Layout::Csv);
+        }
+        let Some(first) = self.lines.first() else { return Ok(Layout::Lines(self.ends)) };
+        if self.asked.format.is_some() {
+            return Err(self.other_format(first));
+        }
+        // The lines of a cell in quotes can look like anything.
+        let is_quoted = self.asked.is_quoted == Some(true) && self.records > 0;
+        if is_quoted || (begins_json(first) && self.records > 0) {
+            return Ok(Layout::Lines(self.ends));
+        }
+        if let Some(why) = self.foreign(first) {
+            return Err(why);
+        }
+        if let Some(layout) = self.unannounced_csv() {
+            return layout;
+        }
+        match self.records {
+            0 => Err(self.no_record(first)),
+            records if records >= self.others.len() => Ok(Layout::Lines(self.ends)),
+            records => Err(format!(
+                "has a record on only {records} of its first {} lines; convert it to {FORMATS}, or \
+                 pass --format tsv to load these records and reject the other lines",
+                self.lines.len()
+            )),
+        }
+    }
+
+    /// Whether the text has the column names of CSV, and they are not in a line or cell of TSV.
+    fn is_announced(&self, sample: &Sample) -> bool {
+        let first = self.all.iter().find(|line| !is_blank(line));
+        let is_tsv = first.is_some_and(|line| {
+            let first = line.split(|byte| *byte == b'\r').next().unwrap_or_default();
+            first.contains(&b'\t') || begins_json(first)
+        });
+        sample.is_announced() && !is_tsv && !self.others.iter().take(1).any(|line| is_fence(line))
+    }
+
+    /// Returns the layout of a text that is regular enough to be CSV without known column names.
+    fn unannounced_csv(&self) -> Option<Result<Layout, String>> {
+        let has_delimiter = |line: &&[u8]| line.contains(&b',') || line.contains(&b';');
+        if self.records > 0 && !self.others.iter().any(has_delimiter) {
+            return None;
+        }
+        let sample = Sample::of(self.whole, self.asked);
+        if sample.as_ref().is_ok_and(|sample| !sample.is_regular()) {
+            return None;
+        }
+        Some(match self.records {
+            0 => sample.and_then(|sample| sample.plan()).map(Layout::Csv),
+            _ => Err("could be CSV or TSV; pass --format csv or --format tsv".to_owned()),
+        })
+    }
+
+    /// Returns the reason to refuse a text that is recognizably not a list of records.
+    fn foreign(&self, first: &[u8]) -> Option<String> {
+        let binary = self.others.iter().filter(|line| foreign::is_binary(line)).count();
+        let is_minority = self.records <= self.others.len();
+        if 4 * binary >= self.lines.len() && (binary > 1 || is_minority) {
+            return Some(format!("is binary data, not text; convert it to {FORMATS}"));
+        }
+        if let Err(why) = ask_about_quotes(&self.all, self.asked) {
+            return Some(why).filter(|_| !self.is_cut);
+        }
+        if begins_json(first) {
+            let is_object = self.lines.len() == 1
+                && serde_json::from_slice::<IgnoredAny>(first).is_ok()
+                && !contains(first, b"\"key");
+            return Some(if is_object { OBJECT.to_owned() } else { self.no_record(first) });
+        }
+        if is_minority && is_fence(first) {
+            return Some("begins with a Markdown code fence; delete the lines with ```".to_owned());
+        }
+        let lines = self.lines.iter().copied().filter(|line| !is_comment(line));
+        if let Some(name) = foreign::by_lines(&lines.collect::<Vec<_>>()) {
+            let (format, flag) = if self.records > 0 { ("TSV", "tsv") } else { ("CSV", "csv") };
+            return Some(format!(
+                "looks like {name}, which `load` does not read; convert it to {FORMATS}; if it is \
+                 {format} after all, pass --format {flag}"
+            ));
+        }
+        let is_json = |line: &&[u8]| line.starts_with(b"[{\"") || is_response(line);
+        let is_bracket = |line: &&[u8]| matches!(line.trim_ascii_end(), b"[" | b"{");
+        let at = self.all.iter().position(|line| is_json(line) || is_bracket(line));
+        at.filter(|_| is_minority).map(|at| {
+            format!("has a comment or other text before the JSON at line {}; delete it", at + 1)
+        })
+    }
+
+    /// Returns the reason to refuse a text without a record in the format that was asked for.
+    fn other_format(&self, first: &[u8]) -> String {
+        if let Err(why) = ask_about_quotes(&self.all, self.asked) {
+            return why;
+        }
+        let head = Head::of(self.text, self.ends, Asked { format: None, ..self.asked });
+        match head.evident().unwrap_or_else(|| head.inferred()) {
+            Ok(Layout::Document) => "is a JSON document; pass --format json instead".to_owned(),
+            Ok(Layout::Csv(_)) => "is CSV; pass --format csv instead".to_owned(),
+            Ok(Layout::Lines(_)) => self.no_record(first),
+            Err(why) => format!("is not in the format of --format, so omit that; it {why}"),
+        }
+    }
+
+    fn no_record(&self, first: &[u8]) -> String {
+        let why = parse(self.asked.line_format(), first).err().unwrap_or_default();
+        let is_open = self.asked.format.is_none() && !begins_json(first);
+        let hint = if is_open { "; if it is CSV, pass its delimiter with --delimiter" } else { "" };
+        format!("contains no record in its first lines ({why}); expected {FORMATS}{hint}")
+    }
+
+    /// Whether the text begins with JSON that is not a line of JSON Lines, nor the key of TSV.
+    fn is_document(&self) -> bool {
+        let Some(first) = self.all.iter().find(|line| !is_blank(line)) else { return false };
+        let text = self.text.head.trim_ascii_start();
+        let is_tsv = first.trim_ascii().contains(&b'\t') && has_json_key(first.trim_ascii_start());
+        let is_record = parse(None, first).is_ok();
+        match text.split_first() {
+            Some((b'[', _)) if is_record => {
+                !is_tsv && contains(first, b"\"key\"") && contains(first, b"\"value")
+            }
+            // The name of a section is not JSON.
+            Some((b'[', rest)) => !rest.first().is_some_and(u8::is_ascii_alphabetic),
+            Some((b'{', _)) if is_record => false,
+            Some((b'{', _)) if is_response(text) || first.trim_ascii() == b"{" => true,
+            Some((b'{', _)) if self.is_cut => !contains(first, b"\"key"),
+            // An object that continues in the next line, unlike a line that is broken.
+            Some((b'{', _)) => {
+                let mut values =
+                    serde_json::Deserializer::from_slice(text).into_iter::<IgnoredAny>();
+                serde_json::from_slice::<IgnoredAny>(first).is_err_and(|error| error.is_eof())
+                    && values.next().is_some_and(|value| value.err().is_none_or(|e| e.is_eof()))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Whether a text begins like a response of etcd.
+fn is_response(text: &[u8]) -> bool {
+    let rest = text.strip_prefix(b"{").map(<[u8]>::trim_ascii_start);
+    rest.is_some_and(|rest| RESPONSE_MEMBERS.iter().any(|name| rest.starts_with(name)))
+}
+
+fn is_comment(line: &[u8]) -> bool {
+    line.starts_with(b"#")
+}
+
+fn is_fence(line: &[u8]) -> bool {
+    line.starts_with(b"```")
+}
+
+fn contains(text: &[u8], part: &[u8]) -> bool {
+    memchr::memmem::find(text, part).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{gzip, read, trickle};
+
+    #[test]
+    fn other_text_formats_are_refused_with_the_cause_from_a_file_and_from_a_pipe() {
+        let long = format!("{{\"a\":\"{}\"}}", "x".repeat(HEAD_BYTES));
+        for (text, clause) in [
+            ("<?xml version=\"1.0\"?>\n<a>\n\t<b c=\"1,2\"/>\n</a>\n", "XML"),
+            ("# hosts\napp:\n  hosts: a, b\n  port: 5432\n", "YAML"),
+            ("hosts: a,b\nports: 1,2\n", "YAML"),
+            ("HOSTS=a,b\nexport PORTS=1,2\n", ".env"),
+            ("app.host = db1\napp.port = 5432\n", "properties"),
+            ("[app]\nhost\t= db1\nport\t= 5432\n", "INI"),
+            ("{\"app\":{\"host\":\"db1\",\"port\":5432}}\n", "JSON object"),
+            ("{\n\t\"app\": {\n\t\t\"host\": \"db1\"\n\t}\n}\n", "JSON object"),
+            ("{\"header\":{\"title\":\"x\"}}", "JSON object"),
+            ("{\"count\":1,\"a\":2}", "JSON object"),
+            (&long, "JSON object"),
+            ("// keys\n[\n{\"key\":\"a\",\"value\":1}\n]\n", "before the JSON at line 2"),
+            ("```csv\nkey,value\na,1\n```\n", "code fence"),
+            ("\x7fELF\x02\0\n\x01\t\x02\n\0\0\x03,\n", "binary"),
+            ("a 1\nb 2\n", "KEY TAB VALUE"),
+            ("Dear all,\nthe keys are below\nand so on\n", "no record"),
+            ("Notes\nof the day\nand more\nsee\tbelow\n", "only 1 of its first 4 lines"),
+            ("\"{\"\"key\"\":\"\"a\"\",\"\"value\"\":\"\"1\"\"}\"\n", "--quoted"),
+        ] {
+            let none = Asked::default();
+            for refusal in [
+                read(text.as_bytes(), none).map(|_| ()),
+                read(&gzip(text.as_bytes()), none).map(|_| ()),
+                trickle(text.as_bytes(), none).map(|_| ()),
+            ] {
+                let refusal = refusal.expect_err(text);
+                assert!(refusal.contains(clause), "{refusal} / {clause}");
+            }
+        }
+    }
+
+    #[test]
+    fn binary_formats_are_refused_with_the_cause() {
+        let snapshot = [&[0_u8; 16][..], b"\xed\xda\x0c\xed\x02\0a\t1\nb\t2\n"].concat();
+        let archive = [&b"a.tsv"[..], &[0_u8; 252], b"ustar  \0root\0a\t1\nb\t2\n"].concat();
+        let noise: Vec<u8> =
+            (0..20_000_u32).map(|n| holdfast_model::position(&n.to_le_bytes()) as u8).collect();
+        for (bytes, clause) in [
+            (&archive[..], "tar -xOf"),
+            (b"\xd0\xcf\x11\xe0a\t1\n", "spreadsheet"),
+            (b"\xff\xfe\0\0a\0\0\0\t\0\0\0", "UTF-32"),
+            (b"PK\x03\x04abc", "spreadsheet"),
+            (b"\x04\x22\x4d\x18a\t1\n", "lz4 -dc"),
+            (b"7z\xbc\xaf\x27\x1ca\t1\n", "7z x"),
+            (b"\x1f\x9d\x90a\t1\n", "gzip -dc"),
+            (b"REDIS0011\xfa\tredis-ver\x057.2.4\n", "Redis snapshot"),
+            (&snapshot[..], "etcd snapshot"),
+            (b"HFETCDKS\x01\0\0\0a\t1\n", "etcd snapshot"),
+            (b"\x28\xb5\x2f\xfdabc", "zstd -dc"),
+            (b"\x1f\x8b\x08 broken", "cannot read the file"),
+            (&noise[..], "binary"),
+        ] {
+            let refusal = read(bytes, Asked::default()).unwrap_err();
+            assert!(refusal.contains(clause), "{refusal} / {clause}");
+        }
+    }
+
+    #[test]
+    fn a_few_other_lines_do_not_change_the_format() {
+        for text in [
+            "# a, b\n# c, d\n# e, f\na\t1,2\n",
+            "Report\na\t1,2\n",
+            "a\t1,2\nkey,value\nb\t1\nc\t1\n",
+            "{\"key\":\"b\",\n{\"key\":\"a\",\"value\":\"1,2\"}\n",
+        ] {
+            let found = read(text.as_bytes(), Asked::default()).expect(text);
+            assert_eq!(found.pairs()[0], "a=1,2");
+            assert!(!found.rejections.is_empty());
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! The records of JSON documents: an array of records, the output of `consul kv export` or of
+//! `etcdctl get -w json`, or single records over several lines. A file may contain several.
+//!
+//! The fields of each record show who wrote it, and so whether its strings are Base64: only Consul
+//! writes `flags`, and only etcd `mod_revision`.
+
+use std::collections::VecDeque;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use crate::args::InputFormat;
+use crate::foreign::OBJECT;
+use crate::format::{Format, OTHER_JSON, Record, checked, json_reason, parse};
+use crate::scanner::Scanner;
+use crate::source::{Asked, Item, Records, Stop, TOO_LONG};
+use crate::text::Reader;
+
+/// The members of a response of etcd, with their quotes.
+pub const RESPONSE_MEMBERS: [&[u8]; 4] = [b"\"header\"", b"\"kvs\"", b"\"more\"", b"\"count\""];
+/// Maximum number of records that wait for the first value.
+const HELD_MAX: usize = 10_000;
+
+/// The fields that show who wrote a record.
+#[derive(Default, Deserialize)]
+struct Marks {
+    key: Option<IgnoredAny>,
+    key_base64: Option<IgnoredAny>,
+    flags: Option<IgnoredAny>,
+    mod_revision: Option<IgnoredAny>,
+}
+
+/// A record of Consul or of etcd, which omits empty values. Other fields are not stored.
+#[derive(Deserialize)]
+struct Exported {
+    key: String,
+    value: Option<String>,
+    flags: Option<Value>,
+    lease: Option<Value>,
+}
+
+/// The part of a document that the scanner is in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Outside,
+    Array,
+    Response,
+    /// The array of records in a response.
+    Kvs,
+}
+
+/// The properties of the last response of etcd.
+#[derive(Default)]
+struct Response {
+    /// Whether it has a member that other objects hardly have.
+    is_genuine: bool,
+    has_more: bool,
+}
+
+/// A file of JSON documents that is being read.
+pub struct Document {
+    scanner: Scanner,
+    asked: Asked,
+    place: Place,
+    /// Whether the current array has no element yet.
+    is_first: bool,
+    response: Response,
+    /// Items that have been read but not returned.
+    held: VecDeque<Item>,
+    /// `Some(false)` while there are keys of etcd, but none with a value. Those of `--keys-only`
+    /// look like keys with empty values, and would erase the values that are stored.
+    has_value: Option<bool>,
+    has_flags: bool,
+    number: u64,
+    notes: Vec<String>,
+}
+
+impl Document {
+    pub fn new(reader: Reader, asked: Asked) -> Self {
+        Self {
+            scanner: Scanner::new(reader),
+            asked,
+            place: Place::Outside,
+            is_first: true,
+            response: Response::default(),
+            held: VecDeque::new(),
+            has_value: asked.has_empty_values.then_some(true),
+            has_flags: false,
+            number: 0,
+            notes: Vec::new(),
+        }
+    }
+
+    /// Reads a record, or the punctuation or other member before one.
+    fn step(&mut self) -> Result<Option<Item>, Stop> {
+        match self.place {
+            Place::Outside => self.begin_document(),
+            Place::Array | Place::Kvs => self.element(),
+            Place::Response if self.scanner.take(b'}')? => {
+                self.place = Place::Outside;
+                if self.response.is_genuine { Ok(None) } else { Err(other_object()) }
+            }
+            Place::Response => {
+                self.expect(b',', "a comma or `}`")?;
+                let name = self.name()?;
+                self.member(&name).map(|()| None)
+            }
+        }
+    }
+
+    fn begin_document(&mut self) -> Result<Option<Item>, Stop> {
+        if self.scanner.peek()?.is_none() {
+            self.conclude();
+            return Ok(Some(Item::End));
+        }
+        if self.scanner.take(b'[')? {
+            (self.place, self.is_first) = (Place::Array, true);
+            return Ok(None);
+        }
+        self.expect(b'{', "`[`, `{` or the end of the file")?;
+        if self.scanner.take(b'}')? {
+            return Err(other_object());
+        }
+        let name = self.name()?;
+        if RESPONSE_MEMBERS.contains(&name.as_slice()) {
+            (self.place, self.response) = (Place::Response, Response::default());
+            return self.member(&name).map(|()| None);
+        }
+        let line = self.scanner.line;
+        let text = self.scanner.value([b"{", name.as_slice()].concat())?;
+        self.item(&text.ok_or_else(other_object)?, line).map(Some)
+    }
+
+    fn element(&mut self) -> Result<Option<Item>, Stop> {
+        if self.scanner.take(b']')? {
+            self.place = if self.place == Place::Kvs { Place::Response } else { Place::Outside };
+            return Ok(None);
+        }
+        if !std::mem::take(&mut self.is_first) {
+            self.expect(b',', "a comma or `]`")?;
+        }
+        if self.scanner.peek()? == Some(b']') {
+            return Err(invalid(self.scanner.line, "trailing comma"));
+        }
+        let line = self.scanner.line;
+        match self.scanner.value(Vec::new())? {
+            Some(text) => self.item(&text, line).map(Some),
+            None => Ok(Some(Item::Rejected(TOO_LONG.to_owned()))),
+        }
+    }
+
+    /// Reads the name of a member, with its quotes.
+    fn name(&mut self) -> Result<Vec<u8>, Stop> {
+        match self.scanner.peek()? {
+            Some(b'"') | None => self.scanner.value(Vec::new())?.ok_or_else(other_object),
+            Some(b'}') => Err(invalid(self.scanner.line, "trailing comma")),
+            Some(_) => Err(invalid(self.scanner.line, "expected a name in double quotes")),
+        }
+    }
+
+    /// Reads the member of a response after its name; of the records only the opening bracket.
+    fn member(&mut self, name: &[u8]) -> Result<(), Stop> {
+        self.expect(b':', "a colon")?;
+        if name == b"\"kvs\"" && self.scanner.take(b'[')? {
+            (self.place, self.is_first) = (Place::Kvs, true);
+            self.response.is_genuine = true;
+            return Ok(());
+        }
+        if !RESPONSE_MEMBERS.contains(&name) {
+            return Err(other_object());
+        }
+        let line = self.scanner.line;
+        let text = self.scanner.value(Vec::new())?.ok_or_else(other_object)?;
+        serde_json::from_slice::<IgnoredAny>(&text).map_err(|error| syntax(line, &error))?;
+        let has = |part: &[u8]| memchr::memmem::find(&text, part).is_some();
+        self.response.is_genuine |= name == b"\"header\"" && has(b"\"revision\"");
+        self.response.has_more |= name == b"\"more\"" && has(b"true");
+        Ok(())
+    }
+
+    fn expect(&mut self, byte: u8, what: &str) -> Result<(), Stop> {
+        match self.scanner.take(byte)? {
+            true => Ok(()),
+            false => Err(invalid(self.scanner.line, &format!("expected {what}"))),
+        }
+    }
+
+    /// Parses a value that begins in `line` and should be a record.
+    fn item(&mut self, text: &[u8], line: u64) -> Result<Item, Stop> {
+        if std::str::from_utf8(text).is_err() {
+            return Ok(Item::Refused(OTHER_JSON.to_owned()));
+        }
+        serde_json::from_slice::<IgnoredAny>(text).map_err(|error| syntax(line, &error))?;
+        if !text.starts_with(b"{") {
+            return Ok(Item::Rejected("it is not an object with a key and a value".to_owned()));
+        }
+        let marks: Marks = serde_json::from_slice(text).unwrap_or_default();
+        if self.place == Place::Outside && marks.key.is_none() && marks.key_base64.is_none() {
+            return Err(other_object());
+        }
+        let is_asked = |format| self.asked.format == Some(format);
+        let is_etcd =
+            self.place == Place::Kvs || marks.mod_revision.is_some() || is_asked(InputFormat::Etcd);
+        let record = if is_etcd || marks.flags.is_some() || is_asked(InputFormat::Consul) {
+            self.exported(text, is_etcd)
+        } else {
+            parse(Some(Format::Jsonl), text)
+        };
+        match &record {
+            Ok(record) if !record.value.is_empty() => self.has_value = Some(true),
+            Ok(_) if is_etcd => self.has_value = self.has_value.or(Some(false)),
+            _ => {}
+        }
+        Ok(record.map_or_else(Item::Rejected, Item::Record))
+    }
+
+    /// Parses a record of etcd or of Consul.
+    fn exported(&mut self, text: &[u8], is_etcd: bool) -> Result<Record, String> {
+        let writer = if is_etcd { "etcd" } else { "Consul" };
+        let exported: Exported = serde_json::from_slice(text)
+            .map_err(|error| format!("invalid {writer} record: {}", json_reason(&error)))?;
+        let decode = |name: &str, code: String| {
+            let invalid =
+                |e| format!("the {name} of this {writer} record is not valid Base64: {e}");
+            BASE64.decode(code).map(Bytes::from).map_err(invalid)
+        };
+        // The HTTP API of etcd writes numbers as strings.
+        let is_set = |number: &Value| *number != 0 && *number != "0";
+        if exported.flags.as_ref().is_some_and(is_set) && !self.has_flags {
+            self.has_flags = true;
+            self.notes.push("some records have Consul flags, which are not loaded".to_owned());
+        }
+        checked(Record {
+            key: if is_etcd { decode("key", exported.key)? } else { exported.key.into() },
+            value: decode("value", exported.value.unwrap_or_default())?,
+            expires_at_ms: None,
+            lease: exported.lease.filter(is_set).map(|lease| lease.to_string()),
+        })
+    }
+
+    fn conclude(&mut self) {
+        let response = std::mem::take(&mut self.response);
+        if response.has_more {
+            self.notes.push(
+                "the export is incomplete: etcd has more keys than it returned (\"more\": true); \
+                 to get all keys, run `etcdctl get` without --limit"
+                    .to_owned(),
+            );
+        } else if response.is_genuine && self.number == 0 && self.held.is_empty() {
+            self.notes.push(
+                "etcd returned no keys; to export all keys, use `etcdctl get \"\" --prefix -w json`"
+                    .to_owned(),
+            );
+        }
+    }
+}
+
+impl Records for Document {
+    fn next(&mut self, _: u64) -> Result<Item, Stop> {
+        while self.held.is_empty() || self.has_value == Some(false) {
+            if self.held.len() >= HELD_MAX || self.held.back() == Some(&Item::End) {
+                return Err(Stop::Malformed(format!(
+                    "has no value for any of its first {} keys, as after `etcdctl get \
+                     --keys-only`; export the keys without that flag, or pass --empty-values to \
+                     load them with empty values",
+                    self.held.iter().filter(|item| **item != Item::End).count()
+                )));
+            }
+            let item = self.step()?;
+            self.held.extend(item);
+        }
+        let item = self.held.pop_front().unwrap_or(Item::End);
+        self.number += u64::from(item != Item::End);
+        Ok(item)
+    }
+
+    fn number(&self) -> u64 {
+        self.number
+    }
+
+    fn is_next_here(&self) -> bool {
+        !self.held.is_empty() || self.scanner.is_next_here
+    }
+
+    fn notes(&mut self) -> &mut Vec<String> {
+        &mut self.notes
+    }
+}
+
+fn other_object() -> Stop {
+    Stop::Malformed(OBJECT.to_owned())
+}
+
+fn invalid(line: u64, why: &str) -> Stop {
+    Stop::Malformed(format!("is not valid JSON at line {line}: {why}"))
+}
+
+/// Returns the reason to stop at an error in a value that begins in `line`.
+fn syntax(line: u64, error: &serde_json::Error) -> Stop {
+    // A line feed in a string is reported at the beginning of the next line.
+    let lines = error.line().saturating_sub(1 + usize::from(error.column() == 0));
+    invalid(line + lines as u64, &json_reason(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{assert_loads, assert_loads_encoded, load, notes, read, trickle};
+
+    const ARRAY: &str = r#"[{"key":"a","value":"]},\""},{"key":"b","value":""}]"#;
+    const CONSUL: &str =
+        r#"[{"key":"a","flags":0,"value":"XX0sIg=="},{"key":"b","flags":0,"value":""}]"#;
+    const RECORDS: [&str; 2] = ["a=]},\"", "b="];
+
+    /// Returns a response as etcdctl prints it.
+    fn etcd(members: &str) -> String {
+        let header = r#"{"cluster_id":15118495548433857066,"revision":5,"raft_term":2}"#;
+        format!("{{\"header\":{header}{members}}}\n")
+    }
+
+    fn kvs(last: &str) -> String {
+        let first = r#"{"key":"YQ==","mod_revision":2,"version":1,"value":"XX0sIg=="}"#;
+        etcd(&format!(r#","kvs":[{first},{{"key":"Yg==","mod_revision":3}}]{last},"count":2"#))
+    }
+
+    #[test]
+    fn documents_give_the_same_records_however_they_were_saved() {
+        for text in [ARRAY, CONSUL, &kvs("")] {
+            assert_loads_encoded(text, &RECORDS);
+            // This also sorts the members.
+            let pretty = format!("{:#}\n", serde_json::from_str::<Value>(text).unwrap());
+            for text in [
+                text.to_owned(),
+                text.replace("\":", "\":\t"),
+                pretty.replace("  ", "\t"),
+                pretty.replace('\n', "\r\n"),
+                pretty.replace('\n', "\r"),
+                format!("\n  {pretty}\n\n"),
+            ] {
+                assert_loads(&text, Asked::default(), &RECORDS);
+                assert!(notes(&text).is_empty(), "{text}");
+            }
+        }
+        let joined = format!("{{\n \"key\": \"c\",\n \"value\": 1\n}}\n[]{}{CONSUL}", kvs(""));
+        assert_loads(&joined, Asked::default(), &[&["c=1"][..], &RECORDS, &RECORDS].concat());
+    }
+
+    #[test]
+    fn a_format_that_is_asked_for_decides_what_is_base64() {
+        let text = r#"[{"key":"YQ==","value":"MQ=="}]"#;
+        for (format, record) in [
+            (InputFormat::Json, "YQ===MQ=="),
+            (InputFormat::Consul, "YQ===1"),
+            (InputFormat::Etcd, "a=1"),
+        ] {
+            assert_loads(text, Asked { format: Some(format), ..Asked::default() }, &[record]);
+        }
+    }
+
+    #[test]
+    fn a_document_that_is_cut_anywhere_is_an_error() {
+        for text in [ARRAY, CONSUL, kvs("").trim_end()] {
+            for length in 1..text.len() {
+                let cut = &text.as_bytes()[..length];
+                assert!(read(cut, Asked::default()).is_err(), "{}", &text[..length]);
+                assert!(trickle(cut, Asked::default()).is_err(), "{}", &text[..length]);
+            }
+        }
+    }
+
+    #[test]
+    fn keys_of_etcd_without_any_value_are_loaded_only_if_that_is_asked_for() {
+        let key = r#"{"key":"YQ==","mod_revision":2}"#;
+        for count in [1, HELD_MAX + 1] {
+            let text = etcd(&format!(",\"kvs\":[{}]", vec![key; count].join(",")));
+            for refusal in [load, trickle].map(|load| load(text.as_bytes(), Asked::default())) {
+                assert!(refusal.unwrap_err().contains("--empty-values"));
+            }
+            let asked = Asked { has_empty_values: true, ..Asked::default() };
+            assert_eq!(load(text.as_bytes(), asked).unwrap(), vec!["a="; count]);
+        }
+        let text = etcd(&format!(r#","kvs":[{key},{{"key":"Yg==","value":"MQ=="}}]"#));
+        assert_loads(&text, Asked::default(), &["a=", "b=1"]);
+    }
+
+    #[test]
+    fn what_an_export_lacks_or_loses_is_reported() {
+        let page = kvs(",\"more\":true");
+        assert!(notes(&page)[0].contains("without --limit"));
+        assert!(notes(page + &kvs("")).is_empty());
+        assert!(notes(etcd(""))[0].contains("no keys"));
+        assert!(notes(CONSUL.replace(":0", ":42")).concat().matches("flags").count() == 1);
+        for (lease, is_leased) in [("4111121012096952581", true), ("\"7\"", true), ("0", false)] {
+            let text = kvs("").replace("\"version\":1", &format!("\"lease\":{lease}"));
+            let found = read(text.as_bytes(), Asked::default()).unwrap();
+            assert_eq!(found.records[0].lease.is_some(), is_leased, "{lease}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_record_is_rejected_by_its_number_and_invalid_json_refused_by_its_line() {
+        let text = br#"[7,{"key":"a","value":1},{"key":"b","flags":0,"value":"?"},["c","d"]]"#;
+        let found = read(text, Asked::default()).unwrap();
+        assert_eq!(found.pairs(), ["a=1"]);
+        let numbers: Vec<u64> = found.rejections.iter().map(|(number, _)| *number).collect();
+        assert_eq!(numbers, [1, 3, 4]);
+        let record = r#"{"key":"a","value":1}"#;
+        for (text, clause) in [
+            (format!("[\n{record},\n]\n"), "line 3: trailing comma"),
+            (format!("[\n{record}\n{record}]\n"), "line 3: expected a comma"),
+            (format!("[\n{record},\n{{\"key\":\n\"b,\n\"value\":1}}]\n"), "line 4: control"),
+            (format!("[\n{record}\n]\n```\n"), "line 4: expected `[`"),
+            (
+                "[{\"name\":\"a\"}]".to_owned(),
+                "record 1: invalid JSON record: unknown field `name`",
+            ),
+        ] {
+            let refusal = read(text.as_bytes(), Asked::default()).unwrap_err();
+            assert!(refusal.contains(clause), "{refusal} / {clause}");
+        }
+    }
+}
