@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile bench-report dist
+        coverage bench-profile bench-report dist check-platforms
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -134,6 +134,9 @@ test-console: ### test the console in headless Chromium (MOCK=1 uses mock data a
 
 test-patroni: ### run Patroni with two PostgreSQL servers through node and leader failures
 	@CARGO="$(CARGO)" tests/patroni/run
+
+check-platforms: ### build a program with the SDK for macOS, and check the errors on other platforms
+	@CARGO="$(CARGO)" tests/platforms
 
 ##@ Campaigns
 

@@ -9,25 +9,43 @@
 //! Invariants:
 //! * Nothing below `server` and `cli` reaches the world except through these interfaces.
 //! * A `sync_*` call that returns `Ok` promises durability, nothing less.
+//! * Disks and simulations need the feature `server`, and Linux. The SDK uses only the rest, which
+//!   also builds on macOS.
 
+// Every crate with platform-specific code depends on this one, and the modules that would not
+// compile are left out below. So one of these is the only error of a build.
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("Holdfast supports only Linux, and macOS for its SDK (holdfast-client).");
+#[cfg(all(feature = "server", target_os = "macos"))]
+compile_error!("holdfastd and holdfast need Linux; on macOS, only holdfast-client builds.");
+
+#[cfg(all(feature = "server", target_os = "linux"))]
 mod ballast;
 pub mod buggify;
 mod clock;
 pub mod defects;
+#[cfg(all(feature = "server", target_os = "linux"))]
 mod descriptors;
+#[cfg(all(feature = "server", target_os = "linux"))]
 mod disk;
 mod entropy;
 pub mod lock;
 pub mod marks;
+#[cfg(any(target_os = "linux", target_os = "macos"))]
 pub mod real;
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub mod sim;
 pub mod squeeze;
 pub mod sync;
+#[cfg(all(feature = "server", target_os = "linux"))]
 mod write_out;
 
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub use ballast::Ballast;
 pub use clock::Clock;
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub use descriptors::{open_patiently, with_patience};
+#[cfg(all(feature = "server", target_os = "linux"))]
 pub use disk::{
     Disk, DiskSpace, File, FileLock, OpenMode, create_durably, lacks_descriptor, lacks_room,
 };

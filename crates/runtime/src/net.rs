@@ -44,6 +44,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const QUESTION_PAUSE: Duration = Duration::from_secs(15);
 /// Time after which a connection is closed because the other end's system has not answered, or has
 /// accepted none of the bytes that wait for it.
+#[cfg(target_os = "linux")]
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Length of the preface with which every HTTP/2 connection begins.
 const PREFACE_BYTES: usize = 24;
@@ -177,8 +178,8 @@ impl Stream {
         sockopt::set_socket_keepalive(&stream, true)?;
         sockopt::set_tcp_keepidle(&stream, IDLE_MAX)?;
         sockopt::set_tcp_keepintvl(&stream, QUESTION_PAUSE)?;
-        let silence_max = u32::try_from(SILENCE_MAX.as_millis()).unwrap_or(u32::MAX);
-        sockopt::set_tcp_user_timeout(&stream, silence_max)?;
+        #[cfg(target_os = "linux")]
+        sockopt::set_tcp_user_timeout(&stream, SILENCE_MAX.as_millis() as u32)?;
         let ends = Ends::plain(stream.local_addr()?, stream.peer_addr()?);
         Ok(Self::of(Carrier::Tcp(stream), ends))
     }

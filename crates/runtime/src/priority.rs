@@ -25,15 +25,15 @@ const NICE_LOW: i32 = 5;
 /// the processor at once from one with a longer slice, and otherwise at the next tick, up to 4 ms
 /// later. The default is at most 3 ms; the longer a slice, the longer the thread waits for its next
 /// one, perhaps with a lock that others want.
+#[cfg(target_os = "linux")]
 const SLICE_NS: u64 = 4_000_000;
 
 impl Priority {
     /// Gives the calling thread this priority. If the system refuses, it stays as it was.
     pub(crate) fn apply(self) {
-        let Some(nice) = self.nice() else { return };
-        // Linux keeps this per thread.
-        let _ = rustix::process::setpriority_process(None, nice);
-        ask_for_slices(nice);
+        if let Some(nice) = self.nice() {
+            lower(nice);
+        }
     }
 
     fn nice(self) -> Option<i32> {
@@ -45,9 +45,12 @@ impl Priority {
     }
 }
 
-/// Asks for long time slices; kernels before 6.12 ignore this.
+/// Sets the `nice` value of the calling thread, and asks for long time slices, which kernels before
+/// 6.12 ignore.
 #[cfg(target_os = "linux")]
-fn ask_for_slices(nice: i32) {
+fn lower(nice: i32) {
+    // Linux keeps this per thread.
+    let _ = rustix::process::setpriority_process(None, nice);
     let attributes = libc::sched_attr {
         size: size_of::<libc::sched_attr>() as u32,
         sched_policy: libc::SCHED_OTHER as u32,
@@ -63,9 +66,9 @@ fn ask_for_slices(nice: i32) {
     let _ = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
 }
 
-/// Other systems have no such setting.
+/// On other systems, the `nice` value would slow down the whole process.
 #[cfg(not(target_os = "linux"))]
-fn ask_for_slices(_nice: i32) {}
+fn lower(_nice: i32) {}
 
 #[cfg(test)]
 mod tests {

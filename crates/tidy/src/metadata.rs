@@ -19,6 +19,8 @@ pub struct Dependency {
     pub kind: String,
     /// Features the manifest asks for.
     pub features: Vec<String>,
+    /// Whether it gets its default features as well.
+    pub has_default_features: bool,
 }
 
 /// A package of the workspace, or one of its dependencies.
@@ -105,6 +107,7 @@ fn dependency(value: &Value) -> Dependency {
         name: string(&value["name"]),
         kind: value["kind"].as_str().unwrap_or("normal").to_owned(),
         features: list(&value["features"]).map(string).collect(),
+        has_default_features: value["uses_default_features"] == true,
     }
 }
 

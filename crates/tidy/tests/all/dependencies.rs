@@ -73,6 +73,31 @@ fn tests_ask_libraries_for_no_features_that_programs_do_without() {
     none(found.into_iter().collect(), "features that belong in the manifest of the workspace:");
 }
 
+/// `make check-platforms` builds the SDK for macOS, but needs a cross compiler.
+#[test]
+fn the_sdk_is_built_without_the_disk_code_of_the_server() {
+    let members = Workspace::load().members;
+    let mut open = vec!["holdfast-client"];
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
+    while let Some(name) = open.pop() {
+        let Some(package) = members.iter().find(|package| package.name == name) else { continue };
+        if !seen.insert(name) {
+            continue;
+        }
+        for dependency in package.dependencies.iter().filter(|one| one.kind != "dev") {
+            let asks = dependency.has_default_features
+                || dependency.features.iter().any(|feature| feature == "server");
+            if dependency.name == "holdfast-env" && asks {
+                found.push(name.to_owned());
+            }
+            open.push(&dependency.name);
+        }
+    }
+    assert!(seen.contains("holdfast-env"), "{seen:?}");
+    none(found, "crates of the SDK that enable the feature `server` of holdfast-env:");
+}
+
 /// Libraries for cryptography besides `ring`: `rustls` does not choose between two. Some need a
 /// library of the system, others `cmake`, which is listed as well.
 const OTHER_CRYPTOGRAPHY: [&str; 9] = [

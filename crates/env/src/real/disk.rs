@@ -1,4 +1,4 @@
-//! The real world: the kernel's clocks, files and random bytes.
+//! The files of a Linux machine.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
@@ -7,52 +7,12 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation};
-use rustix::time::ClockId;
 
 use crate::write_out::write_out;
-use crate::{Clock, Disk, DiskSpace, Entropy, File, FileLock, OpenMode};
+use crate::{Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::{open_patiently, with_patience};
-
-/// CLOCK_BOOTTIME and CLOCK_REALTIME.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RealClock;
-
-fn now(id: ClockId) -> Duration {
-    let time = rustix::time::clock_gettime(id);
-    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
-}
-
-impl Clock for RealClock {
-    fn monotonic(&self) -> Duration {
-        now(ClockId::Boottime)
-    }
-
-    fn wall(&self) -> Duration {
-        now(ClockId::Realtime)
-    }
-}
-
-/// The kernel's random bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RealEntropy;
-
-impl Entropy for RealEntropy {
-    fn fill(&self, buffer: &mut [u8]) {
-        let mut done = 0;
-        while done < buffer.len() {
-            let rest = buffer.get_mut(done..).unwrap_or_default();
-            match rustix::rand::getrandom(rest, rustix::rand::GetRandomFlags::empty()) {
-                Ok(n) => done += n,
-                Err(rustix::io::Errno::INTR) => {}
-                // Without randomness identities would collide; there is no safe way on.
-                Err(error) => panic!("cannot get random bytes from the kernel: {error}"),
-            }
-        }
-    }
-}
 
 /// The machine's file system.
 #[derive(Clone, Copy, Debug, Default)]
