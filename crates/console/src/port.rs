@@ -43,6 +43,7 @@ const ACCEPT_REST: Duration = Duration::from_millis(50);
 const OPEN_PAGES: [&str; 4] = ["/livez", "/readyz", "/metrics", "/health"];
 /// Answer to clients that lack a certificate.
 const NO_CERTIFICATE: &str = "this page requires a client certificate (tls.client_certificates); \
+                              keys such as P-521 and Ed448 are not supported; \
                               create one with `holdfast cert client USER`\n";
 
 /// Everything that the port serves.

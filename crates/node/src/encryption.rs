@@ -120,6 +120,11 @@ impl Encryption {
         self.dial(self.clients.as_ref(), net, false)
     }
 
+    /// Returns the problems of the files that will make some connections fail.
+    pub fn warnings(&self) -> Vec<String> {
+        self.keyrings().iter().flat_map(|(_, keyring)| keyring.warnings()).collect()
+    }
+
     /// Whether only clients with a certificate are served.
     pub fn demands_certificates(&self) -> bool {
         let is_demanded = self.certificates == ClientCertificates::Required;
@@ -180,6 +185,7 @@ impl Encryption {
             if let Some(revoked) = keyring.revoked() {
                 tracing::info!(section, revoked, "loaded the certificate revocation lists");
             }
+            log_warnings(section, &keyring);
         }
         loop {
             for ((section, keyring), warned_at) in self.keyrings().into_iter().zip(&mut warned_at) {
@@ -194,6 +200,7 @@ impl Encryption {
                             revoked,
                             "reloaded the certificates; new connections will use them"
                         );
+                        log_warnings(section, &keyring);
                         *warned_at = None;
                     }
                     Some(Ok(Err(problem))) => {
@@ -218,6 +225,12 @@ impl Encryption {
                 return;
             }
         }
+    }
+}
+
+fn log_warnings(section: &str, keyring: &Keyring) {
+    for warning in keyring.warnings() {
+        tracing::warn!(section, "{warning}");
     }
 }
 

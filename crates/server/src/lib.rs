@@ -96,6 +96,9 @@ pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
         }
     };
     if arguments.check_config {
+        for warning in encryption.warnings() {
+            complain(&format!("warning: {warning}"));
+        }
         return print("the configuration is valid\n");
     }
     let (log, relog) = match log::start(&config.log.level) {

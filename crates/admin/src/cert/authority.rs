@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
-use holdfast_runtime::tls::{NODE_URI, date};
+use holdfast_runtime::tls::{NODE_URI, Unsupported, date};
 use holdfast_terminal::exit::refused;
 use holdfast_terminal::output::word;
 use rcgen::{
@@ -104,10 +104,15 @@ impl Authority {
             let path = path.display();
             let folder = word(folder.display());
             let command = format!("`holdfast cert ca --dir {folder}{force}`");
-            refused(format!("{path} {problem}; run {command} to create a CA"))
+            let problem = files::with_remedy(problem, &format!("run {command} to create a CA"));
+            refused(format!("{path} {problem}"))
         };
         let key_unusable = |problem: &str| refused(format!("{} {problem}", key_path.display()));
         let trusted = files::read(&path).map_err(|problem| unusable(&problem))?;
+        let odd: Option<Vec<_>> = trusted.iter().map(|(_, der)| Unsupported::of_ca(der)).collect();
+        if let Some(problem) = odd.as_ref().and_then(|all| all.first()) {
+            return Err(unusable(&problem.to_string()));
+        }
         let key = files::key(&key_path).map_err(|problem| key_unusable(&problem))?;
         let public_key = key.public_key_raw();
         let named =

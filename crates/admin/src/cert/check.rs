@@ -7,9 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_runtime::tls::{Certificate, Demands, Files, Keyring, date};
+use holdfast_runtime::tls::{Certificate, Demands, Files, Keyring, Unsupported, check_lists, date};
 use holdfast_terminal::exit::{Exit, refused};
 use holdfast_terminal::output::{self, Output, Table, word};
+use rustls_pki_types::CertificateDer;
 use serde_json::json;
 
 use crate::cert::authority::{Authority, CA, CA_KEY, DAY_S, LOCAL_NAMES, now_s};
@@ -100,9 +101,17 @@ fn paths(dir: &Path) -> Result<Vec<PathBuf>, String> {
     for path in entries(dir)? {
         if path.is_dir() { paths.extend(entries(&path)?) } else { paths.push(path) }
     }
-    let is_kind = |path: &Path| path.extension().is_some_and(|end| end == "crt" || end == "key");
+    let is_kind = |path: &Path| has_extension(path, &["crt", "key", "pem", "crl"]);
     paths.retain(|path| path.is_file() && is_kind(path));
     Ok(paths)
+}
+
+fn has_extension(path: &Path, extensions: &[&str]) -> bool {
+    path.extension().is_some_and(|end| extensions.iter().any(|one| end == *one))
+}
+
+fn encoded(certificates: &[Whole]) -> Vec<CertificateDer<'static>> {
+    certificates.iter().map(|(_, der)| der.clone()).collect()
 }
 
 /// A folder of certificates at a moment.
@@ -113,7 +122,10 @@ struct Folder<'a> {
 
 impl Folder<'_> {
     fn look(&self, path: &Path) -> Vec<Finding> {
-        if path.extension().is_some_and(|end| end == "key") {
+        if has_extension(path, &["pem", "crl"]) {
+            return self.look_at_other(path).into_iter().collect();
+        }
+        if has_extension(path, &["key"]) {
             return vec![Finding::new(path, "key", self.problem_of_key(path))];
         }
         let is_trust = path.file_name().is_some_and(|name| name == CA);
@@ -122,15 +134,36 @@ impl Folder<'_> {
             Ok(certificates) => {
                 let own = certificates.first().map(|(own, _)| {
                     let kind = if own.is_node() { "node" } else { "client" };
-                    Finding::of(path, kind, own, self.problem(path, own))
+                    Finding::of(path, kind, own, self.problem(path, own, &certificates))
                 });
                 own.into_iter().collect()
             }
             Err(problem) => {
-                let problem = format!("{problem}; {}", self.maker(path));
+                let problem = files::with_remedy(&problem, &self.maker(path));
                 vec![Finding::new(path, "certificate", Some(problem))]
             }
         }
+    }
+
+    /// Looks at a file that another tool has named, such as `server.pem`. Its key and its CA are
+    /// not known, so only its kind and its validity are checked.
+    fn look_at_other(&self, path: &Path) -> Option<Finding> {
+        let Ok(certificates) = files::read(path) else {
+            let text = files::text(path).ok()?;
+            let is_list =
+                has_extension(path, &["crl"]) || text.windows(8).any(|at| at == b"X509 CRL");
+            return is_list
+                .then(|| Finding::new(path, "revocation list", check_lists(&text).err()));
+        };
+        let (own, der) = certificates.first()?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+        let (kind, odd) = match parsed.subject().as_raw() == parsed.issuer().as_raw() {
+            true => ("authority", Unsupported::of_ca(der)),
+            false => ("certificate", Unsupported::of(&encoded(&certificates), &[])),
+        };
+        let remedy = "reissue it with the tool that created it, or with `holdfast cert`";
+        let problem = odd.map(|odd| format!("{odd}; {remedy}"));
+        Some(Finding::of(path, kind, own, problem.or_else(|| self.problem_of_time(own, remedy))))
     }
 
     /// Looks at the authorities that are trusted: those of this folder, or of a node or user in it.
@@ -140,26 +173,33 @@ impl Folder<'_> {
             true => self.remedy(["ca", "--keep-old"]),
             false => self.maker(path),
         };
+        let is_replaced = trusted.iter().any(|(_, der)| Unsupported::of_ca(der).is_none());
+        let if_odd = match is_replaced {
+            true => "remove this CA from the file".to_owned(),
+            false if path == here => self.remedy(["ca"]),
+            false => format!("replace the top-level {CA} if it has the same CA, then {remedy}"),
+        };
         let here = files::read(&here).unwrap_or_default();
         let is_lacking = here.iter().any(|(_, der)| trusted.iter().all(|(_, one)| one != der));
         let mut lack = is_lacking.then(|| {
             format!("is missing a CA certificate that the top-level {CA} contains; {remedy}")
         });
-        let look = |(one, _): &Whole| {
+        let look = |(one, der): &Whole| {
             let is_old = trusted.iter().any(|(other, _)| other.not_after_s > one.not_after_s);
             let remedy = if is_old {
                 "remove this CA from the file, which also has a newer one"
             } else {
                 &remedy
             };
-            let problem = self.problem_of_time(one, remedy).or_else(|| lack.take());
+            let odd = Unsupported::of_ca(der).map(|odd| format!("{odd}; {if_odd}"));
+            let problem = odd.or_else(|| self.problem_of_time(one, remedy)).or_else(|| lack.take());
             Finding::of(path, "authority", one, problem)
         };
         trusted.iter().map(look).collect()
     }
 
     /// Returns the problem of the certificate of a node or a user.
-    fn problem(&self, path: &Path, own: &Certificate) -> Option<String> {
+    fn problem(&self, path: &Path, own: &Certificate, chain: &[Whole]) -> Option<String> {
         let names = own.names.iter().map(String::as_str);
         let mut given: Vec<&str> = names.filter(|name| !LOCAL_NAMES.contains(name)).collect();
         if given.is_empty() {
@@ -167,6 +207,8 @@ impl Folder<'_> {
         }
         let remedy = match own.is_node() {
             true => self.remedy(["node", &own.user].into_iter().chain(given)),
+            // Without names, as in version 1, the file's name tells what it is for.
+            false if own.names.is_empty() && path.ends_with("node.crt") => self.maker(path),
             false => self.remedy(["client", &own.user]),
         };
         if let Some(problem) = self.problem_of_time(own, &remedy) {
@@ -174,17 +216,20 @@ impl Folder<'_> {
         }
         let authorities = [self.dir.join(CA), path.with_file_name(CA)];
         let ca = authorities.into_iter().find(|ca| ca.is_file());
+        let trusted = ca.as_deref().and_then(|ca| files::read(ca).ok()).unwrap_or_default();
         let certificate = Some(path.to_owned());
         let key = Some(path.with_extension("key"));
         let files = Files { ca, certificate, key, revoked: None };
         // The same look as that of a node or client that is going to use them.
-        match Keyring::load(files, Demands::default()) {
-            Err(problem) => Some(format!("cannot be used: {problem}; {remedy}")),
-            Ok(keyring) => {
-                let refusal = keyring.judge_as_client().err()?;
-                Some(format!("{refusal}; {remedy}"))
-            }
-        }
+        let problem = match Keyring::load(files, Demands::default()) {
+            Err(problem) => format!("cannot be used: {problem}"),
+            Ok(keyring) => keyring.judge_as_client().err()?.to_string(),
+        };
+        Some(match Unsupported::of(&encoded(chain), &encoded(&trusted)) {
+            Some(odd) if odd.is_of_ca => format!("{odd}; replace that CA, then {remedy}"),
+            Some(odd) => format!("{odd}; {remedy}"),
+            None => files::with_remedy(&problem, &remedy),
+        })
     }
 
     fn problem_of_time(&self, own: &Certificate, remedy: &str) -> Option<String> {

@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::{Result, anyhow};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use holdfast_runtime::tls::Certificate;
 use holdfast_runtime::tls::pem::sections;
+use holdfast_runtime::tls::{Certificate, formats};
 use holdfast_terminal::exit::refused;
 use holdfast_terminal::output::word;
 use rcgen::KeyPair;
@@ -49,7 +49,8 @@ pub fn read(path: &Path) -> Result<Vec<Whole>, String> {
         certificates.push((facts, der));
     }
     if certificates.is_empty() {
-        return Err("contains no certificate in PEM format".to_owned());
+        let other = formats::of_certificates(path, &text);
+        return Err(other.unwrap_or_else(|| "contains no certificate in PEM format".to_owned()));
     }
     Ok(certificates)
 }
@@ -68,19 +69,24 @@ pub fn key(path: &Path) -> Result<KeyPair, String> {
     }
     // The error repeats lines of the file.
     let Ok(key) = PrivateKeyDer::from_pem_slice(&text) else {
-        return Err(format!("contains no key in PEM format; {ELSEWHERE}"));
+        let other = formats::of_key(path, &text);
+        return Err(other.unwrap_or_else(|| format!("contains no key in PEM format; {ELSEWHERE}")));
     };
     KeyPair::try_from(&key).map_err(|_| {
-        let kinds = "ECDSA P-256 or P-384, Ed25519, or RSA with at least 2048 bits";
-        format!(
-            "is not a supported key ({kinds}) in PKCS #8 format; run {command} to convert other \
-             formats"
-        )
+        let kinds = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
+        let remedy = match key {
+            PrivateKeyDer::Pkcs8(_) => "sign with OpenSSL, or create a new CA".to_owned(),
+            _ => format!("run {command} to convert other formats"),
+        };
+        format!("is not a supported key ({kinds}) in PKCS #8 format; {remedy}")
     })
 }
 
 /// Reads a file with certificates or keys.
-fn text(path: &Path) -> Result<Vec<u8>, String> {
+///
+/// # Errors
+/// As those of [`read`].
+pub fn text(path: &Path) -> Result<Vec<u8>, String> {
     let unreadable = |error| format!("cannot be read: {}", cause(&error));
     let length = fs::metadata(path).map_err(unreadable)?.len();
     if length > FILE_BYTES_MAX {
@@ -91,6 +97,11 @@ fn text(path: &Path) -> Result<Vec<u8>, String> {
         true => Err("begins with a byte order mark; save it as plain text without one".to_owned()),
         false => Ok(text),
     }
+}
+
+/// Adds `remedy` to a problem of a file, unless converting the file solves that problem.
+pub fn with_remedy(problem: &str, remedy: &str) -> String {
+    if problem.contains("`openssl ") { problem.to_owned() } else { format!("{problem}; {remedy}") }
 }
 
 /// Returns the text of a system error without its number.

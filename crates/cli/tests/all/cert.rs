@@ -17,14 +17,14 @@ fn tell(folder: &Path, endpoints: &str, line: &str) -> (Option<i32>, String) {
 }
 
 /// As [`tell`], for a command that has to end with `code`.
-fn run(folder: &Path, endpoints: &str, line: &str, code: i32) -> String {
+pub fn run(folder: &Path, endpoints: &str, line: &str, code: i32) -> String {
     let (ended, said) = tell(folder, endpoints, line);
     assert_eq!(ended, Some(code), "{line}: {said}");
     said
 }
 
 /// Runs a command as it is typed into a shell in `folder`.
-fn shell(folder: &Path, command: &str) {
+pub fn shell(folder: &Path, command: &str) {
     let programs = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().unwrap().display();
     let path = format!("{programs}:{}", std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
@@ -34,7 +34,7 @@ fn shell(folder: &Path, command: &str) {
 }
 
 /// Runs the command that `cert check` suggests for the problem with these words.
-fn solve(folder: &Path, words: &str) {
+pub fn solve(folder: &Path, words: &str) {
     let told = run(folder, "", "cert check", 1);
     let line = told.lines().find(|line| line.contains(words));
     let line = line.unwrap_or_else(|| panic!("{words:?} is not in {told}"));

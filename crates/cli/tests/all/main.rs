@@ -5,6 +5,7 @@
 mod cert;
 mod endpoints;
 mod imports;
+mod foreign_certificates;
 mod inspect;
 mod json;
 mod load;

@@ -81,7 +81,7 @@ impl Certificate {
 }
 
 /// Returns the last common name of a subject, as programs in Go do.
-fn common_name(subject: Value<'_>) -> Option<String> {
+pub(super) fn common_name(subject: Value<'_>) -> Option<String> {
     let attributes = Values(subject.content).flat_map(|set| Values(set.content));
     let names = attributes.filter_map(|attribute| {
         let mut attribute = Values(attribute.content);

@@ -130,7 +130,8 @@ impl ClientTls {
         // Files that are read as soon as they change may be half of a change, which ends nothing.
         let is_followed = self.0.looked_at.is_none();
         let shown = is_followed.then(|| self.0.keyring.note(chain, Some(name), &material));
-        let carrier = Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown)));
+        let carrier =
+            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material)));
         Ok(Stream::of(carrier, Ends { is_encrypted: true, proven, ..ends }))
     }
 }
@@ -177,7 +178,10 @@ impl Net for ClientNet {
                 Err(error) if self.tls.0.servers.may_be_plain && problems::is_plain(&error) => {
                     self.inner.connect(address).await
                 }
-                made => made.map_err(|error| problems::of_server(address, error)),
+                made => made.map_err(|error| {
+                    let material = self.tls.0.keyring.material();
+                    problems::of_server(address, error, material.own_problem.as_deref())
+                }),
             }
         })
     }

@@ -9,7 +9,7 @@ use x509_parser::asn1_rs::{Any, FromDer, ToDer};
 /// The tag of values that belong together.
 pub const SEQUENCE: u8 = 0x30;
 /// The tag of the version of a certificate, which version 1 omits.
-const VERSION: u8 = 0xa0;
+pub(super) const VERSION: u8 = 0xa0;
 
 /// An encoded value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

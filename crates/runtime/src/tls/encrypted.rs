@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use super::ahead::Ahead;
+use super::keyring::Material;
 use super::open::Shown;
 use super::problems;
 
@@ -18,16 +19,18 @@ pub(crate) struct Encrypted {
     stream: TlsStream<Ahead>,
     /// The certificate of the other end, if it has shown one and the files are followed.
     shown: Option<Arc<Shown>>,
+    /// The unsupported property of the own certificate, to explain a refusal.
+    own_problem: Option<Arc<str>>,
 }
 
 impl Encrypted {
-    pub(super) fn new(stream: TlsStream<Ahead>, shown: Option<Arc<Shown>>) -> Self {
-        Self { stream, shown }
+    pub(super) fn new(stream: TlsStream<Ahead>, shown: Option<Arc<Shown>>, own: &Material) -> Self {
+        Self { stream, shown, own_problem: own.own_problem.clone() }
     }
 
     /// Returns the stream, if the other end may still use it.
     fn accepted(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<Ahead>>> {
-        let Self { stream, shown } = self.get_mut();
+        let Self { stream, shown, .. } = self.get_mut();
         if let Some(shown) = shown {
             shown.check()?;
         }
@@ -43,7 +46,9 @@ impl AsyncRead for Encrypted {
     ) -> Poll<io::Result<()>> {
         let read = self.as_mut().accepted()?.poll_read(context, buffer);
         match (read, &self.shown) {
-            (Poll::Ready(Err(error)), _) => Poll::Ready(problems::end_of_reading(error)),
+            (Poll::Ready(Err(error)), _) => {
+                Poll::Ready(problems::end_of_reading(error, self.own_problem.as_deref()))
+            }
             (Poll::Pending, Some(shown)) => shown.poll_refused(context),
             (read, _) => read,
         }

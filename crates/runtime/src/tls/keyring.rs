@@ -21,8 +21,9 @@ use super::certificate::{Certificate, date};
 use super::looks::{Looks, stamps};
 use super::nodes::NodeNames;
 use super::open::{Open, Shown};
+use super::unsupported::Unsupported;
 use super::verifier::Verifier;
-use super::{Error, Files, pem, problems, revocation};
+use super::{Error, Files, formats, pem, problems, revocation};
 
 /// Largest file that is read, bytes: a list of a million revoked certificates.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -52,6 +53,11 @@ impl Demands {
     fn are_of_server(&self) -> bool {
         self.is_node || !self.hosts.is_empty()
     }
+
+    /// Returns the command that issues such a certificate.
+    fn command(&self) -> &'static str {
+        if self.are_of_server() { problems::FOR_NODE } else { problems::FOR_CLIENT }
+    }
 }
 
 /// The content of the files, checked.
@@ -63,6 +69,10 @@ pub(super) struct Material {
     revoked: usize,
     /// The time at which the first certificate of the own chain ends, seconds since 1970.
     not_after_s: Option<u64>,
+    /// The unsupported property of the own certificate, with the remedy. The certificate is used
+    /// all the same, because other programs, such as a proxy, may accept it.
+    pub(super) own_problem: Option<Arc<str>>,
+    warnings: Vec<String>,
 }
 
 /// The certificates, keys and lists in a set of [`Files`]. If the files change, connections that
@@ -169,6 +179,12 @@ impl Keyring {
         self.material().not_after_s
     }
 
+    /// Returns the problems that did not keep the files from being used, but will make some
+    /// connections fail. Each names its file and the remedy.
+    pub fn warnings(&self) -> Vec<String> {
+        self.material().warnings.clone()
+    }
+
     /// Returns the number of revoked certificates; `None` if no file with lists is configured.
     pub fn revoked(&self) -> Option<usize> {
         self.files.revoked.as_ref().map(|_| self.material().revoked)
@@ -236,7 +252,18 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
         return Err(Error("the CA certificate (ca.crt) is missing".to_owned()));
     };
     let mut roots = RootCertStore::empty();
-    for root in certificates(ca, "holdfast cert ca")? {
+    let trusted = certificates(ca, "holdfast cert ca")?;
+    // A bundle may contain such a CA beside the one that matters.
+    let odd_ca = trusted.iter().find_map(|root| {
+        let problem = Unsupported::of_ca(root)?;
+        let name = Certificate::read(root).unwrap_or_default().user;
+        Some(format!(
+            "the CA {name:?} in {} {problem}; reissue the certificates that it has signed with \
+             another CA, and remove it",
+            ca.display()
+        ))
+    });
+    for root in trusted {
         roots.add(root).map_err(|error| bad(ca, &problems::of_certificate(&error)))?;
     }
     let lists = match &files.revoked {
@@ -246,8 +273,7 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
         None => Vec::new(),
     };
     let revoked = lists.iter().map(|list| list.revoked).sum();
-    let unusable =
-        |error| bad(files.revoked.as_ref().unwrap_or(ca), &format!("cannot be used: {error}"));
+    let unusable = |error| bad(files.revoked.as_ref().unwrap_or(ca), &revocation::unusable(&error));
     let verifier = Arc::new(Verifier::new(&roots.roots, &lists).map_err(unusable)?);
     let (key, not_after_s) = match (&files.certificate, &files.key) {
         (Some(certificate), Some(key)) => {
@@ -265,7 +291,14 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
             ));
         }
     };
-    Ok(Material { key, nodes: nodes.clone(), verifier, revoked, not_after_s })
+    let chain = key.as_ref().and_then(|key| key.cert.split_first());
+    let odd = chain.and_then(|(own, others)| verifier.examine(own, others));
+    let own_problem: Option<Arc<str>> = odd.map(|odd| odd.with_remedy(demands.command()).into());
+    let odd_own = files.certificate.as_ref().zip(own_problem.as_ref());
+    let odd_own = odd_own.map(|(path, problem)| bad(path, problem).0);
+    let warnings = odd_ca.into_iter().chain(odd_own).collect();
+    let nodes = nodes.clone();
+    Ok(Material { key, nodes, verifier, revoked, not_after_s, own_problem, warnings })
 }
 
 /// Reads the own certificate and its key; returns them with the end of their validity.
@@ -274,26 +307,35 @@ fn own(
     (demands, nodes): (&Demands, &NodeNames),
     verifier: &Verifier,
 ) -> Result<(Arc<CertifiedKey>, u64), Error> {
-    let command = match demands.are_of_server() {
-        true => "holdfast cert node NAME ADDRESS…",
-        false => "holdfast cert client USER",
-    };
+    let command = demands.command();
     let wrong =
         |problem: &str| bad(certificate, &format!("{problem}; create a new one with `{command}`"));
+    let refused = |error: rustls::Error| match problems::unsupported(&error) {
+        Some(kind) => bad(certificate, &kind.with_remedy(command)),
+        None => wrong(&problems::of_certificate(&error)),
+    };
     let chain = certificates(certificate, command)?;
     let facts: Option<Vec<Certificate>> = chain.iter().map(|der| Certificate::read(der)).collect();
     let facts = facts.ok_or_else(|| wrong("is corrupt"))?;
     let not_after_s = facts.iter().map(|one| one.not_after_s).min().unwrap_or_default();
     let secret = secret(key, command)?;
     let certified =
-        CertifiedKey::from_der(chain, secret, &provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
-                bad(key, &format!("does not match the certificate {}", certificate.display()))
+        CertifiedKey::from_der(chain.clone(), secret, &provider()).map_err(|error| {
+            let odd = chain.split_first().and_then(|(own, others)| {
+                verifier.examine(own, others).or_else(|| Unsupported::of_own_key(own))
+            });
+            match (error, odd) {
+                (rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch), _) => {
+                    bad(key, &format!("does not match the certificate {}", certificate.display()))
+                }
+                (_, Some(kind)) => bad(certificate, &kind.with_remedy(command)),
+                (error @ rustls::Error::InvalidCertificate(_), None) => refused(error),
+                (_, None) => {
+                    let problem = "is corrupt, belongs to another certificate, or is not supported \
+                               (RSA needs an exponent of at least 65537, and ECDSA the public key)";
+                    bad(key, &format!("{problem}; create a new one with `{command}`"))
+                }
             }
-            error @ rustls::Error::InvalidCertificate(_) => {
-                wrong(&problems::of_certificate(&error))
-            }
-            error => bad(key, &format!("cannot be used: {error}")),
         })?;
     let now = UnixTime::now();
     if not_after_s < now.as_secs() {
@@ -312,12 +354,12 @@ fn own(
     }
     for host in &demands.hosts {
         let judged = judge(&certified.cert, host, demands.is_node, verifier);
-        judged.map_err(|error| wrong(&problems::of_certificate(&error)))?;
+        judged.map_err(refused)?;
     }
     // A node shows it to the others as well.
     if let Some((own, others)) = certified.cert.split_first().filter(|_| demands.is_node) {
         let judged = verifier.verify_client_cert(own, others, now);
-        judged.map_err(|error| wrong(&problems::of_certificate(&error)))?;
+        judged.map_err(refused)?;
     }
     Ok((Arc::new(certified), not_after_s))
 }
@@ -354,20 +396,20 @@ pub(super) fn server_name(host: &str) -> Option<ServerName<'static>> {
 fn secret(path: &Path, command: &str) -> Result<PrivateKeyDer<'static>, Error> {
     let text = read(path)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|_| {
-        let is_locked = text.windows(9).any(|word| word == b"ENCRYPTED");
-        let problem = match is_locked {
-            true => "is encrypted, but password-protected keys are not supported",
-            false => "contains no private key in PEM format",
-        };
-        bad(path, &format!("{problem}; create a new one with `{command}`"))
+        let problem = formats::of_key(path, &text).unwrap_or_else(|| {
+            format!("contains no private key in PEM format; create a new one with `{command}`")
+        });
+        bad(path, &problem)
     })
 }
 
 fn certificates(path: &Path, command: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = pem::sections(&read(path)?, "CERTIFICATE").map_err(|why| bad(path, &why))?;
+    let text = read(path)?;
+    let found = pem::sections(&text, "CERTIFICATE").map_err(|why| bad(path, &why))?;
     if found.is_empty() {
-        let problem =
-            format!("contains no certificate in PEM format; create a new one with `{command}`");
+        let problem = formats::of_certificates(path, &text).unwrap_or_else(|| {
+            format!("contains no certificate in PEM format; create a new one with `{command}`")
+        });
         return Err(bad(path, &problem));
     }
     Ok(found)

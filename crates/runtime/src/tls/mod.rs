@@ -18,6 +18,7 @@ mod client;
 mod complaints;
 pub mod der;
 mod encrypted;
+pub mod formats;
 mod keyring;
 mod looks;
 mod nodes;
@@ -27,6 +28,7 @@ mod plain;
 mod problems;
 mod revocation;
 mod server;
+mod unsupported;
 mod verifier;
 
 use std::path::{Path, PathBuf};
@@ -40,7 +42,9 @@ pub use certificate::{Certificate, date};
 pub use client::{ClientNet, ClientTls, Servers};
 pub use keyring::{Demands, Keyring};
 pub use nodes::{NODE_URI, NodeNames};
+pub use revocation::check_lists;
 pub use server::{ClientAuth, PortRules, ServerNet, ServerTls};
+pub use unsupported::Unsupported;
 
 pub(crate) use encrypted::Encrypted;
 pub(crate) use server::note_stray;

@@ -6,14 +6,30 @@ use std::sync::Arc;
 use rustls::{AlertDescription, CertificateError, Error, ExtendedKeyPurpose, OtherError};
 
 use super::certificate::date;
+use super::unsupported::Unsupported;
 
-/// The name by which `rustls` reports that an authority's certificate was used as its own.
-const AUTHORITY: &str = "CaUsedAsEndEntity";
+/// The command that issues the certificate of a node.
+pub(super) const FOR_NODE: &str = "holdfast cert node NAME ADDRESS…";
+/// The command that issues the certificate of a user.
+pub(super) const FOR_CLIENT: &str = "holdfast cert client USER";
+
+/// The problems for which `rustls` has only the name that its verifier gives them.
+const NAMED: [(&str, &str); 3] = [
+    ("EndEntityUsedAsCa", "is signed by a certificate that lacks basicConstraints=CA:TRUE"),
+    ("PathLenConstraintViolated", "has more intermediate CAs than one of its CAs allows"),
+    ("NameConstraintViolation", "has a name that the name constraints of its CA exclude"),
+];
 
 /// Says what is wrong with a certificate; follows a name for it.
 pub(super) fn of_certificate(error: &Error) -> String {
-    let Error::InvalidCertificate(problem) = error else {
-        return format!("cannot be used: {error}");
+    let problem = match error {
+        Error::InvalidCertificate(problem) => problem,
+        Error::InvalidCertRevocationList(_) => {
+            return "cannot be checked, because a revocation list of its CA has a wrong or \
+                    unsupported signature, or that CA may not sign lists"
+                .to_owned();
+        }
+        _ => return format!("cannot be used: {error}"),
     };
     match problem {
         CertificateError::ExpiredContext { not_after, .. } => {
@@ -23,10 +39,20 @@ pub(super) fn of_certificate(error: &Error) -> String {
             format!("is not valid before {}; check the system clocks", date(not_before.as_secs()))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
-            format!("is valid for {}, but not for {}", names(presented), expected.to_str())
+            let expected = expected.to_str();
+            match names(presented) {
+                Some(names) => format!("is valid for {names}, but not for {expected}"),
+                None => format!(
+                    "is not valid for {expected}: it has no host among its subject alternative \
+                     names, and the common name does not count"
+                ),
+            }
         }
-        // The second one: an authority of the same name, but with another key.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+        // All but the first: a CA of the same name, but with another key. The verifier has ruled
+        // out that the key or the signature is of an unsupported kind.
+        CertificateError::UnknownIssuer
+        | CertificateError::BadSignature
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "is signed by a CA that is not trusted".to_owned()
         }
         CertificateError::Revoked => "is revoked".to_owned(),
@@ -39,11 +65,47 @@ pub(super) fn of_certificate(error: &Error) -> String {
             format!("lacks the extended key usage for {purpose}")
         }
         CertificateError::BadEncoding => "is corrupt".to_owned(),
-        CertificateError::Other(other) if other.to_string() == AUTHORITY => {
-            "is a CA certificate, which cannot identify a node or a user".to_owned()
+        CertificateError::Other(OtherError(other)) => {
+            let text = other.to_string();
+            match NAMED.iter().find(|(name, _)| *name == text) {
+                Some((_, problem)) => (*problem).to_owned(),
+                None if other.is::<super::Error>() || other.is::<Unsupported>() => text,
+                None => format!("is not accepted: {text}"),
+            }
         }
-        CertificateError::Other(other) => other.to_string(),
         other => format!("is not accepted: {other}"),
+    }
+}
+
+/// Returns the reason within an error if a certificate is of an unsupported kind.
+pub(super) fn unsupported(error: &Error) -> Option<&Unsupported> {
+    match error {
+        Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref(),
+        _ => None,
+    }
+}
+
+/// Does the same as [`of_certificate`], and adds the remedy for an unsupported kind.
+fn with_remedy(error: &Error, command: &str) -> String {
+    unsupported(error).map_or_else(|| of_certificate(error), |kind| kind.with_remedy(command))
+}
+
+/// Replaces an error that an unsupported kind of certificate can cause with the reason, if
+/// `examine` finds one. The other end then gets an alert that does not blame its CA.
+pub(super) fn explained(error: Error, examine: impl FnOnce() -> Option<Unsupported>) -> Error {
+    let may_be_of_kind = matches!(
+        error,
+        Error::InvalidCertificate(
+            CertificateError::BadSignature
+                | CertificateError::BadEncoding
+                | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. }
+                | CertificateError::Other(_)
+        )
+    );
+    match may_be_of_kind.then(examine).flatten() {
+        Some(kind) => CertificateError::Other(OtherError(Arc::new(kind))).into(),
+        None => error,
     }
 }
 
@@ -53,23 +115,40 @@ pub(super) fn refusal(problem: String) -> Error {
 }
 
 /// Lists the host names and addresses among names as `rustls` prints them, like `DnsName("a")`.
-fn names(printed: &[String]) -> String {
+fn names(printed: &[String]) -> Option<String> {
     let hosts = printed.iter().filter_map(|name| {
         let inner = name.strip_prefix("DnsName(").or_else(|| name.strip_prefix("IpAddress("))?;
         Some(inner.trim_end_matches(')').trim_matches('"'))
     });
     let hosts: Vec<&str> = hosts.collect();
-    if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
+    (!hosts.is_empty()).then(|| hosts.join(", "))
 }
 
-/// Says why the other end has refused a connection.
-fn of_refusal(alert: AlertDescription) -> String {
+/// Says why the other end has refused a connection. `own` is what is known to be unsupported in our
+/// certificate, which an alert cannot express.
+fn of_refusal(alert: AlertDescription, own: Option<&str>) -> String {
+    let is_vague = matches!(
+        alert,
+        AlertDescription::DecryptError
+            | AlertDescription::BadCertificate
+            | AlertDescription::CertificateUnknown
+    );
+    if let Some(own) = own.filter(|_| is_vague) {
+        return format!("our certificate {own}");
+    }
     let problem = match alert {
         AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
             "it requires a client certificate; create one with `holdfast cert client USER`"
         }
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            "it does not trust the CA that signed our certificate"
+        AlertDescription::UnknownCA => "it does not trust the CA that signed our certificate",
+        // Also the alert for a CA that has the name of a trusted one.
+        AlertDescription::DecryptError => {
+            "it cannot verify the signature of our certificate: its CA of that name has another \
+             key, or it does not support the algorithm"
+        }
+        AlertDescription::HandshakeFailure => {
+            "it supports none of our algorithms; its certificate may have a key that is not \
+             supported, such as ECDSA P-521, Ed448 or RSA-PSS"
         }
         AlertDescription::CertificateExpired => "our certificate has expired or is not valid yet",
         AlertDescription::CertificateRevoked => "our certificate is revoked",
@@ -101,13 +180,17 @@ pub(super) fn is_plain(error: &io::Error) -> bool {
     is_broken_off || matches!(cause(error), Some(Error::InvalidMessage(_)))
 }
 
-/// Says why a client was refused.
-pub(super) fn of_client(error: &io::Error) -> String {
+/// Says why a client was refused; `command` issues the certificates of such clients.
+pub(super) fn of_client(error: &io::Error, command: &str) -> String {
     match cause(error) {
-        Some(problem @ Error::InvalidCertificate(_)) => {
-            format!("its certificate {}", of_certificate(problem))
+        Some(problem @ (Error::InvalidCertificate(_) | Error::InvalidCertRevocationList(_))) => {
+            format!("its certificate {}", with_remedy(problem, command))
         }
-        Some(Error::NoCertificatesPresented) => "it did not present a certificate".to_owned(),
+        Some(Error::NoCertificatesPresented) => format!(
+            "it did not present a certificate: it has none, or one of another CA, or one with a \
+             key that is not supported, such as ECDSA P-521, Ed448 or RSA-PSS; create one with \
+             `{command}`"
+        ),
         Some(Error::AlertReceived(alert)) => {
             format!("it does not accept the certificate of this node ({alert:?})")
         }
@@ -116,13 +199,13 @@ pub(super) fn of_client(error: &io::Error) -> String {
 }
 
 /// Says why a handshake with the server at `address` failed.
-pub(super) fn of_server(address: &str, error: io::Error) -> io::Error {
+pub(super) fn of_server(address: &str, error: io::Error, own: Option<&str>) -> io::Error {
     let text = match cause(&error) {
         Some(problem @ Error::InvalidCertificate(_)) => {
-            format!("the certificate of {address} {}", of_certificate(problem))
+            format!("the certificate of {address} {}", with_remedy(problem, FOR_NODE))
         }
         Some(Error::AlertReceived(alert)) => {
-            format!("{address} refused the connection: {}", of_refusal(*alert))
+            format!("{address} refused the connection: {}", of_refusal(*alert, own))
         }
         _ if is_plain(&error) => {
             format!("{address} does not appear to use TLS: {error}")
@@ -137,11 +220,12 @@ pub(super) fn of_server(address: &str, error: io::Error) -> io::Error {
 /// Without a closing message the connection has ended all the same: HTTP shows by itself whether a
 /// message is whole. In TLS 1.3, a server's refusal of a client certificate arrives in place of its
 /// first answer.
-pub(super) fn end_of_reading(error: io::Error) -> io::Result<()> {
+pub(super) fn end_of_reading(error: io::Error, own: Option<&str>) -> io::Result<()> {
     match cause(&error) {
         None if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
         Some(Error::AlertReceived(alert)) => {
-            let text = format!("the remote side closed the connection: {}", of_refusal(*alert));
+            let text =
+                format!("the remote side closed the connection: {}", of_refusal(*alert, own));
             Err(io::Error::new(error.kind(), text))
         }
         _ => Err(error),
@@ -165,11 +249,11 @@ mod tests {
         let at = |days: u64| UnixTime::since_unix_epoch(Duration::from_secs(days * 86_400));
         let expired = CertificateError::ExpiredContext { time: at(20_001), not_after: at(20_000) };
         assert_eq!(
-            of_server("db-2:7401", met(expired)).to_string(),
+            of_server("db-2:7401", met(expired), None).to_string(),
             "the certificate of db-2:7401 expired at 2024-10-04 00:00 UTC"
         );
         let early = CertificateError::NotValidYetContext { time: at(1), not_before: at(2) };
-        let told = of_client(&met(early));
+        let told = of_client(&met(early), FOR_CLIENT);
         assert_eq!(
             told,
             "its certificate is not valid before 1970-01-03 00:00 UTC; check the system clocks"
@@ -178,9 +262,10 @@ mod tests {
 
     #[test]
     fn a_connection_that_ends_without_a_farewell_has_ended_and_a_refusal_is_an_error() {
-        assert!(end_of_reading(io::ErrorKind::UnexpectedEof.into()).is_ok());
-        assert!(end_of_reading(io::ErrorKind::ConnectionReset.into()).is_err());
-        let refused = end_of_reading(met(Error::AlertReceived(AlertDescription::AccessDenied)));
+        assert!(end_of_reading(io::ErrorKind::UnexpectedEof.into(), None).is_ok());
+        assert!(end_of_reading(io::ErrorKind::ConnectionReset.into(), None).is_err());
+        let refused =
+            end_of_reading(met(Error::AlertReceived(AlertDescription::AccessDenied)), None);
         assert!(refused.unwrap_err().to_string().contains("rejected our certificate"));
     }
 }

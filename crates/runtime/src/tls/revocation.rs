@@ -13,18 +13,22 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use rustls::CertRevocationListError;
 use rustls::pki_types::{CertificateRevocationListDer, TrustAnchor};
+use rustls::server::VerifierBuilderError;
 use x509_parser::prelude::{ASN1Time, FromDer};
 
 use super::certificate::seconds;
 use super::der::{SEQUENCE, Value, Values};
 use super::keyring::provider;
-use super::pem;
+use super::{pem, unsupported};
 
 /// Most padding in a file in PEM format, bytes. Every list is longer, so none fits into it.
 const PADDING_BYTES_MAX: usize = 128;
 const INTEGER: u8 = 0x02;
 const EXTENSIONS: u8 = 0xa0;
+/// The beginning of the remedy for a list of an unsupported kind.
+const AGAIN: &str = "generate it again with `openssl ca -gencrl -md sha256`";
 /// 2.5.29.20
 const NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 /// 2.5.29.28
@@ -72,6 +76,7 @@ pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, 
     for list in &all {
         let key = list.key(roots)?;
         if seen.insert((list.issuer, key, list.extension(DISTRIBUTION_POINT))) {
+            list.check_version()?;
             lists.push(List {
                 der: list.whole.to_vec().into(),
                 issuer: list.issuer.to_vec(),
@@ -81,6 +86,34 @@ pub(super) fn read(file: &[u8], roots: &[TrustAnchor<'_>]) -> Result<Vec<List>, 
         }
     }
     Ok(lists)
+}
+
+/// Checks that the revocation lists in a file are of a supported kind, without knowing their CAs.
+///
+/// # Errors
+/// The problem, as a sentence without the name of the file.
+pub fn check_lists(file: &[u8]) -> Result<(), String> {
+    let lists = read(file, &[])?;
+    lists
+        .iter()
+        .filter_map(|list| Fields::of(&list.der))
+        .try_for_each(|list| list.check_algorithm())
+}
+
+/// Says why `rustls` does not take the lists of a file.
+pub(super) fn unusable(error: &VerifierBuilderError) -> String {
+    let VerifierBuilderError::InvalidCrl(problem) = error else {
+        return format!("cannot be used: {error}");
+    };
+    let kind = match problem {
+        CertRevocationListError::UnsupportedDeltaCrl => "a delta CRL",
+        CertRevocationListError::UnsupportedIndirectCrl => "an indirect CRL",
+        CertRevocationListError::UnsupportedCriticalExtension => {
+            "a list with an unknown critical extension"
+        }
+        _ => return format!("has a list that is corrupt or lacks the field nextUpdate; {AGAIN}"),
+    };
+    format!("has {kind}, which is not supported; {AGAIN}, without crl_extensions")
 }
 
 /// Returns the encoded lists in a file.
@@ -130,6 +163,22 @@ impl<'a> Fields<'a> {
         Some(Self { whole, signed, algorithm, signature, issuer, issued_s, revoked, extensions })
     }
 
+    /// Checks that the list has extensions. Version 1 has none, and `rustls` needs at least one.
+    fn check_version(&self) -> Result<(), String> {
+        if self.extensions.is_empty() {
+            return Err(format!(
+                "has a list of version 1 or without a CRL number, which is not supported; set \
+                 crlnumber in the configuration of the CA, and {AGAIN}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_algorithm(&self) -> Result<(), String> {
+        let problem = unsupported::of_signature(self.algorithm);
+        problem.map_or(Ok(()), |problem| Err(format!("has a list that {problem}; {AGAIN}")))
+    }
+
     /// Returns the value of an extension; empty if the list does not have it.
     fn extension(&self, id: &[u8]) -> &'a [u8] {
         let found = Values(self.extensions).find_map(|extension| {
@@ -155,10 +204,17 @@ impl<'a> Fields<'a> {
         if keys.peek().is_none() {
             return Ok(self.extension(KEY_IDENTIFIER));
         }
+        if let Some(key) = keys.clone().find(|key| self.is_signed_with(key)) {
+            return Ok(key);
+        }
+        if let Some(problem) = keys.find_map(unsupported::of_key) {
+            return Err(format!("has a list of a CA that {problem}; remove the list and its CA"));
+        }
+        self.check_algorithm()?;
         let problem = "has a list with the name of a trusted CA but without its signature: \
                        replace the list if it is corrupt, or remove it if its CA is no longer \
                        trusted";
-        keys.find(|key| self.is_signed_with(key)).ok_or_else(|| problem.to_owned())
+        Err(problem.to_owned())
     }
 
     /// Whether the signature is that of a public key, given with its algorithm.

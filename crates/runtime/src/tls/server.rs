@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -93,12 +93,15 @@ impl ServerTls {
                 (io::Error::new(io::ErrorKind::TimedOut, problem), None)
             }
         };
+        let is_for_nodes = self.0.rules.client_auth == ClientAuth::Nodes;
+        let command = if is_for_nodes { problems::FOR_NODE } else { problems::FOR_CLIENT };
+        let error = io::Error::new(error.kind(), problems::of_client(&error, command));
         match error.kind() {
             // Probes of load balancers connect and leave.
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {}
             _ => {
                 self.0.keyring.refused.fetch_add(1, Ordering::Relaxed);
-                complaints::refused(from, problems::of_client(&error));
+                complaints::refused(from, &error);
             }
         }
         if let Some(carrier) = carrier {
@@ -132,7 +135,10 @@ impl ServerTls {
         let proven = proven(chain, &material.nodes);
         let shown = chain.map(|chain| self.0.keyring.note(chain, None, &material));
         let ends = Ends { is_encrypted: true, proven, ..ends };
-        Ok((Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown))), ends))
+        Ok((
+            Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material))),
+            ends,
+        ))
     }
 }
 
@@ -209,7 +215,7 @@ impl ClientCertVerifier for Judge {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.of_handshakes().verify_tls12_signature(message, certificate, signed)
+        self.verifier.verify_tls12_signature(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -218,7 +224,7 @@ impl ClientCertVerifier for Judge {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.of_handshakes().verify_tls13_signature(message, certificate, signed)
+        self.verifier.verify_tls13_signature(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

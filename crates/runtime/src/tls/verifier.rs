@@ -16,7 +16,9 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use super::keyring::provider;
+use super::problems::explained;
 use super::revocation::List;
+use super::unsupported::Unsupported;
 
 /// Verifies the certificates of servers and of clients.
 #[derive(Debug)]
@@ -24,6 +26,7 @@ pub(super) struct Verifier {
     /// Has a root CA of every name.
     first: Pair,
     others: Vec<Pair>,
+    roots: Vec<TrustAnchor<'static>>,
 }
 
 /// Verifiers with root CAs of distinct names, and with lists in one order.
@@ -55,11 +58,11 @@ impl Verifier {
         }
         let mut pairs = pairs.into_iter();
         let first = pairs.next().ok_or(VerifierBuilderError::NoRootAnchors)?;
-        Ok(Self { first, others: pairs.collect() })
+        Ok(Self { first, others: pairs.collect(), roots: roots.to_vec() })
     }
 
     /// Returns a verifier of clients for what does not depend on lists: the names of the trusted
-    /// CAs, and the signatures of a handshake.
+    /// CAs, and the signature schemes of a handshake.
     pub(super) fn of_handshakes(&self) -> &dyn ClientCertVerifier {
         &*self.first.clients
     }
@@ -72,6 +75,12 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         self.verdict(|pair| pair.clients.verify_client_cert(own, others, now))
+            .map_err(|error| explained(error, || self.examine(own, others)))
+    }
+
+    /// Returns what is unsupported in a certificate or its CAs.
+    pub(super) fn examine(&self, own: &[u8], others: &[CertificateDer<'_>]) -> Option<Unsupported> {
+        Unsupported::of_chain(own, others, &self.roots)
     }
 
     /// Returns the most conclusive result of all verifiers.
@@ -82,7 +91,9 @@ impl Verifier {
             // This verifier has another CA of the same name, or the list of one.
             Err(
                 Error::InvalidCertificate(
-                    CertificateError::UnknownIssuer | CertificateError::BadSignature,
+                    CertificateError::UnknownIssuer
+                    | CertificateError::BadSignature
+                    | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
                 )
                 | Error::InvalidCertRevocationList(_),
             ) => 0,
@@ -157,24 +168,31 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.verdict(|pair| pair.servers.verify_server_cert(own, others, name, stapled, now))
+            .map_err(|error| explained(error, || self.examine(own, others)))
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        server: &CertificateDer<'_>,
+        signer: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.first.servers.verify_tls12_signature(message, server, signature)
+        self.first
+            .servers
+            .verify_tls12_signature(message, signer, signature)
+            .map_err(|error| explained(error, || Unsupported::of_key(signer)))
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        server: &CertificateDer<'_>,
+        signer: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.first.servers.verify_tls13_signature(message, server, signature)
+        self.first
+            .servers
+            .verify_tls13_signature(message, signer, signature)
+            .map_err(|error| explained(error, || Unsupported::of_key(signer)))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -3,6 +3,8 @@
 
 mod alarm;
 mod authority;
+mod kinds;
 mod memory;
+mod openssl;
 mod revocation;
 mod tls;

@@ -218,6 +218,13 @@ async fn strangers_are_refused_at_both_ends() {
     };
     let stranger = ClientNet::new(world.net.clone(), ClientTls::load(&files).unwrap());
     let told = refusal(&stranger, "127.0.0.1:1").await;
+    assert!(told.contains("its CA of that name has another key"), "{told}");
+    let files = Files {
+        ca: Some(world.path("node-1/ca.crt")),
+        ..Files::of_node(&Authority::new("two").fill(&other.path("second"), &ANNA))
+    };
+    let stranger = ClientNet::new(world.net.clone(), ClientTls::load(&files).unwrap());
+    let told = refusal(&stranger, "127.0.0.1:1").await;
     assert!(told.contains("does not trust the CA that signed our certificate"), "{told}");
 }
 
