@@ -212,6 +212,12 @@ impl Encryption {
                     }
                     Some(Ok(Ok(false)) | Err(_)) => {}
                 }
+                if keyring.renew_peer() == Some(true) {
+                    tracing::info!(
+                        section,
+                        "renewed all connections to other nodes for the new CA"
+                    );
+                }
                 let now = clock.monotonic();
                 if warned_at.is_none_or(|at| now.saturating_sub(at) >= WARNING_PAUSE)
                     && let Some(warning) =

@@ -180,6 +180,12 @@ fn certificates_and_their_authority_are_replaced_under_load_without_a_restart() 
         certificates.renew(3);
         certificates.trust(&[&former, &certificates.authority]);
         all_show(cluster, &*net, "03").await?;
+        eventually(FOLLOW_LIMIT, async || {
+            let is_renewed = |i| cluster.node(i).log().contains("renewed all connections");
+            ensure!((1..=NODES).any(is_renewed), "no node has renewed its connections");
+            Ok(())
+        })
+        .await?;
         let anna = Subject { user: "anna", serial: 101, ..Subject::default() };
         certificates.authority.fill(&certificates.folder(0), &anna);
         certificates.trust(&[&certificates.authority]);

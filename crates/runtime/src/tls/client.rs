@@ -129,7 +129,9 @@ impl ClientTls {
         }
         // Files that are read as soon as they change may be half of a change, which ends nothing.
         let is_followed = self.0.looked_at.is_none();
-        let shown = is_followed.then(|| self.0.keyring.note(chain, Some(name), &material));
+        let are_nodes = self.0.servers.are_nodes;
+        let shown =
+            is_followed.then(|| self.0.keyring.note(chain, Some(name), &material, are_nodes));
         let carrier =
             Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material)));
         Ok(Stream::of(carrier, Ends { is_encrypted: true, proven, ..ends }))

@@ -21,7 +21,7 @@ use super::certificate::{Certificate, date};
 use super::looks::{Looks, stamps};
 use super::nodes::NodeNames;
 use super::open::{Open, Shown};
-use super::unsupported::Unsupported;
+use super::unsupported::{Unsupported, issuer_of};
 use super::verifier::Verifier;
 use super::{Error, Files, formats, pem, problems, revocation};
 
@@ -73,6 +73,8 @@ pub(super) struct Material {
     /// all the same, because other programs, such as a proxy, may accept it.
     pub(super) own_problem: Option<Arc<str>>,
     warnings: Vec<String>,
+    /// Identifies the CA to which the own chain leads.
+    pub(super) own_ca: Option<Arc<[u8]>>,
 }
 
 /// The certificates, keys and lists in a set of [`Files`]. If the files change, connections that
@@ -160,6 +162,13 @@ impl Keyring {
         }
     }
 
+    /// Closes the connections with one other node on which this one has presented a certificate of
+    /// its previous CA, so that they are opened again. Call it repeatedly, with a pause. Returns
+    /// whether that node was the last one; `None` if there is nothing to renew.
+    pub fn renew_peer(&self) -> Option<bool> {
+        self.open.renew(&self.material())
+    }
+
     /// Checks that servers with the same authorities take the own certificate, if there is one, as
     /// that of a client.
     ///
@@ -207,8 +216,10 @@ impl Keyring {
         chain: &[CertificateDer<'static>],
         dialled: Option<ServerName<'static>>,
         material: &Arc<Material>,
+        is_between_nodes: bool,
     ) -> Arc<Shown> {
-        let shown = self.open.add(chain, dialled);
+        let own_ca = material.own_ca.clone().filter(|_| is_between_nodes);
+        let shown = self.open.add(chain, dialled, own_ca);
         // If the files changed during the handshake, the others were judged without this one.
         let present = self.material();
         if !Arc::ptr_eq(&present, material) {
@@ -297,8 +308,9 @@ fn read_all(files: &Files, demands: &Demands, nodes: &NodeNames) -> Result<Mater
     let odd_own = files.certificate.as_ref().zip(own_problem.as_ref());
     let odd_own = odd_own.map(|(path, problem)| bad(path, problem).0);
     let warnings = odd_ca.into_iter().chain(odd_own).collect();
+    let own_ca = key.as_ref().and_then(|key| issuer_of(key.cert.last()?)).map(Arc::from);
     let nodes = nodes.clone();
-    Ok(Material { key, nodes, verifier, revoked, not_after_s, own_problem, warnings })
+    Ok(Material { key, nodes, verifier, revoked, not_after_s, own_problem, warnings, own_ca })
 }
 
 /// Reads the own certificate and its key; returns them with the end of their validity.

@@ -3,11 +3,13 @@
 //!
 //! Only trust is judged again. A certificate that has expired was valid when the connection began;
 //! it opens no further one.
+//!
+//! Connections between nodes last forever. If they kept the certificates of a replaced CA, removing
+//! that CA would close all of them at once. So they are renewed earlier, one node at a time.
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
@@ -27,7 +29,10 @@ pub(super) struct Shown {
     /// The name under which it was dialled, if it is a server.
     dialled: Option<ServerName<'static>>,
     since: UnixTime,
-    is_refused: AtomicBool,
+    /// The CA of the own certificate at the handshake, if the connection is between nodes.
+    own_ca: Option<Arc<[u8]>>,
+    /// The reason why the connection has to end.
+    end: OnceLock<&'static str>,
     /// Reads from the connection.
     reader: AtomicWaker,
 }
@@ -51,7 +56,11 @@ impl Shown {
     }
 
     fn refuse(&self) {
-        self.is_refused.store(true, Ordering::Release);
+        self.close("the remote certificate is no longer accepted");
+    }
+
+    fn close(&self, reason: &'static str) {
+        self.end.get_or_init(|| reason);
         self.reader.wake();
     }
 
@@ -60,11 +69,10 @@ impl Shown {
     /// # Errors
     /// The connection has to end.
     pub(super) fn check(&self) -> io::Result<()> {
-        if self.is_refused.load(Ordering::Acquire) {
-            let problem = "the remote certificate is no longer accepted";
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, problem));
+        match self.end.get() {
+            Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, *reason)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Waits until it is no longer accepted.
@@ -86,12 +94,14 @@ impl Open {
         &self,
         chain: &[CertificateDer<'static>],
         dialled: Option<ServerName<'static>>,
+        own_ca: Option<Arc<[u8]>>,
     ) -> Arc<Shown> {
         let shown = Arc::new(Shown {
             chain: chain.to_vec(),
             dialled,
             since: UnixTime::now(),
-            is_refused: AtomicBool::new(false),
+            own_ca,
+            end: OnceLock::new(),
             reader: AtomicWaker::new(),
         });
         let mut all = self.0.lock();
@@ -103,6 +113,20 @@ impl Open {
         }
         all.push(Arc::downgrade(&shown));
         shown
+    }
+
+    /// Ends the connections with one node that began while the own certificate had another CA than
+    /// in `material`. Returns whether they were the last ones; `None` if there were none.
+    pub(super) fn renew(&self, material: &Material) -> Option<bool> {
+        let is_old = |shown: &Arc<Shown>| {
+            shown.own_ca.is_some() && shown.own_ca != material.own_ca && shown.end.get().is_none()
+        };
+        let old: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).filter(is_old).collect();
+        let node = &old.first()?.chain;
+        for shown in old.iter().filter(|shown| shown.chain == *node) {
+            shown.close("the connection is renewed to present the certificate of a new CA");
+        }
+        Some(old.iter().all(|shown| shown.chain == *node))
     }
 
     /// Ends the connections whose certificates are refused by changed files.

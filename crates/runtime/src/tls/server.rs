@@ -133,7 +133,8 @@ impl ServerTls {
         let stream = made.map_err(|(error, ahead)| (error, Some(ahead.into_carrier())))?;
         let chain = stream.get_ref().1.peer_certificates();
         let proven = proven(chain, &material.nodes);
-        let shown = chain.map(|chain| self.0.keyring.note(chain, None, &material));
+        let are_nodes = self.0.rules.client_auth == ClientAuth::Nodes;
+        let shown = chain.map(|chain| self.0.keyring.note(chain, None, &material, are_nodes));
         let ends = Ends { is_encrypted: true, proven, ..ends };
         Ok((
             Carrier::Tls(Box::new(Encrypted::new(TlsStream::from(stream), shown, &material))),

@@ -355,6 +355,54 @@ async fn changed_files_are_used_by_new_connections_and_old_ones_go_on() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn connections_between_nodes_are_renewed_one_node_at_a_time_for_a_new_ca() {
+    let mut world = World::new();
+    let keyring = world.open(1, rules(ClientAuth::Nodes)).await;
+    let for_clients = ServerTls::new(&keyring, rules(ClientAuth::Required));
+    serve(&ServerNet::new(world.net.clone(), for_clients), 2).await;
+    let servers = Servers { are_nodes: true, may_be_plain: false };
+    let dial = |keyring| ClientNet::new(world.net.clone(), ClientTls::new(keyring, servers));
+    let [two, three] = ["node-2", "node-3"].map(|user| world.keyring(&Subject { user, ..NODE }));
+    let of_two = ServerTls::new(&two, rules(ClientAuth::Nodes));
+    serve(&ServerNet::new(world.net.clone(), of_two), 3).await;
+    let mut open = Vec::new();
+    for (net, address) in [
+        (dial(&two), "db-1:1"),
+        (dial(&keyring), "db-1:3"),
+        (dial(&three), "db-1:1"),
+        (world.client(Some(&ANNA)), "db-1:2"),
+    ] {
+        let mut stream = BufReader::new(net.connect(address).await.unwrap());
+        greet(&mut stream).await.unwrap();
+        open.push(stream);
+    }
+    let mut alive = async || {
+        let mut alive = Vec::new();
+        for stream in &mut open {
+            alive.push(greet(stream).await.is_ok_and(|echo| echo == "hello"));
+        }
+        alive
+    };
+    let node = world.path("node-1");
+    world.authority.fill(&node, &Subject { serial: 2, ..NODE });
+    assert_eq!((keyring.refresh(), keyring.refresh()), (Ok(false), Ok(true)));
+    assert_eq!((keyring.renew_peer(), alive().await), (None, vec![true; 4]), "the same CA");
+    let old = std::mem::replace(&mut world.authority, Authority::new("two"));
+    world.authority.fill(&node, &NODE);
+    write(&node.join("ca.crt"), &(old.certificate + &world.authority.certificate));
+    assert_eq!((keyring.refresh(), keyring.refresh()), (Ok(false), Ok(true)));
+    assert_eq!(
+        (keyring.renew_peer(), alive().await),
+        (Some(false), vec![false, false, true, true])
+    );
+    assert_eq!(
+        (keyring.renew_peer(), alive().await),
+        (Some(true), vec![false, false, false, true])
+    );
+    assert_eq!(keyring.renew_peer(), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_whose_disk_hangs_goes_on_with_the_certificates_that_it_has() {
     let world = World::new();
     world.open(1, rules(ClientAuth::Required)).await;
