@@ -1,10 +1,15 @@
-//! Durations as users write them, on the command line and in the REST API.
+//! Durations as users write them, on the command line, in the configuration and in the REST API.
 
 use std::time::Duration;
 
-/// The units, with their lengths in milliseconds.
-const UNITS: [(&str, u32); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+/// The spellings of each unit, with its length in milliseconds.
+const UNITS: [(&[&str], u32); 5] = [
+    (&["ms", "msec", "millisecond", "milliseconds"], 1),
+    (&["s", "sec", "secs", "second", "seconds"], 1_000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000),
+    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+];
 
 /// The reason why a text is not a duration. It borrows the text, which may be as long as a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,21 +29,25 @@ pub enum DurationError<'a> {
 }
 
 /// Parses `1500ms`, `2s`, `5m`, `1h`, `7d`, `1.5s` or `1h30m`. A whole number alone is in seconds.
+/// Units may be spelled out and set off by spaces, as in `1 hour 30 min`.
 ///
 /// # Errors
 /// The text has another form; the message says which forms are accepted.
 pub fn parse_duration(text: &str) -> Result<Duration, DurationError<'_>> {
-    if let Ok(seconds) = text.parse() {
+    if let Ok(seconds) = text.trim().parse() {
         return Ok(Duration::from_secs(seconds));
     }
     let is_number = |c: char| c.is_ascii_digit() || c == '.';
-    let mut rest = text;
+    let mut rest = text.trim();
     let mut sum = Duration::ZERO;
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_number(c)).unwrap_or(rest.len()));
         let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
         let count: f64 = number.parse().map_err(|_| DurationError::NoNumber(text))?;
-        let unit_ms = match UNITS.iter().find(|(name, _)| *name == unit) {
+        let unit = unit.trim();
+        // `M` stands for months in systemd and elsewhere.
+        let is_unit = |name: &&str| name.eq_ignore_ascii_case(unit) && unit != "M";
+        let unit_ms = match UNITS.iter().find(|(names, _)| names.iter().any(is_unit)) {
             Some((_, ms)) => *ms,
             None if unit.is_empty() => return Err(DurationError::NoUnit(text)),
             None => return Err(DurationError::UnknownUnit(unit)),
@@ -70,6 +79,7 @@ mod tests {
             ("1.5s", 1_500),
             ("2h", 7_200_000),
             ("1h30m", 5_400_000),
+            (" 1 Hour 30min\r\n", 5_400_000),
             ("2d", 172_800_000),
             ("18446744073709551615ms", u64::MAX),
         ] {
@@ -82,8 +92,8 @@ mod tests {
     fn an_invalid_duration_is_refused_with_what_is_accepted() {
         for (texts, accepted) in [
             (&["", "s", "-1s", "1.2.3s"][..], "is not a duration like 30s or 1h30m"),
-            (&["1h30", "1.5", "99999999999999999999"], "needs a unit: ms, s, m, h or d"),
-            (&["2x", "1e99s", "1 h", "1h 30m", "1h-30m"], "is unknown; use ms, s, m, h or d"),
+            (&["1h30", "1 30s", "1.5", "99999999999999999999"], "needs a unit: ms, s, m, h or d"),
+            (&["2x", "1e99s", "1M", "1h-30m"], "is unknown; use ms, s, m, h or d"),
             (
                 &["999999999999999d", "99999999999999999999s", "18446744073709551615s1s"],
                 "is too long: the limit is 18446744073709551615 seconds",

@@ -1,7 +1,7 @@
 //! The vocabulary of Holdfast: identifiers, hash positions, spans, the cluster map, every limit.
 //!
 //! Owns: the terms that all other crates use, every size limit with its unit, and the notation of
-//! durations.
+//! durations, sizes and other settings.
 //! Must never know: protobuf, async, files, Raft.
 //! Invariants:
 //! * Identifiers are never reused; the newtypes keep them from being mixed up.
@@ -12,6 +12,8 @@ mod ids;
 pub mod limits;
 mod map;
 mod position;
+pub mod setting;
+mod size;
 mod span;
 
 pub use duration::{DurationError, parse_duration};
@@ -24,6 +26,7 @@ pub use map::{
     NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole,
 };
 pub use position::{hashed_part, position};
+pub use size::{SIZE_UNITS, SizeError, parse_size};
 pub use span::Span;
 
 /// The keyspace of requests that name none.
