@@ -37,6 +37,7 @@ pub mod real;
 pub mod sim;
 pub mod squeeze;
 pub mod sync;
+mod volume;
 #[cfg(all(feature = "server", target_os = "linux"))]
 mod write_out;
 
@@ -50,3 +51,4 @@ pub use disk::{
     Disk, DiskSpace, File, FileLock, OpenMode, create_durably, lacks_descriptor, lacks_room,
 };
 pub use entropy::Entropy;
+pub use volume::is_volume_entry;

@@ -108,7 +108,9 @@ fn directory(
         let engines = if disk.exists(&ranges)? { disk.list(&ranges)? } else { Vec::new() };
         // Removed replicas have lost some of their files, and parts of snapshots lack some.
         let is_whole = |path: &PathBuf| {
-            !holdfast_lsm::is_remains(path) && holdfast_lsm::staged_for(path).is_none()
+            !holdfast_lsm::is_remains(path)
+                && holdfast_lsm::staged_for(path).is_none()
+                && !holdfast_env::is_volume_entry(path)
         };
         for engine in engines.into_iter().filter(is_whole) {
             tree::directory(disk, &engine, options, document)?;

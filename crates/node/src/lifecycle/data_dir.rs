@@ -4,12 +4,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use holdfast_cluster::versions::{OLDEST, Versions, outdated};
-use holdfast_env::{Disk, FileLock, create_durably};
+use holdfast_env::{Disk, FileLock, create_durably, is_volume_entry};
 
 /// The file with the cluster version that the directory has reached.
 const VERSION: &str = "VERSION";
 /// Its first words; the version follows.
 const VERSION_PREFIX: &str = "holdfast data format ";
+/// The files that a crash during the first start may leave.
+const OF_FIRST_START: [&str; 2] = ["LOCK", "VERSION.tmp"];
+/// Entries by which the remains of a node's data are recognized.
+const OF_NODE: [&str; 3] = ["IDENTITY", "journal", "ranges"];
+/// Maximum number of entries that an error lists.
+const ENTRIES_LISTED_MAX: usize = 5;
 
 /// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -31,7 +37,31 @@ pub enum DataDirError {
         /// The newest that this program reads.
         known: u32,
     },
-    /// The directory has content, but is not a data directory.
+    /// The directory is neither empty nor a data directory.
+    #[error(
+        "{dir} is not a holdfastd data directory, and is not empty: it contains {entries}; move \
+         that elsewhere, or set node.data_dir to a new directory such as {}",
+        dir.join("holdfast").display()
+    )]
+    NotEmpty {
+        /// The directory.
+        dir: PathBuf,
+        /// The first names in it.
+        entries: String,
+    },
+    /// The directory has a part of a node's data.
+    #[error(
+        "{dir} contains a node's data ({entries}) but no VERSION file, as after an interrupted \
+         copy or deletion; complete the copy, or replace the node with one that has an empty \
+         data directory"
+    )]
+    Incomplete {
+        /// The directory.
+        dir: PathBuf,
+        /// The first names in it.
+        entries: String,
+    },
+    /// The directory has a `VERSION` file of another program.
     #[error("{0} is not a holdfastd data directory: {1}")]
     Foreign(PathBuf, &'static str),
     /// A disk operation failed.
@@ -55,26 +85,19 @@ impl DataDir {
     pub fn open(disk: &dyn Disk, dir: &Path, newest: u32) -> Result<Self, DataDirError> {
         let io = |e| DataDirError::Io(dir.to_owned(), e);
         create_durably(disk, dir).map_err(io)?;
+        let version = dir.join(VERSION);
+        // Before the lock file is created, so that none is left among somebody else's files.
+        let was_used = disk.exists(&version).map_err(io)?;
+        if !was_used {
+            check_empty(dir, &disk.list(dir).map_err(io)?)?;
+        }
         let lock = disk.lock(&dir.join("LOCK")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DataDirError::InUse(dir.to_owned()),
             _ => io(error),
         })?;
-        let version = dir.join(VERSION);
-        let current = if disk.exists(&version).map_err(io)? {
+        let current = if was_used || disk.exists(&version).map_err(io)? {
             check(dir, &disk.read(&version).map_err(io)?, newest)?
         } else {
-            let others = disk.list(dir).map_err(io)?;
-            // A crash during the first start may have left the first two; the root of a newly
-            // mounted volume has a folder of the file system's own.
-            let known = ["LOCK", "VERSION.tmp", "lost+found"];
-            let is_foreign =
-                |p: &PathBuf| !p.file_name().is_some_and(|n| known.iter().any(|o| n == *o));
-            if others.iter().any(is_foreign) {
-                return Err(DataDirError::Foreign(
-                    dir.to_owned(),
-                    "it is not empty and has no VERSION file",
-                ));
-            }
             write(disk, dir, OLDEST).map_err(io)?;
             OLDEST
         };
@@ -105,6 +128,27 @@ pub(super) fn raise(
     Ok(())
 }
 
+/// Checks that a node may begin to use `dir`, which contains `entries`.
+fn check_empty(dir: &Path, entries: &[PathBuf]) -> Result<(), DataDirError> {
+    let names = entries.iter().filter(|path| !is_volume_entry(path));
+    let mut names: Vec<_> = names.filter_map(|path| path.file_name()).collect();
+    names.retain(|name| !OF_FIRST_START.iter().any(|own| name == own));
+    // Another process may have just created the VERSION file; the lock then decides.
+    if names.is_empty() || names.iter().any(|name| *name == VERSION) {
+        return Ok(());
+    }
+    let listed = names.iter().take(ENTRIES_LISTED_MAX).map(|name| format!("{name:?}"));
+    let mut entries = listed.collect::<Vec<_>>().join(", ");
+    if names.len() > ENTRIES_LISTED_MAX {
+        entries = format!("{entries} and {} more", names.len() - ENTRIES_LISTED_MAX);
+    }
+    let dir = dir.to_owned();
+    Err(match names.iter().any(|name| OF_NODE.iter().any(|own| name == own)) {
+        true => DataDirError::Incomplete { dir, entries },
+        false => DataDirError::NotEmpty { dir, entries },
+    })
+}
+
 fn write(disk: &dyn Disk, dir: &Path, version: u32) -> io::Result<()> {
     disk.replace(&dir.join(VERSION), format!("{VERSION_PREFIX}{version}\n").as_bytes())
 }
@@ -113,7 +157,10 @@ fn check(dir: &Path, content: &[u8], known: u32) -> Result<u32, DataDirError> {
     let text = String::from_utf8_lossy(content);
     let found = text.strip_prefix(VERSION_PREFIX).and_then(|rest| rest.trim().parse::<u32>().ok());
     match found {
-        None => Err(DataDirError::Foreign(dir.to_owned(), "its VERSION file cannot be parsed")),
+        None => Err(DataDirError::Foreign(
+            dir.to_owned(),
+            "its VERSION file cannot be parsed; check that node.data_dir is the right directory",
+        )),
         Some(found) if found > known => {
             Err(DataDirError::Newer { dir: dir.to_owned(), found, known })
         }
@@ -161,9 +208,38 @@ mod tests {
     #[test]
     fn the_root_of_a_new_volume_is_as_good_as_an_empty_directory() {
         let disk = SimDisk::new();
-        disk.create_dir_all("/d/lost+found".as_ref()).unwrap();
-        drop(open(&disk, "/d").unwrap());
-        assert!(disk.exists("/d/lost+found".as_ref()).unwrap());
+        let names = ["lost+found", ".snapshot", ".zfs", ".DS_Store", ".Trash-1000", "._.DS_Store"];
+        let paths = names.map(|name| Path::new("/d").join(name).join("inside"));
+        paths.iter().for_each(|path| disk.create_dir_all(path).unwrap());
+        for _ in 0..2 {
+            drop(open(&disk, "/d").unwrap());
+        }
+        assert!(paths.iter().all(|path| disk.exists(path).unwrap()));
+    }
+
+    #[test]
+    fn the_entries_of_a_refused_directory_are_listed_and_it_is_left_as_it_was() {
+        let disk = SimDisk::new();
+        disk.create_dir_all("/d/.snapshot".as_ref()).unwrap();
+        put(&disk, "/d/.bashrc", "");
+        put(&disk, "/d/a\nb", "");
+        let error = open(&disk, "/d").unwrap_err().to_string();
+        let expected = "it contains \".bashrc\", \"a\\nb\"; move that elsewhere, or set \
+                        node.data_dir to a new directory such as /d/holdfast";
+        assert!(error.ends_with(expected), "{error}");
+        assert_eq!(disk.list("/d".as_ref()).unwrap().len(), 3);
+        open(&disk, "/d/holdfast").unwrap();
+        (1..=4).for_each(|i| put(&disk, &format!("/d/{i}"), ""));
+        let error = open(&disk, "/d").unwrap_err().to_string();
+        assert!(error.contains("\"4\" and 2 more;"), "{error}");
+    }
+
+    #[test]
+    fn the_data_of_a_node_without_its_version_is_not_taken_for_foreign_files() {
+        let disk = SimDisk::new();
+        disk.create_dir_all("/d/journal".as_ref()).unwrap();
+        let error = open(&disk, "/d").unwrap_err().to_string();
+        assert!(error.contains("a node's data (\"journal\") but no VERSION file"), "{error}");
     }
 
     #[test]
@@ -180,7 +256,7 @@ mod tests {
         assert!(matches!(open(&disk, "/d").unwrap_err(), DataDirError::Foreign(..)));
         disk.create_dir_all("/e".as_ref()).unwrap();
         put(&disk, "/e/letters.txt", "not ours");
-        assert!(matches!(open(&disk, "/e").unwrap_err(), DataDirError::Foreign(..)));
+        assert!(matches!(open(&disk, "/e").unwrap_err(), DataDirError::NotEmpty { .. }));
     }
 
     #[test]

@@ -23,7 +23,7 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
     holdfast_journal::check_formats(disk, &dir.join("journal")).map_err(RegistryError::from)?;
     let mut replicas = disk.list(&dir.join("ranges")).unwrap_or_default();
     // Files of removed replicas may have been shortened, and any bytes be at their end.
-    replicas.retain(|path| !holdfast_lsm::is_remains(path));
+    replicas.retain(|path| !holdfast_lsm::is_remains(path) && !holdfast_env::is_volume_entry(path));
     for replica in replicas {
         holdfast_lsm::check_formats(disk, &replica).map_err(RegistryError::from)?;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use holdfast_env::buggify::{self, Variant};
 use holdfast_env::lock::Mutex;
-use holdfast_env::{Clock, Disk, Entropy, create_durably, squeezed};
+use holdfast_env::{Clock, Disk, Entropy, create_durably, is_volume_entry, squeezed};
 use holdfast_journal::{GroupId, Journal, Step, Writer};
 use holdfast_lsm::{CompactionStyle, Engine, EngineOptions, ExpiresAt, Shared};
 use holdfast_model::Compaction;
@@ -200,7 +200,8 @@ impl Store {
         let groups = self.journal.groups().into_iter().chain(retired.iter().copied());
         let known: Vec<_> = groups.map(|group| self.replica_dir(group)).collect();
         for path in self.environment.disk.list(&ranges)? {
-            if !known.contains(&path) && !holdfast_lsm::is_remains(&path) {
+            if !known.contains(&path) && !holdfast_lsm::is_remains(&path) && !is_volume_entry(&path)
+            {
                 tracing::warn!(
                     path = %path.display(),
                     "directory does not belong to any known replica; leaving it in place"
