@@ -68,16 +68,18 @@ fn memory_bytes(root: &Path) -> Option<u64> {
         let mut fields = line.splitn(3, ':').skip(1);
         let controllers = fields.next().unwrap_or("");
         let path = fields.next().unwrap_or("");
-        let (mount, file) = match controllers {
-            "" => ("sys/fs/cgroup", "memory.max"),
+        let (mount, names): (_, &[&str]) = match controllers {
+            // Above `memory.high`, the kernel throttles the process until it is nearly stopped.
+            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|one| one == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+                ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => return Vec::new(),
         };
         // A container may see its group as the root, although the path is the one outside of it.
         let groups = Path::new(path.trim_start_matches('/')).ancestors();
-        let files = groups.map(|group| Path::new(mount).join(group).join(file));
+        let files = groups.map(|group| Path::new(mount).join(group));
+        let files = files.flat_map(|group| names.iter().map(move |name| group.join(name)));
         let limits = files.filter_map(|file| read(file.to_str()?)?.trim().parse::<u64>().ok());
         limits.collect::<Vec<_>>()
     });
@@ -217,6 +219,10 @@ mod tests {
         assert_eq!(memory(&[machine, group(second), own]), Some(4_096));
         let parent = ("sys/fs/cgroup/a/memory.max", "536870912\n");
         assert_eq!(memory(&[machine, group(second), own, parent]), Some(512));
+        for (high, least) in [("268435456\n", 256), ("1073741824\n", 512), ("max\n", 512)] {
+            let high = ("sys/fs/cgroup/a/b/memory.high", high);
+            assert_eq!(memory(&[machine, group(second), own, parent, high]), Some(least));
+        }
         // The path is that on the machine; the mount shows the container's group.
         let inside = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "268435456\n");
         assert_eq!(memory(&[machine, group(first), inside]), Some(256));
