@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast_gateway::users::Settings;
 use holdfast_grpc::ClientPort;
-use holdfast_model::{ETCD_KEYSPACE, limits};
+use holdfast_model::{ETCD_KEYSPACE, limits, setting};
 use holdfast_runtime::net::check_reachable;
 use serde::{Deserialize, Serialize};
 
@@ -103,9 +103,11 @@ impl Options {
     /// Names the invalid key and the problem.
     pub fn of(sections: &toml::Table) -> Result<Self, InvalidOption> {
         let Some(section) = sections.get(SECTION) else { return Ok(Self::default()) };
-        let options: Self = section.clone().try_into().map_err(|error: toml::de::Error| {
-            invalid(SECTION, error.to_string().trim_end().replace('\n', " "))
-        })?;
+        let mut options: Self = expanded(section.clone()).try_into().map_err(wrong_type)?;
+        for Listen { address, advertise, .. } in &mut options.listen {
+            *address = setting::listen_address(address.trim());
+            *advertise = setting::address(advertise.trim()).to_owned();
+        }
         options.validate()?;
         Ok(options)
     }
@@ -175,12 +177,15 @@ impl Options {
                 format!("must list at most {LISTENERS_MAX} ports, got {}", self.listen.len());
             return Err(invalid("etcd.listen", problem));
         }
-        for keyspace in self.listen.iter().map(|listen| &listen.keyspace).chain([&self.keyspace]) {
-            if keyspace.is_empty() {
-                return Err(invalid("etcd.keyspace", "must not be empty".to_owned()));
-            }
+        if self.keyspace.is_empty() {
+            let problem = format!("must be the name of a keyspace, such as {ETCD_KEYSPACE}");
+            return Err(invalid("etcd.keyspace", problem));
         }
-        for Listen { address, advertise, .. } in &self.listen {
+        for Listen { address, keyspace, advertise } in &self.listen {
+            if keyspace.is_empty() {
+                let problem = "must give each port a keyspace, as in 127.0.0.1:2379=etcd";
+                return Err(invalid("etcd.listen", problem.to_owned()));
+            }
             if address.parse::<SocketAddr>().is_err() {
                 let problem = format!("must be an address such as 127.0.0.1:2379, got {address:?}");
                 return Err(invalid("etcd.listen", problem));
@@ -190,6 +195,31 @@ impl Options {
             }
         }
         Ok(())
+    }
+}
+
+/// Replaces the ports of `section` that are written as `ADDRESS=KEYSPACE` or `ADDRESS` with tables.
+/// The latter serve the keyspace of the section.
+fn expanded(mut section: toml::Value) -> toml::Value {
+    let default = section.get("keyspace").and_then(toml::Value::as_str);
+    let default = default.unwrap_or(ETCD_KEYSPACE).to_owned();
+    let ports = section.get_mut("listen").and_then(toml::Value::as_array_mut);
+    for port in ports.into_iter().flatten() {
+        let Some(text) = port.as_str() else { continue };
+        let (address, keyspace) = text.split_once('=').unwrap_or((text, default.as_str()));
+        let fields = [("address", address), ("keyspace", keyspace.trim())];
+        let fields = fields.map(|(name, value)| (name.to_owned(), toml::Value::from(value)));
+        *port = toml::Value::Table(fields.into_iter().collect());
+    }
+    section
+}
+
+/// Converts an error of the parser, which names the key in its last line: "in `key`".
+fn wrong_type(error: toml::de::Error) -> InvalidOption {
+    let text = error.to_string();
+    match text.trim_end().trim_end_matches('`').rsplit_once("\nin `") {
+        Some((problem, key)) => invalid(&format!("{SECTION}.{key}"), problem.replace('\n', " ")),
+        None => invalid(SECTION, text.trim_end().replace('\n', " ")),
     }
 }
 
@@ -230,6 +260,15 @@ mod tests {
         let listen = Listen { address, keyspace, advertise: String::new() };
         assert_eq!((options.keyspace.as_str(), &options.listen), ("b", &vec![listen]));
         assert_eq!(options.client_ports().len(), 1);
+    }
+
+    #[test]
+    fn ports_can_be_listed_without_tables() {
+        let set = "etcd.listen=http://localhost:2379, 127.0.0.1:2380=a";
+        let options = options(&[set, "etcd.keyspace=b", "etcd.auth_token_ttl_ms=1m"]).unwrap();
+        let ports = options.listen.iter().map(|port| (&*port.address, &*port.keyspace));
+        assert_eq!(ports.collect::<Vec<_>>(), [("127.0.0.1:2379", "b"), ("127.0.0.1:2380", "a")]);
+        assert_eq!(options.auth_token_ttl_ms, 60_000);
     }
 
     #[test]

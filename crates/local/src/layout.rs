@@ -15,6 +15,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use holdfast_model::setting;
 use holdfast_runtime::tls::Files;
 use serde::Deserialize;
 
@@ -44,7 +45,8 @@ struct Listen {
 #[serde(default)]
 struct Tls {
     dir: String,
-    accept_plain: bool,
+    /// A Boolean in any notation that the server accepts.
+    accept_plain: Option<toml::Value>,
 }
 
 /// The part of a node's configuration that is read here.
@@ -53,6 +55,19 @@ struct Tls {
 struct Config {
     listen: Listen,
     tls: Tls,
+}
+
+impl Config {
+    /// Reads a node's configuration as the server does. `None` if the file cannot be read.
+    fn read(path: &Path) -> Option<Self> {
+        let text = setting::decode(&fs::read(path).ok()?).ok()?;
+        let mut config: Self = toml::from_str(&text).unwrap_or_default();
+        let Listen { client, peer, http } = &mut config.listen;
+        for address in [client, peer, http].into_iter().flatten() {
+            *address = setting::listen_address(setting::unquoted(address));
+        }
+        Some(config)
+    }
 }
 
 /// A set of local nodes: a folder, an address and a port base.
@@ -108,8 +123,8 @@ impl Layout {
     pub fn read_addresses(&mut self) {
         for i in 1..=NODES_MAX {
             // A node whose configuration cannot be read will refuse to start and report the reason.
-            let Ok(text) = fs::read_to_string(self.config(i)) else { continue };
-            self.configured.insert(i, toml::from_str(&text).unwrap_or_default());
+            let Some(config) = Config::read(&self.config(i)) else { continue };
+            self.configured.insert(i, config);
         }
         self.is_encrypted = self.all_have_certificates();
         let Some((i, config)) = self.configured.first_key_value() else { return };
@@ -132,8 +147,9 @@ impl Layout {
     /// Whether a node also serves connections without encryption.
     pub fn any_accepts_plain(&self) -> bool {
         let accepts = |(i, config): (&u16, &Config)| {
-            let set = self.set_value(*i, "tls.accept_plain").map(|value| value == "true");
-            set.unwrap_or(config.tls.accept_plain)
+            let in_file = || config.tls.accept_plain.as_ref().map(ToString::to_string);
+            let value = self.set_value(*i, "tls.accept_plain").or_else(in_file);
+            value.as_deref().and_then(setting::boolean).unwrap_or(false)
         };
         !self.is_encrypted || self.configured.iter().any(accepts)
     }
@@ -143,7 +159,7 @@ impl Layout {
         let settings = self.settings_of(i);
         let mut pairs = settings.iter().filter_map(|setting| setting.split_once('='));
         let (_, value) = pairs.rfind(|(name, _)| name.trim() == key)?;
-        Some(value.trim_matches(['"', ' ']).to_owned())
+        Some(setting::unquoted(value).to_owned())
     }
 
     /// Whether the folder contains a cluster that `holdfast local` created.

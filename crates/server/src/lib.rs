@@ -15,10 +15,10 @@ mod log;
 mod machine;
 mod panics;
 mod process;
+mod settings;
 mod signals;
 mod thread_cache;
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -31,7 +31,7 @@ use holdfast_console::{Arrival, Console, Direct, Limits, Options as ConsoleOptio
 use holdfast_env::Clock;
 use holdfast_env::real::RealEntropy;
 use holdfast_etcd::{Options as EtcdOptions, Pages};
-use holdfast_node::config::{Config, Sources};
+use holdfast_node::config::Config;
 use holdfast_node::registry::Environment;
 use holdfast_node::versions::NEWEST;
 use holdfast_node::{Encryption, Node, World};
@@ -41,6 +41,7 @@ use holdfast_runtime::{Tasks, Workers};
 
 use log::{Log, Relog};
 use process::Process;
+use settings::load;
 use signals::Ends;
 
 /// Time that HTTP requests in progress get at the end.
@@ -53,7 +54,7 @@ struct Arguments {
     /// Read the configuration from this TOML file; config/reference.toml describes every key.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Override one configuration key; can be repeated.
+    /// Override one configuration key, as in engine.cache_bytes=512MiB; can be repeated.
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     sets: Vec<String>,
     /// Store data in this directory; same as --set node.data_dir=DIR.
@@ -78,13 +79,16 @@ struct Arguments {
 pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     allocator::set_up();
     let arguments = Arguments::parse();
-    let config = match load(&arguments) {
-        Ok(config) => config,
+    let (config, warnings) = match load(&arguments) {
+        Ok(loaded) => loaded,
         Err(error) => {
             complain(&format!("{error:#}"));
             return ExitCode::from(2);
         }
     };
+    for warning in warnings {
+        complain(&format!("warning: {warning}"));
+    }
     if arguments.print_config {
         return print(&config.to_toml());
     }
@@ -138,50 +142,6 @@ fn print(answer: &str) -> ExitCode {
     }
 }
 
-/// Returns the variables of `environment` that can be configuration. Those of other programs need
-/// not be text.
-///
-/// # Errors
-/// Fails if the value of a configuration key is not UTF-8.
-fn settings(
-    environment: impl Iterator<Item = (OsString, OsString)>,
-) -> anyhow::Result<Vec<(String, String)>> {
-    let named = environment.filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    let ours = named.filter(|(name, _)| name.starts_with("HOLDFAST_") && name.contains("__"));
-    let text = |(name, value): (String, OsString)| match value.into_string() {
-        Ok(value) => Ok((name, value)),
-        Err(value) => anyhow::bail!("{name}: value {value:?} is not UTF-8"),
-    };
-    ours.map(text).collect()
-}
-
-fn load(arguments: &Arguments) -> anyhow::Result<Config> {
-    let file = match &arguments.config {
-        None => None,
-        Some(path) => {
-            let text = std::fs::read_to_string(path)
-                .with_context(|| format!("cannot read {}", path.display()))?;
-            Some((path.display().to_string(), text))
-        }
-    };
-    let mut sets = Vec::new();
-    if let Some(dir) = &arguments.data_dir {
-        sets.push(format!("node.data_dir={dir}"));
-    }
-    if arguments.insecure {
-        sets.push("listen.insecure=true".to_owned());
-    }
-    sets.extend(arguments.sets.iter().cloned());
-    let environment = settings(std::env::vars_os())?;
-    let mut others = EtcdOptions::defaults();
-    others.extend(ConsoleOptions::defaults());
-    let config =
-        Config::load(&Sources { file, environment, sets, others, machine: machine::machine() })?;
-    EtcdOptions::of(&config.others)?;
-    ConsoleOptions::of(&config.others).map_err(anyhow::Error::msg)?;
-    Ok(config)
-}
-
 fn serve(
     (config, encryption): (Config, Encryption),
     arguments: &Arguments,
@@ -200,7 +160,7 @@ fn serve(
             node.reopen_audit_log();
         }
         match load(arguments) {
-            Ok(config) => relog(&config.log.level),
+            Ok((config, _)) => relog(&config.log.level),
             Err(error) => tracing::error!("cannot reload the configuration: {error:#}"),
         }
     };
@@ -331,24 +291,4 @@ async fn stop(node: &Arc<Node>, tasks: &Tasks, patience: Duration, ends: &mut En
         () = ends.wanted_again() => tracing::warn!("received a second signal; exiting immediately"),
     }
     ExitCode::from(3)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::ffi::OsStringExt;
-
-    use super::*;
-
-    #[test]
-    fn only_configuration_has_to_be_text() {
-        let pair = |name: &[u8], value: &[u8]| {
-            (OsString::from_vec(name.into()), OsString::from_vec(value.into()))
-        };
-        let foreign = [pair(b"X", b"\xff"), pair(b"\xff", b"x"), pair(b"HOLDFAST_X", b"\xff")];
-        let zone = pair(b"HOLDFAST_NODE__ZONE", b"a");
-        let taken = settings(foreign.into_iter().chain([zone])).unwrap();
-        assert_eq!(taken, [("HOLDFAST_NODE__ZONE".to_owned(), "a".to_owned())]);
-        let refused = settings([pair(b"HOLDFAST_NODE__ZONE", b"\xff")].into_iter()).unwrap_err();
-        assert!(refused.to_string().starts_with("HOLDFAST_NODE__ZONE: "), "{refused}");
-    }
 }

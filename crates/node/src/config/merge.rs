@@ -1,14 +1,18 @@
-//! Merges the sources into one table, and finds the key that was meant.
+//! Merges the sources key by key, and remembers where each value came from.
 
+use std::collections::BTreeMap;
+
+use holdfast_model::setting::unquoted;
 use serde::Deserialize;
 use toml::{Table, Value};
 
+use super::file::{self, Entry};
+use super::keys::Keys;
+use super::value::{Kind, Written};
 use super::{Config, ConfigError, Machine};
 
 /// Prefix of environment variables that are configuration; the section follows, then `__`.
 const ENVIRONMENT_PREFIX: &str = "HOLDFAST_";
-/// A suggestion further away than this many edits would not help.
-const SUGGESTION_EDITS_MAX: usize = 4;
 
 /// The sources of values; later ones win.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +21,8 @@ pub struct Sources {
     pub file: Option<(String, String)>,
     /// The process environment; only `HOLDFAST_SECTION__KEY` is read.
     pub environment: Vec<(String, String)>,
+    /// Flags that stand for one key, such as `--data-dir`: the flag, and `section.key=value`.
+    pub flags: Vec<(&'static str, String)>,
     /// `section.key=value`, as given to `--set`.
     pub sets: Vec<String>,
     /// Sections of the crates above this one, each a table of every key with its default. The
@@ -26,174 +32,194 @@ pub struct Sources {
     pub machine: Machine,
 }
 
-/// Returns the configuration, and the keys of our own sections that were given.
-pub(super) fn parse(sources: &Sources) -> Result<(Config, Table), ConfigError> {
-    let known = known_keys(&sources.others);
-    let mut merged = Table::new();
-    if let Some((name, text)) = &sources.file {
-        let table: Table = text
-            .parse()
-            .map_err(|e: toml::de::Error| syntax(name, e.to_string().trim_end().to_owned()))?;
-        check_known(name, &table, &known)?;
-        for (section, keys) in table {
-            merge_section(&mut merged, &section, keys);
+impl Sources {
+    /// Returns the error for a `problem` that another crate has found with the value of the dotted
+    /// `key`. It includes the source of the value and the value as it was written.
+    pub fn refuse(&self, key: &str, problem: &str) -> ConfigError {
+        match Merged::of(self) {
+            Ok(merged) => merged.locate(ConfigError::invalid(key, problem)),
+            Err(error) => error,
         }
     }
-    for (name, text) in &sources.environment {
-        let Some((section, key)) = environment_key(name) else { continue };
-        put(&mut merged, name, &section, &key, text, &known)?;
+
+    /// Returns a sentence for each setting that is valid, but probably not what was meant.
+    pub fn warnings(&self) -> Vec<String> {
+        let keys = Keys::new(&self.others);
+        let ignored = self.environment.iter().filter_map(|(name, _)| {
+            let meant = keys.names().map(variable).find(|v| v.replace("__", "_") == *name)?;
+            Some(format!("{name} is ignored; write {meant}, with two underscores"))
+        });
+        let merged = Merged::of(self).unwrap_or_default();
+        let quoted = merged.0.iter().filter_map(|(key, given)| {
+            let Written::Text(text) = &given.written else { return None };
+            let text = text.trim();
+            let is_quoted = text.starts_with('\'') && text.ends_with('\'');
+            (given.kind == Kind::Literal && is_quoted).then(|| {
+                format!(
+                    "{}: the single quotes are part of `{key}`, which is {text:?}",
+                    given.origin
+                )
+            })
+        });
+        ignored.chain(quoted).collect()
     }
-    for set in &sources.sets {
-        let origin = format!("--set {set}");
-        let (path, text) = set
-            .split_once('=')
-            .ok_or_else(|| syntax(&origin, "expected section.key=value".into()))?;
-        let (section, key) = path
-            .trim()
-            .split_once('.')
-            .ok_or_else(|| syntax(&origin, "expected section.key=value".into()))?;
-        put(&mut merged, &origin, section, key, text, &known)?;
+}
+
+/// The value that a source gives to a key.
+#[derive(Debug)]
+struct Given {
+    /// The variable, the flag, or the file with the line.
+    origin: String,
+    kind: Kind,
+    written: Written,
+}
+
+impl Given {
+    fn refuse(&self, key: &str, problem: String) -> ConfigError {
+        let origin = self.origin.clone();
+        ConfigError::Value { origin, key: key.to_owned(), value: self.written.shown(), problem }
     }
-    let mut others = sources.others.clone();
-    for (section, defaults) in &mut others {
-        if let (Value::Table(defaults), Some(Value::Table(given))) =
-            (defaults, merged.remove(section))
-        {
-            defaults.extend(given);
+}
+
+/// The last value of each key that is given, by dotted key. Values that are overridden are never
+/// converted, so they need not be valid.
+#[derive(Debug, Default)]
+pub(super) struct Merged(BTreeMap<String, Given>);
+
+impl Merged {
+    /// Merges `sources`.
+    ///
+    /// # Errors
+    /// A key is unknown, or a source is malformed.
+    pub(super) fn of(sources: &Sources) -> Result<Self, ConfigError> {
+        let keys = Keys::new(&sources.others);
+        let mut merged = Self::default();
+        if let Some((name, text)) = &sources.file {
+            for Entry { origin, key, written } in file::entries(name, text, &keys)? {
+                merged.put(&keys, &origin, key, written)?;
+            }
         }
+        for (name, text) in &sources.environment {
+            let Some(key) = environment_key(name) else { continue };
+            let is_ignored = match keys.default_of(name, &key) {
+                Ok(default) => unquoted(text).is_empty() && !can_be_emptied(&key, default),
+                Err(_) => is_service_variable(name, text),
+            };
+            if !is_ignored {
+                merged.put(&keys, name, key, Written::Text(text.clone()))?;
+            }
+        }
+        let flags = sources.flags.iter().map(|(flag, set)| (*flag, set));
+        for (flag, set) in flags.chain(sources.sets.iter().map(|set| ("--set", set))) {
+            let (key, text) = unquoted_pair(set).ok_or_else(|| ConfigError::Syntax {
+                origin: format!(
+                    "{flag} {}",
+                    Written::Text(set.clone()).shown().unwrap_or_default()
+                ),
+                problem: "expected section.key=value, such as node.zone=rack-1".to_owned(),
+            })?;
+            merged.put(&keys, flag, key.trim().to_owned(), Written::Text(text.to_owned()))?;
+        }
+        Ok(merged)
     }
-    let own = Config::deserialize(Value::Table(merged.clone()));
-    let own = own.map_err(|e| wrong_type(&e.to_string()))?;
-    Ok((Config { others, ..own }, merged))
+
+    fn put(
+        &mut self,
+        keys: &Keys,
+        origin: &str,
+        key: String,
+        written: Written,
+    ) -> Result<(), ConfigError> {
+        let kind = Kind::of(&key, keys.default_of(origin, &key)?);
+        self.0.insert(key, Given { origin: origin.to_owned(), kind, written });
+        Ok(())
+    }
+
+    /// Returns the configuration, and the keys of our own sections that were given. `others` are
+    /// the defaults of the other sections.
+    ///
+    /// # Errors
+    /// A value does not have the type of its key.
+    pub(super) fn parse(&self, others: &Table) -> Result<(Config, Table), ConfigError> {
+        let mut others = others.clone();
+        let mut own = Table::new();
+        for (path, given) in &self.0 {
+            let value = given.kind.convert(&given.written).map_err(|p| given.refuse(path, p))?;
+            let (section, key) = path.split_once('.').unwrap_or_default();
+            let sections = if others.contains_key(section) { &mut others } else { &mut own };
+            if let Value::Table(keys) = sections.entry(section).or_insert(Table::new().into()) {
+                keys.insert(key.to_owned(), value);
+            }
+        }
+        let config = Config::deserialize(Value::Table(own.clone()));
+        let config = config.map_err(|error| self.locate(wrong_type(&error.to_string())))?;
+        Ok((Config { others, ..config }, own))
+    }
+
+    /// Refuses an address with `https://` for a port without TLS: whoever wrote it expects
+    /// encryption, and would not get it.
+    pub(super) fn check_schemes(&self, config: &Config) -> Result<(), ConfigError> {
+        for (key, given) in &self.0 {
+            let text = given.written.shown().unwrap_or_default().to_ascii_lowercase();
+            let is_of_peers = key.ends_with(".peer") || given.kind == Kind::Seeds;
+            if given.kind.is_address() && text.contains("https://") && !config.has_tls(is_of_peers)
+            {
+                let problem = "https:// requires TLS; set tls.dir, or write host:port";
+                return Err(given.refuse(key, problem.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the source and the written value to an error about a key that was given.
+    pub(super) fn locate(&self, error: ConfigError) -> ConfigError {
+        let ConfigError::Invalid { key, problem } = &error else { return error };
+        // The parser also names the entry of a table, as in `audit.keyspaces.orders`.
+        let dotted = key.split('.').take(2).collect::<Vec<_>>().join(".");
+        let Some(given) = self.0.get(&dotted) else { return error };
+        let unit = given.kind.unit().map(|unit| format!(" ({unit})")).unwrap_or_default();
+        given.refuse(key, format!("{problem}{unit}"))
+    }
 }
 
 /// The parser names the key in its last line: "in `section.key`".
 fn wrong_type(text: &str) -> ConfigError {
     let text = text.trim_end();
     let (problem, key) = text.rsplit_once("\nin `").unwrap_or((text, ""));
-    ConfigError::invalid(key.trim_end_matches('`'), problem.replace('\n', " "))
+    let problem = problem.replace('\n', " ").replace("unknown variant", "unknown choice");
+    ConfigError::invalid(key.trim_end_matches('`'), problem)
 }
 
-fn syntax(origin: &str, problem: String) -> ConfigError {
-    ConfigError::Syntax { origin: origin.to_owned(), problem }
-}
-
-fn merge_section(merged: &mut Table, section: &str, keys: Value) {
-    match (merged.get_mut(section), keys) {
-        (Some(Value::Table(old)), Value::Table(new)) => old.extend(new),
-        (_, keys) => {
-            merged.insert(section.to_owned(), keys);
-        }
-    }
+/// Splits `key=value`. Lists of arguments that no shell reads leave quotes around the whole.
+fn unquoted_pair(set: &str) -> Option<(&str, &str)> {
+    let is_quoted = set.trim_start().starts_with(['"', '\'']);
+    let pair = if is_quoted { unquoted(set) } else { set };
+    pair.split_once('=')
 }
 
 /// `HOLDFAST_RAFT__HEARTBEAT_MS` is `raft.heartbeat_ms`; a name without `__` is not configuration.
-fn environment_key(name: &str) -> Option<(String, String)> {
+fn environment_key(name: &str) -> Option<String> {
     let (section, key) = name.strip_prefix(ENVIRONMENT_PREFIX)?.split_once("__")?;
-    Some((section.to_lowercase(), key.to_lowercase()))
+    Some(format!("{section}.{key}").to_lowercase())
 }
 
-fn put(
-    merged: &mut Table,
-    origin: &str,
-    section: &str,
-    key: &str,
-    text: &str,
-    known: &[(String, Value)],
-) -> Result<(), ConfigError> {
-    let path = format!("{section}.{key}");
-    let Some((_, default)) = known.iter().find(|(name, _)| *name == path) else {
-        return Err(unknown(origin, &path, known));
-    };
-    // A text value needs no quotes outside a file; everything else is TOML.
-    let value = if default.is_str() {
-        Value::String(unquoted(text.trim()).to_owned())
-    } else {
-        let line: Table = format!("value = {text}")
-            .parse()
-            .map_err(|_| syntax(origin, format!("{text:?} is not a valid value for `{path}`")))?;
-        line.get("value").cloned().unwrap_or(Value::Boolean(false))
-    };
-    let mut table = Table::new();
-    table.insert(key.to_owned(), value);
-    merge_section(merged, section, Value::Table(table));
-    Ok(())
+/// Returns the variable that sets the dotted `key`.
+fn variable(key: &str) -> String {
+    format!("{ENVIRONMENT_PREFIX}{}", key.replace('.', "__").to_uppercase())
 }
 
-fn unquoted(text: &str) -> &str {
-    text.strip_prefix('"').and_then(|t| t.strip_suffix('"')).unwrap_or(text)
+/// Whether an empty variable sets `key` to the empty string; otherwise it counts as unset. An empty
+/// data directory is refused, because the default would silently be another directory.
+fn can_be_emptied(key: &str, default: &Value) -> bool {
+    default.as_str() == Some("") || matches!(key, "listen.http" | "node.data_dir")
 }
 
-/// Returns every key with its default, dotted.
-fn known_keys(others: &Table) -> Vec<(String, Value)> {
-    let mut table = Table::try_from(Config::default()).unwrap_or_default();
-    table.extend(others.clone());
-    let mut keys = Vec::new();
-    for (section, values) in table {
-        if let Value::Table(values) = values {
-            keys.extend(values.into_iter().map(|(key, value)| (format!("{section}.{key}"), value)));
-        }
-    }
-    keys
-}
-
-fn check_known(origin: &str, table: &Table, known: &[(String, Value)]) -> Result<(), ConfigError> {
-    for (section, values) in table {
-        let Value::Table(values) = values else {
-            return Err(unknown(origin, section, known));
-        };
-        if values.is_empty() && !known.iter().any(|(k, _)| k.starts_with(&format!("{section}."))) {
-            return Err(unknown(origin, section, known));
-        }
-        for key in values.keys() {
-            let path = format!("{section}.{key}");
-            if !known.iter().any(|(name, _)| *name == path) {
-                return Err(unknown(origin, &path, known));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn unknown(origin: &str, path: &str, known: &[(String, Value)]) -> ConfigError {
-    let nearest = known
-        .iter()
-        .map(|(name, _)| (edits(path, name), name))
-        .min()
-        .filter(|(distance, _)| *distance <= SUGGESTION_EDITS_MAX)
-        .map(|(_, name)| name.clone());
-    ConfigError::UnknownKey { origin: origin.to_owned(), key: path.to_owned(), nearest }
-}
-
-/// Levenshtein distance of two short names.
-fn edits(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = i;
-        let mut left = i + 1;
-        let mut next = vec![left];
-        for (y, above) in b.iter().zip(row.iter().skip(1)) {
-            let replaced = diagonal + usize::from(x != *y);
-            left = replaced.min(left + 1).min(above + 1);
-            diagonal = *above;
-            next.push(left);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(a.len())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn distance_counts_insertions_deletions_and_replacements() {
-        for (a, b, distance) in
-            [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("flaw", "lawn", 2)]
-        {
-            assert_eq!(edits(a, b), distance, "{a} {b}");
-        }
-    }
+/// Whether Kubernetes has set this variable for a service. Its name has two underscores in a row if
+/// the name of the service has two dashes.
+fn is_service_variable(name: &str, text: &str) -> bool {
+    let is_port = |rest: &str| rest.starts_with(|c: char| c.is_ascii_digit());
+    name.ends_with("_SERVICE_HOST")
+        || name.contains("_SERVICE_PORT")
+        || name.ends_with("_PORT") && text.contains("://")
+        || name.split("_PORT_").skip(1).any(is_port)
 }

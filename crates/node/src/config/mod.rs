@@ -1,16 +1,21 @@
-//! Configuration: a TOML file, then the environment, then `--set`; merged as tables, parsed once.
+//! Configuration: a TOML file, then the environment, then `--set`; merged by key, parsed once.
 //!
 //! Owns: the sections of this crate and of the crates below it, their defaults and checks.
 //! Must never know: where the file is stored, what `server` does with it.
 //! Invariants:
 //! * An unknown key is refused, with the nearest known one.
+//! * A value that is refused is reported with its source and as it was written, unless it is a
+//!   secret.
 //! * A configuration that was loaded is valid; nothing checks it a second time.
 //! * `config/reference.toml` states every key with its default; a test compares them.
 
 mod encryption;
+mod file;
 mod fit;
+mod keys;
 mod merge;
 mod sections;
+mod value;
 
 use std::net::SocketAddr;
 
@@ -20,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use encryption::{ClientCertificates, PeerTlsSection, TlsSection};
 pub use fit::Machine;
+use merge::Merged;
 pub use merge::Sources;
 pub use sections::{
     AdmissionSection, AdvertiseSection, AuditSection, ClusterSection, DiskSection, EngineSection,
@@ -73,7 +79,7 @@ pub struct Config {
 /// The reason why a configuration is refused. Nothing was started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The file, an environment variable or a `--set` is not TOML.
+    /// The file is not TOML, or a `--set` is malformed.
     #[error("{origin}: {problem}")]
     Syntax {
         /// The source.
@@ -91,7 +97,19 @@ pub enum ConfigError {
         /// The known key that looks most like it.
         nearest: Option<String>,
     },
-    /// A value has the wrong type or is out of its range.
+    /// A value that was given has the wrong type or is out of its range.
+    #[error("{origin}: invalid value {}for `{key}`: {problem}", spaced(value.as_deref()))]
+    Value {
+        /// The source.
+        origin: String,
+        /// The key, dotted.
+        key: String,
+        /// The value as it was written; `None` if it may be a secret.
+        value: Option<String>,
+        /// The problem, with the limit or a valid form.
+        problem: String,
+    },
+    /// A default does not suit the other values, or a file that a key names cannot be used.
     #[error("`{key}`: {problem}")]
     Invalid {
         /// The key, dotted; empty if several are concerned.
@@ -103,6 +121,10 @@ pub enum ConfigError {
 
 fn did_you_mean(nearest: Option<&str>) -> String {
     nearest.map(|name| format!(", did you mean `{name}`?")).unwrap_or_default()
+}
+
+fn spaced(value: Option<&str>) -> String {
+    value.map(|value| format!("{value} ")).unwrap_or_default()
 }
 
 impl ConfigError {
@@ -117,11 +139,11 @@ impl Config {
     /// # Errors
     /// [`ConfigError`]: names the key or its source; correct it, then start again.
     pub fn load(sources: &Sources) -> Result<Self, ConfigError> {
-        let (mut config, given) = merge::parse(sources)?;
-        // Templates leave empty seeds if they have none to fill in.
-        config.cluster.seeds.retain(|seed| !seed.is_empty());
+        let merged = Merged::of(sources)?;
+        let (mut config, given) = merged.parse(&sources.others)?;
         sources.machine.fit(&mut config, &given);
-        config.validate()?;
+        merged.check_schemes(&config)?;
+        config.validate().map_err(|error| merged.locate(error))?;
         Ok(config)
     }
 
@@ -152,8 +174,7 @@ impl Config {
     /// Checks that connections to `address`, which the setting `key` names, are encrypted, come
     /// from this machine, or may be read by others.
     pub(crate) fn check_exposure(&self, key: &str, address: SocketAddr) -> Result<(), ConfigError> {
-        let of_peers = self.peer_tls.files().filter(|_| key == "listen.peer");
-        let is_encrypted = of_peers.or_else(|| self.tls.files()).is_some();
+        let is_encrypted = self.has_tls(key == "listen.peer");
         if address.ip().is_loopback() || self.listen.insecure {
             return Ok(());
         }
@@ -167,6 +188,11 @@ impl Config {
              on a network you trust"
         );
         Err(ConfigError::invalid(key, problem))
+    }
+
+    /// Whether the peer port uses TLS, or else the other ports.
+    fn has_tls(&self, is_of_peers: bool) -> bool {
+        self.tls.files().is_some() || is_of_peers && self.peer_tls.files().is_some()
     }
 
     fn validate(&self) -> Result<(), ConfigError> {
@@ -204,7 +230,9 @@ impl Config {
             let address: SocketAddr = text.parse().map_err(|_| {
                 ConfigError::invalid(
                     key,
-                    format!("must be an address such as 127.0.0.1:7401, got {text:?}"),
+                    format!(
+                        "must be an IP address and a port, such as 127.0.0.1:7401, got {text:?}"
+                    ),
                 )
             })?;
             self.check_exposure(key, address)?;
@@ -236,7 +264,7 @@ impl Config {
     }
 
     fn validate_names(&self) -> Result<(), ConfigError> {
-        // A URL matches no host name, so requests would be refused as if it were missing.
+        // Anything else matches no host name, so requests would be refused as if it were missing.
         match self.listen.http_names.iter().find(|name| !is_host_name(name)) {
             Some(name) => {
                 let problem =
@@ -398,11 +426,11 @@ mod tests {
             "audit.level=loud",
             "audit.keyspaces={ orders = 'loud' }",
             "advertise.peer='a'",
-            "advertise.client='http://a:1'",
+            "advertise.client='http://a:1/b'",
             "cluster.seeds=['a:1', 'a']",
             "cluster.auth_max_staleness_ms=1000",
             "listen.peer='127.0.0.1:7401'",
-            "listen.http_names=['https://kv.example.org']",
+            "listen.http_names=['https://kv.example.org/kv']",
         ] {
             let error = set(&[bad]).unwrap_err().to_string();
             let key = bad.split('=').next().unwrap();

@@ -52,9 +52,14 @@ impl Default for NodeSection {
 impl NodeSection {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         if self.data_dir.is_empty() {
-            return Err(ConfigError::invalid("node.data_dir", "must not be empty"));
+            let problem = "must not be empty; use a directory such as /var/lib/holdfast";
+            return Err(ConfigError::invalid("node.data_dir", problem));
         }
-        within("node.zone", self.zone.len(), 0, ZONE_BYTES_MAX)?;
+        if self.zone.len() > ZONE_BYTES_MAX {
+            let bytes = self.zone.len();
+            let problem = format!("must have at most {ZONE_BYTES_MAX} bytes, got {bytes}");
+            return Err(ConfigError::invalid("node.zone", problem));
+        }
         within("node.weight", self.weight, 0.0, f64::from(WEIGHT_MILLI_MAX) / 1000.0)
     }
 
@@ -450,7 +455,9 @@ impl LogSection {
         if self.level.split(',').all(known) {
             return Ok(());
         }
-        Err(ConfigError::invalid("log.level", format!("unknown log level in {:?}", self.level)))
+        let problem = "unknown log level; use error, warn, info or debug, or a list such as \
+                       info,holdfast_node=debug";
+        Err(ConfigError::invalid("log.level", problem))
     }
 }
 

@@ -1,6 +1,8 @@
 //! The process itself, and an environment that is worse than usual.
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod settings;
+
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
