@@ -116,12 +116,14 @@ pub(crate) struct Token(Arc<ArcSwapOption<HeaderValue>>);
 impl Token {
     /// Sends `token` from the next request on; an empty one removes it.
     pub(crate) fn set(&self, token: &str) -> Result<(), Error> {
+        // A token that was read from a file usually ends in a newline.
+        let token = holdfast_model::setting::unquoted(token);
         let shown = match token.is_empty() {
             true => None,
             false => {
                 let value = HeaderValue::from_str(token);
                 // The token is a secret, so the error does not repeat it.
-                let text = "token contains invalid characters";
+                let text = "token contains invalid characters; it must be one line of text";
                 let mut value = value.map_err(|_| Error::Invalid(text.to_owned()))?;
                 value.set_sensitive(true);
                 Some(Arc::new(value))

@@ -153,6 +153,7 @@ impl ClientBuilder {
     }
 
     /// Sets the API key or token that is sent with every request. By default, none is sent.
+    /// White space and quotes around it are ignored, such as the newline at the end of a file.
     ///
     /// A client needs one if the cluster has users and the client presents no certificate. Services
     /// use an API key (`holdfast auth key add`). To exchange a password for a token, use

@@ -122,12 +122,24 @@ impl Client {
     ///
     /// All clones of this client present the token from their next request on. The token becomes
     /// invalid early if the password changes. Create the client with [`ClientBuilder::build`],
-    /// because [`Client::connect`] already requires authentication.
+    /// because [`Client::connect`] already requires authentication. The password may be followed by
+    /// a line end, as when it was read from a file.
     ///
     /// # Errors
     /// * [`Error::Unauthenticated`] if the name or the password is wrong.
     /// * [`Error::FailedPrecondition`] if the cluster has no users.
     pub async fn login(&self, name: &str, password: &str) -> Result<Duration, Error> {
+        let line = password.trim_end_matches(['\r', '\n']);
+        match self.login_exactly(name, line).await {
+            // A program may have set the password with its line end.
+            Err(Error::Unauthenticated(_)) if line != password => {
+                self.login_exactly(name, password).await
+            }
+            result => result,
+        }
+    }
+
+    async fn login_exactly(&self, name: &str, password: &str) -> Result<Duration, Error> {
         let request = v1::LoginRequest { name: name.to_owned(), password: password.to_owned() };
         let plan = Plan {
             target: Target::Anyone,
