@@ -33,11 +33,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use clap::{CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use holdfast_admin::{self as admin, cert, network};
 use holdfast_bench::args::BenchArgs;
 use holdfast_client::{Client, Error};
-use holdfast_model::DEFAULT_KEYSPACE;
 use holdfast_terminal::{exit, output};
 
 use crate::args::{Cli, Command, Output};
@@ -60,12 +59,7 @@ fn main() -> ExitCode {
     }
     let matches = args::grammar().try_get_matches().unwrap_or_else(|error| misused(&error));
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| misused(&error));
-    cli.names_keyspace = args::is_given(&matches, "keyspace");
-    if cli.keyspace.is_empty() && !args::is_typed(&matches, "keyspace") {
-        // A variable that is empty counts as unset.
-        cli.names_keyspace = false;
-        cli.keyspace = DEFAULT_KEYSPACE.to_owned();
-    }
+    args::settings::clean(&mut cli, &matches);
     let mut files = ["certificate_file", "key_file"].into_iter();
     cli.names_certificate = files.any(|id| args::is_typed(&matches, id));
     if matches!(cli.command, Command::Local(_)) && !args::is_typed(&matches, "output") {
@@ -77,7 +71,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return exit::report(cli.output, &error).code().into(),
     };
-    let result = match settle(&mut cli, args::is_given(&matches, "endpoints")) {
+    let result = match settle(&mut cli, &matches) {
         Ok(()) => runtime.block_on(reaching(&cli)),
         Err(error) => Err(error),
     };
@@ -92,6 +86,7 @@ fn main() -> ExitCode {
 /// Ends the program because its arguments cannot be understood or ask for help.
 fn misused(error: &clap::Error) -> ! {
     let explained = args::errors::explained(error, std::env::args_os());
+    let explained = explained.or_else(|| args::settings::of_variable(error));
     let error = explained.as_ref().unwrap_or(error);
     if error.use_stderr() && asks_for_json() {
         let exit = exit::report(Output::Json, &refused(args::errors::reason(error)));
@@ -120,9 +115,10 @@ fn has_endpoints(command: &Command) -> bool {
 }
 
 /// Converts the parsed arguments into the form that the commands expect.
-fn settle(cli: &mut Cli, names_endpoints: bool) -> Result<()> {
+fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
     if has_endpoints(&cli.command) {
-        profile::complete(cli, names_endpoints)?;
+        args::settings::check(cli, matches)?;
+        profile::complete(cli, args::is_given(matches, "endpoints"))?;
     }
     if matches!(&cli.command, Command::Inspect(arguments) if arguments.json) {
         cli.output = Output::Json;

@@ -21,10 +21,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use holdfast_client::{parse_endpoint, wants_encryption};
+use holdfast_model::setting::{decode, unquoted};
 use holdfast_runtime::tls::Files;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
-use crate::args::Cli;
+use crate::args::{Cli, settings};
 use crate::exit::refused;
 use crate::output::{self, word};
 
@@ -32,6 +33,7 @@ use crate::output::{self, word};
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Profile {
+    #[serde(deserialize_with = "endpoints")]
     endpoints: Vec<String>,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -40,12 +42,32 @@ struct Profile {
     token: Option<toml::Value>,
 }
 
+/// Reads endpoints from an array, or from one string as `--endpoints` takes it.
+fn endpoints<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "`endpoints` must be a list such as [\"a:7401\", \"b:7401\"]")]
+    enum Written {
+        Text(String),
+        List(Vec<String>),
+    }
+    let (list, is_empty) = match Written::deserialize(deserializer)? {
+        Written::Text(text) => (text, false),
+        Written::List(items) => (items.join(","), items.is_empty()),
+    };
+    let endpoints = settings::endpoints(&list);
+    if endpoints.is_empty() && !is_empty {
+        // Commands would silently run against another cluster.
+        return Err(serde::de::Error::custom("an endpoint is empty; use host:port"));
+    }
+    Ok(endpoints)
+}
+
 impl Profile {
     /// Reads the profile at `path`; one that is missing is empty.
     fn read(path: &Path) -> Result<Self> {
         let wrong = |problem: String| refused(format!("{}: {problem}", path.display()));
-        let text = match fs::read_to_string(path) {
-            Ok(text) => text,
+        let text = match fs::read(path) {
+            Ok(bytes) => decode(&bytes).map_err(|error| wrong(error.to_string()))?,
             // It is missing, or in the folder of another user, as after `sudo`.
             Err(_) if !path.exists() => return Ok(Self::default()),
             Err(error) => return Err(wrong(error.to_string())),
@@ -77,8 +99,10 @@ impl Profile {
     fn mistake(&self) -> Option<String> {
         let has_certificate = self.cert.is_some() || self.key.is_some();
         let is_plain = |endpoint: &String| wants_encryption(endpoint) == Some(false);
-        if let Some(error) = self.endpoints.iter().find_map(|one| parse_endpoint(one).err()) {
-            return Some(error.to_string());
+        let of_endpoints = self.endpoints.iter().find_map(|one| settings::endpoint_problem(one));
+        let of_token = self.token().and_then(settings::token_problem).map(str::to_owned);
+        if let Some(problem) = of_endpoints.or(of_token) {
+            return Some(problem);
         }
         let mistake = match &self.token {
             Some(token) if !token.is_str() => "`token` must be a string in quotes",
@@ -93,6 +117,11 @@ impl Profile {
             _ => return None,
         };
         Some(mistake.to_owned())
+    }
+
+    /// Returns the token, without the line end that a template may have copied from its file.
+    fn token(&self) -> Option<&str> {
+        self.token.as_ref()?.as_str().map(unquoted)
     }
 
     /// Whether all `addresses` are among its endpoints.
@@ -172,10 +201,6 @@ fn complete_with(
             cli.endpoints = others;
         }
     }
-    // A comma at the end does not add an empty endpoint.
-    if cli.endpoints.iter().any(|endpoint| !endpoint.is_empty()) {
-        cli.endpoints.retain(|endpoint| !endpoint.is_empty());
-    }
     let wants_tls = wants_tls(&cli.endpoints)?;
     for endpoint in &mut cli.endpoints {
         *endpoint = parse_endpoint(endpoint)?;
@@ -196,7 +221,7 @@ fn complete_with(
     }
     cli.tls = choose(given, wants_tls, others)?;
     if is_meant && cli.token.as_deref().unwrap_or_default().is_empty() {
-        cli.token = profile.token.as_ref().and_then(toml::Value::as_str).map(str::to_owned);
+        cli.token = profile.token().map(str::to_owned);
     }
     Ok(())
 }
@@ -382,6 +407,10 @@ mod tests {
             ("token = 5ec7e7", "line 1: "),
             ("endpoints = [\"a:1\"]\ntoken = 123454321", "quotes"),
             ("endpoints = [\"a\"]", "has no port"),
+            ("endpoints = [\"\"]", "is empty"),
+            ("endpoints = 7401", "must be a list such as"),
+            ("endpoints = \"http://anna:secret@a:1\"", "credentials"),
+            ("endpoints = \"a:1\"\ntoken = \"secret\\nsecret\"", "one line"),
             ("endpoints = [\"a:1\"]\ncert = \"c\"\nkey = \"k\"", "require `ca`"),
             ("endpoints = [\"http://a:1\"]\nca = \"ca.crt\"", "http://"),
         ] {
@@ -393,6 +422,21 @@ mod tests {
         let home = place(Some("".into()), Some("/h".into())).unwrap();
         assert_eq!(home, Path::new("/h/.config/holdfast/config.toml"));
         assert_eq!(place(Some("".into()), Some("".into())), None);
+    }
+
+    #[test]
+    fn a_profile_is_the_same_however_it_was_written_and_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.toml");
+        let text = "\u{feff}endpoints = \"a:1, b:1\"\r\ntoken = \"\"\"\r\nsecret\r\n\"\"\"\r\n";
+        for bytes in
+            [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()]
+        {
+            fs::write(&path, bytes).unwrap();
+            let cli = completed("", Profile::read(&path).unwrap()).unwrap();
+            assert_eq!(cli.endpoints, ["a:1", "b:1"]);
+            assert_eq!(cli.token.as_deref(), Some("secret"));
+        }
     }
 
     #[test]

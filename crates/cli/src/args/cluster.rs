@@ -117,6 +117,7 @@ pub enum Cluster {
         finalize: bool,
         /// Comma-separated IDs of permanently lost nodes; finalize without waiting for them.
         #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "finalize")]
+        #[arg(value_parser = super::Unquoted(str::parse::<u64>))]
         without: Vec<u64>,
     },
 }

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::num::{IntErrorKind, ParseIntError};
 
 use clap::error::{ContextKind, ErrorKind};
+use holdfast_model::setting::unquoted;
 
 use crate::args::grammar;
 
@@ -87,7 +88,7 @@ pub fn asks_for_json(
             None => {}
         }
     }
-    form.as_deref() == Some("json")
+    form.is_some_and(|form| unquoted(&form).eq_ignore_ascii_case("json"))
 }
 
 /// Returns the reason of an error of the grammar in one line, without the usage.

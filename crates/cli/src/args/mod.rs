@@ -10,11 +10,13 @@ mod keyspace;
 mod local;
 #[cfg(test)]
 mod reference;
+pub mod settings;
 mod values;
 
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::builder::EnumValueParser;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand, ValueEnum, ValueHint};
 use holdfast_admin::cert::args::Cert;
@@ -24,14 +26,16 @@ use holdfast_model::limits::{REQUEST_DEADLINE_DEFAULT, REQUEST_DEADLINE_MAX};
 use holdfast_runtime::tls::Files;
 use holdfast_transfer::args::{DumpArgs, LoadArgs};
 
+use crate::args::settings::Unquoted;
 use crate::args::values::{duration, time_limit};
 
 pub use auth::{Auth, AuthKey, AuthRole, AuthUser};
 pub use cluster::Cluster;
+pub use holdfast_model::SIZE_UNITS;
 pub use holdfast_terminal::output::Output;
 pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs};
 pub use local::{Local, LocalArgs};
-pub use values::{SIZE_UNITS, Verbs};
+pub use values::Verbs;
 
 const EXAMPLES: &str = "Examples:
   holdfast local start                      Start three nodes on this machine
@@ -93,13 +97,14 @@ pub struct Cli {
     pub tls: Option<Files>,
     /// Output format. `holdfast local` ignores the environment variable.
     #[arg(short, long, global = true, env = "HOLDFAST_OUTPUT", value_enum)]
-    #[arg(default_value_t = Output::Table)]
+    #[arg(default_value_t = Output::Table, ignore_case = true)]
+    #[arg(value_parser = Unquoted(EnumValueParser::<Output>::new()))]
     pub output: Output,
     /// Time limit, 5s by default and at most 60s. Commands that wait accept longer limits: by
     /// default `cluster wait` waits for 60s, and `lock`, `elect` and `cluster drain --wait` wait
     /// indefinitely.
     #[arg(long = "timeout", value_name = "LIMIT", global = true, env = "HOLDFAST_TIMEOUT")]
-    #[arg(value_parser = time_limit)]
+    #[arg(value_parser = Unquoted(time_limit))]
     pub patience: Option<Duration>,
     /// Have the first endpoint serve or reject the request itself, without forwarding it to another
     /// node.
@@ -436,7 +441,7 @@ pub fn grammar() -> clap::Command {
         });
         command.mut_subcommands(|sub| plain(sub, &path)).override_usage(usage)
     }
-    plain(Cli::command(), "")
+    plain(Cli::command().mut_args(settings::without_empty_variable), "")
 }
 
 /// Whether the command line or the environment sets the global option `id`. Without a keyspace,

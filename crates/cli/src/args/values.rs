@@ -15,31 +15,9 @@ pub fn time_limit(text: &str) -> Result<Duration, String> {
     duration(text).map(|limit| limit.min(CENTURY))
 }
 
-/// Units of sizes with their number of bytes; a number without a unit is in bytes.
-pub const SIZE_UNITS: [(&str, u64); 8] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-];
-
 /// Parses a size like `2GiB`.
 pub fn size(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size like 2GiB, 500MB or 1000000");
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let unit = unit.trim_start();
-    let bytes = match SIZE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)) {
-        Some((_, bytes)) => *bytes,
-        None if unit.is_empty() => 1,
-        None => return Err(wrong()),
-    };
-    number.checked_mul(bytes).ok_or_else(|| format!("{text:?} is too large"))
+    holdfast_model::parse_size(text).map_err(|error| error.to_string())
 }
 
 /// Parses the history that a keyspace keeps.
@@ -78,7 +56,7 @@ pub struct Verbs {
 /// Parses kinds of access, separated by commas.
 pub fn verbs(text: &str) -> Result<Verbs, String> {
     let mut verbs = Verbs::default();
-    for verb in text.split(',') {
+    for verb in text.split(',').map(str::trim) {
         match verb {
             "read" => verbs.read = true,
             "write" => verbs.write = true,
@@ -106,22 +84,10 @@ mod tests {
     fn the_verbs_of_a_role_are_told_apart() {
         let some = |read, write, admin| Ok(Verbs { read, write, admin, ..Verbs::default() });
         assert_eq!(verbs("read"), some(true, false, false));
-        assert_eq!(verbs("admin,write"), some(false, true, true));
+        assert_eq!(verbs("admin, write"), some(false, true, true));
         let most = Verbs { read: true, write: true, watch: true, lock: true, admin: false };
         assert_eq!(verbs("all"), Ok(most));
         assert_eq!(verbs("admin,all"), Ok(Verbs { admin: true, ..most }));
         assert!(verbs("").is_err() && verbs("read,").is_err() && verbs("delete").is_err());
-    }
-
-    #[test]
-    fn sizes_are_read_as_people_write_them() {
-        let sizes =
-            [("2GiB", 2 << 30), ("500MB", 500_000_000), ("7", 7), ("0", 0), ("1 kib", 1024)];
-        for (text, bytes) in sizes {
-            assert_eq!(size(text), Ok(bytes), "{text}");
-        }
-        for bad in ["", "GiB", "2G", "2.5GiB", "-1", "20000000TiB", "2GiBs"] {
-            assert!(size(bad).is_err(), "{bad}");
-        }
     }
 }

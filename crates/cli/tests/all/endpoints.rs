@@ -19,7 +19,7 @@ fn told(output: &Output) -> String {
 #[test]
 fn a_mistyped_endpoint_is_refused_at_once() {
     let begun = Instant::now();
-    for endpoints in ["", " ", "127.0.0.1", "127.0.0.1:1 127.0.0.1:2", "https://127.0.0.1"] {
+    for endpoints in ["", " ", "127.0.0.1", "127.0.0.1:1 127.0.0.1", "https://127.0.0.1"] {
         for line in ["--timeout 30s get k", "--timeout 30s cluster status", "keyspace drop k --yes"]
         {
             let output = run(endpoints, line);

@@ -14,4 +14,5 @@ mod lock;
 mod mock;
 mod nodes;
 mod refusals;
+mod settings;
 mod terminal;
