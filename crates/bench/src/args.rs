@@ -1,8 +1,13 @@
 //! The grammar of `holdfast bench`.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use holdfast_model::{parse_duration, parse_size};
+
+/// Maximum duration of one measurement, in seconds.
+const SECONDS_MAX: u64 = 3_600;
 
 /// `holdfast bench …`
 #[derive(Debug, Args)]
@@ -13,25 +18,29 @@ pub struct BenchArgs {
     /// Number of concurrent clients, each with one operation in flight.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub clients: u32,
-    /// Duration of each measurement, in seconds.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    /// Duration of each measurement, in seconds or with a unit, such as 2m.
+    #[arg(long, default_value_t = 10, value_parser = seconds)]
     pub seconds: u64,
     /// Key size in bytes (16 to 4096).
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(16..=4096))]
+    #[arg(long, default_value_t = 20, value_parser = |text: &str| bytes(text, 16..=4096))]
     pub key_bytes: u32,
-    /// Value size in bytes.
+    /// Value size, in bytes or with a unit, such as 4KiB.
     #[arg(long, default_value_t = 200)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_485_760))]
+    #[arg(value_parser = |text: &str| bytes(text, 1..=10_485_760))]
     pub value_bytes: u32,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub keys: u64,
+    /// Do not delete the keys afterwards. Each run writes under a prefix of its own, which it
+    /// prints.
+    #[arg(long)]
+    pub keep_keys: bool,
     /// Also write the results to this file as an HTML page.
     #[arg(long, value_name = "OUT.html")]
     pub report: Option<PathBuf>,
     /// Duration of each idle measurement in the suite, in seconds [default: 1.5 times --seconds].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, value_parser = seconds)]
     pub idle_seconds: Option<u64>,
     /// Run only these parts of the suite (comma-separated).
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
@@ -47,6 +56,22 @@ impl BenchArgs {
         let starts_nodes = [Workload::Suite, Workload::Restart, Workload::Expiry];
         self.serve_echo.is_some() || starts_nodes.contains(&self.workload)
     }
+}
+
+/// Parses the duration of a measurement.
+fn seconds(text: &str) -> Result<u64, String> {
+    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    match duration.as_secs() {
+        seconds @ 1..=SECONDS_MAX if duration.subsec_nanos() == 0 => Ok(seconds),
+        _ => Err(format!("must be a whole number of seconds from 1 to {SECONDS_MAX}")),
+    }
+}
+
+/// Parses a size within `range`.
+fn bytes(text: &str, range: RangeInclusive<u32>) -> Result<u32, String> {
+    let bytes = parse_size(text.trim_start_matches('+')).map_err(|error| error.to_string())?;
+    let bytes = u32::try_from(bytes).ok().filter(|bytes| range.contains(bytes));
+    bytes.ok_or_else(|| format!("must be between {} and {} bytes", range.start(), range.end()))
 }
 
 /// The workloads of `bench`.

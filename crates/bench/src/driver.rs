@@ -116,6 +116,22 @@ where
     O: FnMut() -> F + Send + 'static,
     F: Future<Output = Result<()>> + Send,
 {
+    run_unless(&AtomicBool::new(false), label, clients, duration, make).await
+}
+
+/// As [`run`], but ends early once `is_stopped` is set. No operation is in flight afterwards.
+pub async fn run_unless<M, O, F>(
+    is_stopped: &AtomicBool,
+    label: &str,
+    clients: u32,
+    duration: Duration,
+    make: M,
+) -> Result<Outcome>
+where
+    M: Fn(u32) -> O,
+    O: FnMut() -> F + Send + 'static,
+    F: Future<Output = Result<()>> + Send,
+{
     let stop = Arc::new(AtomicBool::new(false));
     let done = Arc::new(AtomicU64::new(0));
     let started = Instant::now();
@@ -148,7 +164,7 @@ where
     }
     let bar = bar(label, duration);
     let mut last = 0;
-    while started.elapsed() < duration {
+    while started.elapsed() < duration && !is_stopped.load(Ordering::Relaxed) {
         let left = duration.saturating_sub(started.elapsed());
         tokio::time::sleep(left.min(Duration::from_millis(250))).await;
         let now = done.load(Ordering::Relaxed);

@@ -4,6 +4,7 @@
 //! Must never know: other commands, how a server works inside.
 //! Invariants:
 //! * Dropping a measurement stops the nodes that it has started, and deletes their data.
+//! * On a user's cluster, a measurement writes and deletes only under a prefix that was unused.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod args;
@@ -22,11 +23,10 @@ mod records;
 mod report;
 mod rest;
 mod restart;
+mod scratch;
 mod steady;
 mod suite;
 mod workload;
-
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use holdfast_terminal::exit::{Exit, refused};
@@ -34,29 +34,64 @@ use holdfast_terminal::output::{self, Output};
 
 use crate::args::{BenchArgs, Workload};
 use crate::report::Report;
+use crate::scratch::Finished;
 
-/// Runs one measurement on `keyspace` of the cluster at `endpoints`, or a suite on its own nodes,
-/// and prints the report in `form`.
+/// The cluster of the command line.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    /// Its client addresses.
+    pub endpoints: &'a [String],
+    /// The keyspace to measure.
+    pub keyspace: &'a str,
+    /// The token to authenticate with; empty for none.
+    pub token: &'a str,
+}
+
+/// Runs one measurement on `target`, or a suite on its own nodes, and prints the report in `form`.
+/// `interrupt` waits for the next signal, and returns the exit code for it.
 ///
 /// # Errors
-/// The cluster cannot be reached.
+/// The cluster cannot be reached, or the keys of the measurement cannot be deleted.
 pub async fn run(
-    endpoints: &[String],
-    keyspace: &str,
+    target: &Target<'_>,
     form: Output,
     arguments: &BenchArgs,
+    mut interrupt: impl AsyncFnMut() -> Exit,
 ) -> Result<Exit> {
     check(arguments)?;
+    if arguments.has_own_nodes() {
+        return tokio::select! {
+            exit = on_own_nodes(form, arguments) => exit,
+            exit = interrupt() => Ok(exit),
+        };
+    }
+    let (outcome, deleted) = match scratch::measure(target, form, arguments, interrupt).await? {
+        Finished::Measured(outcome, deleted) => (outcome, deleted),
+        Finished::Interrupted(exit) => return Ok(exit),
+    };
+    for message in &outcome.messages {
+        output::note(message);
+    }
+    let rows = vec![suite::row(workload::name(arguments.workload), 0, &outcome)];
+    let report = Report { rows, setting: suite::setting(arguments), ..Report::new() };
+    let printed = print(&report, form, arguments);
+    deleted.and(printed)
+}
+
+async fn on_own_nodes(form: Output, arguments: &BenchArgs) -> Result<Exit> {
     if let Some(address) = &arguments.serve_echo {
         echo::serve(address, arguments.value_bytes).await?;
         return Ok(Exit::Done);
     }
     let report = match arguments.workload {
-        Workload::Suite => suite::run(arguments).await?,
         Workload::Restart => restart::run(arguments).await?,
         Workload::Expiry => expiry::run(arguments).await?,
-        _ => one(endpoints, keyspace, arguments).await?,
+        _ => suite::run(arguments).await?,
     };
+    print(&report, form, arguments)
+}
+
+fn print(report: &Report, form: Output, arguments: &BenchArgs) -> Result<Exit> {
     match form {
         Output::Json => output::line(&report.json().to_string())?,
         Output::Table | Output::Raw => output::emit(report.text().as_bytes())?,
@@ -69,26 +104,13 @@ pub async fn run(
 
 /// Refuses options that would have no effect.
 fn check(arguments: &BenchArgs) -> Result<()> {
+    if arguments.keep_keys && arguments.has_own_nodes() {
+        return Err(refused("--keep-keys applies only to workloads that run on your cluster"));
+    }
     if arguments.only.is_empty() || arguments.workload == Workload::Suite {
         return Ok(());
     }
     Err(refused("--only applies only to the suite; use `holdfast bench suite --only …`"))
-}
-
-/// Runs one measurement against the cluster of the command line.
-async fn one(endpoints: &[String], keyspace: &str, arguments: &BenchArgs) -> Result<Report> {
-    let workload = arguments.workload;
-    let plan = workload::Plan::new(endpoints, keyspace, arguments).await?;
-    if workload != Workload::Put && workload != Workload::Cas {
-        output::note(&format!("writing {} keys first", arguments.keys));
-        plan.fill().await?;
-    }
-    let outcome = plan.run(workload, Duration::from_secs(arguments.seconds)).await?;
-    for message in &outcome.messages {
-        output::note(message);
-    }
-    let rows = vec![suite::row(workload::name(workload), 0, &outcome)];
-    Ok(Report { rows, setting: suite::setting(arguments), ..Report::new() })
 }
 
 #[cfg(test)]
@@ -109,5 +131,8 @@ mod tests {
         assert_eq!(suite.only, [SuitePart::Ranges, SuitePart::Idle]);
         assert!(check(&suite).is_ok() && check(&read("bench put")).is_ok());
         assert!(check(&read("bench put --only idle")).is_err());
+        assert!(check(&read("bench suite --keep-keys")).is_err());
+        let units = read("bench put --seconds 2m --value-bytes 4KiB --key-bytes 32");
+        assert_eq!((units.seconds, units.value_bytes, units.key_bytes), (120, 4096, 32));
     }
 }

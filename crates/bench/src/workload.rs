@@ -1,7 +1,7 @@
 //! The operations of the closed loop against a cluster.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
@@ -14,9 +14,12 @@ use holdfast_client::{Client, Operation, ReadLevel};
 use holdfast_model::{History, Revision};
 use holdfast_wire::v1;
 
+use crate::Target;
 use crate::args::{BenchArgs, Workload};
 use crate::driver::{self, Outcome, Random};
 
+/// The beginning of every key of a measurement.
+pub const KEY_PREFIX: &str = "bench-";
 /// Maximum number of writes in flight while the keys are filled.
 const FILL_CONCURRENCY: usize = 64;
 /// Number of keys in one batch of a bulk fill, and maximum number of its batches in flight.
@@ -155,19 +158,30 @@ pub struct Plan {
     client: Client,
     clients: u32,
     keys: u64,
+    prefix: Arc<str>,
     key_bytes: usize,
     values: Values,
     seed: Arc<AtomicU64>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl Plan {
-    /// Connects to `keyspace`.
+    /// Connects to `keyspace` of nodes that the measurement has started.
     ///
     /// # Errors
     /// No endpoint answers.
     pub async fn new(endpoints: &[String], keyspace: &str, arguments: &BenchArgs) -> Result<Self> {
-        let client = Client::builder(endpoints.iter().cloned())
-            .keyspace(keyspace)
+        Self::connect(&Target { endpoints, keyspace, token: "" }, arguments).await
+    }
+
+    /// Connects to `target`.
+    ///
+    /// # Errors
+    /// No endpoint answers, or the token is refused.
+    pub async fn connect(target: &Target<'_>, arguments: &BenchArgs) -> Result<Self> {
+        let client = Client::builder(target.endpoints.iter().cloned())
+            .keyspace(target.keyspace)
+            .token(target.token)
             .deadline(Duration::from_secs(10))
             .environment(network::environment())
             .connect()
@@ -176,10 +190,22 @@ impl Plan {
             client,
             clients: arguments.clients,
             keys: arguments.keys,
+            prefix: KEY_PREFIX.into(),
             key_bytes: arguments.key_bytes as usize,
             values: Values::new(arguments.value_bytes),
             seed: Arc::new(AtomicU64::new(1)),
+            is_stopped: Arc::default(),
         })
+    }
+
+    /// Returns the same plan with keys that begin with `prefix`.
+    pub fn with_prefix(self, prefix: &str) -> Self {
+        Self { prefix: prefix.into(), ..self }
+    }
+
+    /// Makes [`Plan::fill`] and [`Plan::run`] return once their operations in flight have finished.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
     /// The client that runs the operations.
@@ -192,24 +218,29 @@ impl Plan {
         self.keys
     }
 
-    /// Returns the `i`-th key: `bench-` and digits, with the length that was asked for.
+    /// Returns the `i`-th key: the prefix and digits, with the length that was asked for.
     pub fn key(&self, i: u64) -> Bytes {
-        let width = self.key_bytes.saturating_sub(6);
-        Bytes::from(format!("bench-{i:0width$}"))
+        let width = self.key_bytes.saturating_sub(self.prefix.len());
+        Bytes::from(format!("{}{i:0width$}", self.prefix))
     }
 
     /// Writes every key once, so that reads find them.
     ///
     /// # Errors
-    /// A write failed.
+    /// A write failed. The plan is then stopped, and no other write is in flight.
     pub async fn fill(&self) -> Result<()> {
-        let mut writes = futures_util::stream::iter(0..self.keys)
+        let numbers = (0..self.keys).take_while(|_| !self.is_stopped.load(Ordering::Relaxed));
+        let mut writes = futures_util::stream::iter(numbers)
             .map(|i| self.client.put(self.key(i), self.value(i)).send())
             .buffer_unordered(FILL_CONCURRENCY);
-        while let Some(answer) = writes.next().await {
-            answer?;
+        let mut failure = None;
+        while let Some(response) = writes.next().await {
+            if let Err(error) = response {
+                self.stop();
+                failure.get_or_insert(error);
+            }
         }
-        Ok(())
+        failure.map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Returns the value of the `i`-th key.
@@ -247,11 +278,11 @@ impl Plan {
     /// A loop could not run; failed operations are counted, not returned.
     pub async fn run(&self, workload: Workload, duration: Duration) -> Result<Outcome> {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed) << 16;
-        driver::run(name(workload), self.clients, duration, |i| {
+        driver::run_unless(&self.is_stopped, name(workload), self.clients, duration, |i| {
             let plan = self.clone();
             let mut random = Random::new(seed + u64::from(i));
             let own = OwnKey {
-                key: Bytes::from(format!("bench-cas-{i:010}")),
+                key: Bytes::from(format!("{}cas-{i:04}", self.prefix)),
                 revision: Arc::new(AtomicU64::new(0)),
             };
             move || {

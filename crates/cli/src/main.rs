@@ -35,6 +35,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use holdfast_admin::{self as admin, cert, network};
+use holdfast_bench::Target;
 use holdfast_bench::args::BenchArgs;
 use holdfast_client::{Client, Error};
 use holdfast_terminal::{exit, output};
@@ -212,17 +213,13 @@ async fn run(cli: &Cli) -> Result<Exit> {
     }
 }
 
-/// Runs a benchmark. A signal drops one that has started nodes, which stops them.
+/// Runs a benchmark, which cleans up before a signal ends the program.
 async fn bench(cli: &Cli, arguments: &BenchArgs) -> Result<Exit> {
-    let measurement = holdfast_bench::run(&cli.endpoints, &cli.keyspace, cli.output, arguments);
-    if !arguments.has_own_nodes() || arguments.serve_echo.is_some() {
-        return measurement.await;
-    }
+    let token = cli.token.as_deref().unwrap_or_default();
+    let target = Target { endpoints: &cli.endpoints, keyspace: &cli.keyspace, token };
     let mut signals = lock::Signals::listen()?;
-    tokio::select! {
-        exit = measurement => exit,
-        signal = signals.next() => Ok(lock::ended_by(signal)),
-    }
+    let interrupt = async || lock::ended_by(signals.next().await);
+    holdfast_bench::run(&target, cli.output, arguments, interrupt).await
 }
 
 async fn with_client(cli: &Cli, client: &Client) -> Result<Exit> {
