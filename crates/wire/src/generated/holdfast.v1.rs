@@ -213,7 +213,7 @@ pub enum ErrorCode {
     Invalid = 2,
     /// `INVALID_ARGUMENT`. A size or count exceeds its limit. `bound` is the limit.
     TooLarge = 3,
-    /// `NOT_FOUND`. The keyspace does not exist.
+    /// `NOT_FOUND`. The keyspace does not exist, or does not have the range of a session.
     UnknownKeyspace = 4,
     /// `FAILED_PRECONDITION`. The current state of the keyspace, node or cluster does not allow the
     /// operation.
@@ -237,9 +237,12 @@ pub enum ErrorCode {
     /// `UNAVAILABLE`. The replica cannot prove that it is as fresh as requested. `bound` is the
     /// staleness that it can prove, in milliseconds.
     TooStale = 13,
-    /// `DEADLINE_EXCEEDED` or `ABORTED`. The write may or may not have been applied.
+    /// `DEADLINE_EXCEEDED` or `ABORTED`. The write may or may not have been applied. If `bound` is
+    /// set, an earlier attempt of the transaction ran at that revision, but its results have been
+    /// compacted, and further retries fail in the same way.
     OutcomeUnknown = 14,
-    /// `FAILED_PRECONDITION`. The session no longer exists. Open a new one with a new client ID.
+    /// `FAILED_PRECONDITION`. The session is not open in the range: it was never opened, was closed,
+    /// or has expired. Call `Session.Open`, and use a new client ID if that fails with this code too.
     SessionExpired = 15,
     /// `FAILED_PRECONDITION`. The sequence number is below the session's watermark. This attempt was
     /// not executed.
@@ -1517,7 +1520,8 @@ pub struct ScanRequest {
     /// that was received.
     #[prost(bytes = "bytes", tag = "9")]
     pub resume_token: ::prost::bytes::Bytes,
-    /// Scans only this range. 0 scans all ranges that can contain matching keys.
+    /// Scans only this range, which must be part of the keyspace. 0 scans all ranges that can contain
+    /// matching keys.
     #[prost(uint64, tag = "10")]
     pub range_id: u64,
     /// Disables forwarding to other nodes, as in `GetRequest`.
@@ -1602,7 +1606,8 @@ pub struct WatchCreate {
     /// Omits delete events.
     #[prost(bool, tag = "9")]
     pub no_deletes: bool,
-    /// Watches only this range. 0 watches all ranges that can contain matching keys.
+    /// Watches only this range, which must be part of the keyspace. 0 watches all ranges that can
+    /// contain matching keys.
     #[prost(uint64, tag = "10")]
     pub range_id: u64,
     /// Disables forwarding to other nodes, as in `GetRequest`.
@@ -2412,20 +2417,30 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Exactly one of `key`, `lease_id` and `range_id` must be set.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionOpenRequest {
     /// The keyspace. Empty means `default`.
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
-    /// The range to open the session in.
+    /// Opens the session in this range of the keyspace.
     #[prost(uint64, tag = "2")]
     pub range_id: u64,
     /// 16 random bytes that identify the client.
     #[prost(bytes = "bytes", tag = "3")]
     pub client_id: ::prost::bytes::Bytes,
+    /// Opens the session in the range of this key. The key does not have to exist. Servers before
+    /// version 0.2.0 ignore this field.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub key: ::prost::bytes::Bytes,
+    /// Opens the session in the range of this lease. The lease does not have to exist. Servers before
+    /// version 0.2.0 ignore this field.
+    #[prost(uint64, tag = "5")]
+    pub lease_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SessionOpenResponse {
+    /// `header.range_id` is the range of the session, which `KeepAlive` and `Close` require.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
     /// The session expires after it has been idle for this much range time.
@@ -2437,6 +2452,7 @@ pub struct SessionKeepAliveRequest {
     /// The keyspace. Empty means `default`.
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
+    /// The range of the session, as returned by `Open`.
     #[prost(uint64, tag = "2")]
     pub range_id: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -2455,6 +2471,7 @@ pub struct SessionCloseRequest {
     /// The keyspace. Empty means `default`.
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
+    /// The range of the session, as returned by `Open`.
     #[prost(uint64, tag = "2")]
     pub range_id: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -2580,8 +2597,13 @@ pub struct LockAcquireRequest {
     /// At least 1,000 ms.
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
-    /// If true, the request waits in the queue until the lock is granted or the deadline passes. If
-    /// false, it returns immediately.
+    /// If false, the request returns immediately. If true, it waits in the queue until the lock is
+    /// granted, and the server keeps its place alive meanwhile. The server's default and maximum
+    /// deadlines do not limit the wait. A request with a deadline leaves the queue shortly before it,
+    /// and returns with `acquired` false. A request without one waits until the client cancels it or
+    /// disconnects. The wait fails if the node stops or cannot reach a leader of the range; repeat the
+    /// request with the same owner to continue it. Servers before version 0.2.0 end the wait at their
+    /// default or maximum deadline, so always check `acquired`.
     #[prost(bool, tag = "5")]
     pub wait: bool,
     /// Arbitrary data of at most 1,024 bytes, which `Inspect` returns. An election stores the leader's
@@ -2773,8 +2795,9 @@ pub mod session_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Opens a session. This method is idempotent. Once a session has expired or been closed, its
-        /// client ID can never be used again in that range.
+        /// Opens a session in the range of a key, in the range of a lease, or in a range given by its ID.
+        /// This method is idempotent. Once a session has expired or been closed, its client ID can never
+        /// be used again in that range.
         pub async fn open(
             &mut self,
             request: impl tonic::IntoRequest<super::SessionOpenRequest>,
@@ -2860,8 +2883,9 @@ pub mod session_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SessionServer.
     #[async_trait]
     pub trait Session: std::marker::Send + std::marker::Sync + 'static {
-        /// Opens a session. This method is idempotent. Once a session has expired or been closed, its
-        /// client ID can never be used again in that range.
+        /// Opens a session in the range of a key, in the range of a lease, or in a range given by its ID.
+        /// This method is idempotent. Once a session has expired or been closed, its client ID can never
+        /// be used again in that range.
         async fn open(
             &self,
             request: tonic::Request<super::SessionOpenRequest>,
@@ -3594,7 +3618,9 @@ pub mod lock_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Acquires a lock, optionally waiting for it until the deadline of the request.
+        /// Acquires a lock, optionally waiting for it. The server does not renew a granted lock, and does
+        /// not report its loss. Call `KeepAlive` after about a third of the TTL, and treat the lock as
+        /// lost if no renewal succeeds within the TTL.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::LockAcquireRequest>,
@@ -3700,7 +3726,9 @@ pub mod lock_server {
     /// Generated trait containing gRPC methods that should be implemented for use with LockServer.
     #[async_trait]
     pub trait Lock: std::marker::Send + std::marker::Sync + 'static {
-        /// Acquires a lock, optionally waiting for it until the deadline of the request.
+        /// Acquires a lock, optionally waiting for it. The server does not renew a granted lock, and does
+        /// not report its loss. Call `KeepAlive` after about a third of the TTL, and treat the lock as
+        /// lost if no renewal succeeds within the TTL.
         async fn acquire(
             &self,
             request: tonic::Request<super::LockAcquireRequest>,
