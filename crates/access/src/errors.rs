@@ -55,6 +55,10 @@ pub enum ApiError {
     /// No such keyspace.
     #[error("keyspace {0:?} does not exist")]
     UnknownKeyspace(String),
+    /// The keyspace does not have the range of a session. It has the code of an unknown keyspace,
+    /// after which SDKs refresh their map: theirs may be of a keyspace that was dropped.
+    #[error("{0}")]
+    UnknownRange(String),
     /// The keyspace, node or cluster is in a state that does not allow the request.
     #[error("{0}")]
     FailedPrecondition(String),
@@ -73,8 +77,11 @@ pub enum ApiError {
         /// Newest revision.
         newest: u64,
     },
-    /// The session is gone; a new one needs a new client id.
-    #[error("the session has expired in this range; open a new session with a new client id")]
+    /// The session was never opened in the range, or is gone. The range cannot always tell which.
+    #[error(
+        "the session is not open in this range; open it first, or use a new client id if it has \
+         expired or was closed"
+    )]
     SessionExpired,
     /// The number is below the session's watermark; nothing was executed.
     #[error(
@@ -179,6 +186,19 @@ pub enum ApiError {
         reason: String,
         /// Whether the deadline passed (DEADLINE_EXCEEDED); otherwise something broke (ABORTED).
         deadline: bool,
+    },
+    /// A transaction was retried in a session, and the results of the attempt that ran have been
+    /// compacted. It counts as an unknown outcome, so that no client runs it a second time.
+    #[error(
+        "the transaction already ran its {} branch at revision {revision}, but its results have \
+         been compacted; do not send it again",
+        if *succeeded { "success" } else { "failure" }
+    )]
+    ResultsLost {
+        /// The revision at which it ran.
+        revision: u64,
+        /// Whether its conditions held.
+        succeeded: bool,
     },
 
     /// The error of another node to which the request was forwarded; passed on unchanged.
@@ -288,7 +308,10 @@ impl ApiError {
     /// Whether a mutation may have happened anyway.
     pub fn is_unknown(&self) -> bool {
         match self {
-            Self::OutcomeUnknown { .. } | Self::BadResult(_) | Self::Defect(_) => true,
+            Self::OutcomeUnknown { .. }
+            | Self::ResultsLost { .. }
+            | Self::BadResult(_)
+            | Self::Defect(_) => true,
             Self::Forwarded(info) => info.outcome_unknown,
             _ => false,
         }
@@ -353,7 +376,7 @@ impl ApiError {
             Self::Invalid(_) => ErrorCode::Invalid,
             Self::TooLarge { .. } => ErrorCode::TooLarge,
             Self::DuplicateKey => ErrorCode::DuplicateKey,
-            Self::UnknownKeyspace(_) => ErrorCode::UnknownKeyspace,
+            Self::UnknownKeyspace(_) | Self::UnknownRange(_) => ErrorCode::UnknownKeyspace,
             Self::FailedPrecondition(_) => ErrorCode::FailedPrecondition,
             Self::AlreadyExists(_) => ErrorCode::AlreadyExists,
             Self::Compacted { .. } => ErrorCode::Compacted,
@@ -376,7 +399,7 @@ impl ApiError {
             Self::Behind { .. } => ErrorCode::Behind,
             Self::NotReady(_) => ErrorCode::NotReady,
             Self::Deadline(_) => ErrorCode::Deadline,
-            Self::OutcomeUnknown { .. } => ErrorCode::OutcomeUnknown,
+            Self::OutcomeUnknown { .. } | Self::ResultsLost { .. } => ErrorCode::OutcomeUnknown,
             Self::Forwarded(info) => info.code(),
             Self::Corrupt => ErrorCode::Corrupt,
             Self::Internal(_) | Self::BadResult(_) | Self::Defect(_) => ErrorCode::Internal,
@@ -391,7 +414,7 @@ impl ApiError {
             Self::FutureRevision { newest } => *newest,
             Self::SessionStale { watermark } => *watermark,
             Self::TooStale { bound, .. } => millis(*bound),
-            Self::Behind { revision } => *revision,
+            Self::Behind { revision } | Self::ResultsLost { revision, .. } => *revision,
             _ => 0,
         }
     }

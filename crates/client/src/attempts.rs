@@ -66,6 +66,10 @@ pub(crate) enum Verdict {
 impl Verdict {
     /// Judges a typed error; `is_known`: this client's map has a range for the request.
     pub(crate) fn of(info: &ErrorInfo, is_known: bool) -> Self {
+        if info.outcome_unknown && info.bound > 0 {
+            // It ran at that revision, and no retry will return its results.
+            return Self::Refused { by_outcome: true };
+        }
         if info.outcome_unknown {
             return Self::Unknown;
         }

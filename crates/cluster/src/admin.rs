@@ -83,6 +83,10 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.shared.follower.look_for_keyspace(name, call.deadline))
     }
 
+    fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()> {
+        Box::pin(self.0.shared.follower.look_for_range(range, call.deadline))
+    }
+
     fn transfer_leader<'a>(
         &'a self,
         call: &'a Call,

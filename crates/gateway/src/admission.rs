@@ -1,13 +1,13 @@
 //! Admission of requests to a keyspace, which precedes all other work on them.
 //!
-//! Two questions may need another node: whether a keyspace exists that this node's map lacks, and
-//! whether the caller is one of the users that an etcd keyspace has itself.
+//! Two questions may need another node: whether a keyspace or range exists that this node's map
+//! lacks, and whether the caller is one of the users that an etcd keyspace has itself.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_model::SYSTEM_KEYSPACE;
 use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_model::{RangeId, SYSTEM_KEYSPACE};
 use holdfast_runtime::{BoxFuture, Deadline};
 
 use crate::api::{ApiError, Call, ClusterAdmin, ReadLevel, RequiredRole};
@@ -16,7 +16,7 @@ use crate::limits::at_most;
 use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec};
 use crate::router::Router;
-use crate::topology::Topology;
+use crate::topology::{Locator, Topology};
 use crate::validation::keyspace_name;
 
 /// Minimum time in which replicas may tell whether they know a caller, however soon it gives up.
@@ -73,6 +73,34 @@ impl Admission {
             ApiError::NotReady(format!(
                 "cannot determine whether keyspace {keyspace:?} exists: {error}"
             ))
+        })
+    }
+
+    /// Checks that a range that the caller names is part of `keyspace`, which it has entered. If
+    /// this node's copy of the map says otherwise, range 0 is asked first, since the copy may lag.
+    ///
+    /// # Errors
+    /// The error that `unknown` makes of the message. It is the same for a range of another
+    /// keyspace as for one that does not exist.
+    pub(crate) async fn find_range(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        range: RangeId,
+        unknown: fn(String) -> ApiError,
+    ) -> Result<(), ApiError> {
+        let resolve = || self.topology.resolve(Locator::Range { keyspace, range }).map(drop);
+        match resolve() {
+            Err(ApiError::NotHere(_)) if !call.direct => {}
+            resolved => return resolved,
+        }
+        self.cluster.look_for_range(call, range).await.map_err(|error| {
+            let id = range.0;
+            ApiError::NotReady(format!("cannot determine whether range {id} exists: {error}"))
+        })?;
+        resolve().map_err(|error| match error {
+            ApiError::NotHere(text) => unknown(text),
+            error => error,
         })
     }
 
@@ -133,5 +161,33 @@ impl Admission {
             }
             read => read.map(|_| ()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{ClusterMap, Revision, Span};
+
+    use super::*;
+    use crate::testing::{Alone, SystemRange, call, gateway_beside, range};
+
+    #[tokio::test]
+    async fn range_is_unknown_only_if_a_current_map_lacks_it() {
+        let gateway = gateway_beside(Arc::new(Alone), 1);
+        let (shared, router) = (&gateway.shared, gateway.services.router.clone());
+        let known = shared.parts.map.load();
+        let mut newer = ClusterMap::new(known.cluster, Revision(3));
+        newer.keyspaces = known.keyspaces.clone();
+        newer.put_range(range(2, Span::ALL, Vec::new()));
+        let cluster = Arc::new(SystemRange { newer: Some((shared.parts.map.clone(), newer)) });
+        let admission =
+            Admission::new(shared.topology.clone(), shared.authorizer.clone(), router, cluster);
+        let find = async |id, direct| {
+            let call = Call { direct, ..call() };
+            admission.find_range(&call, "", RangeId(id), ApiError::UnknownRange).await
+        };
+        assert!(matches!(find(2, true).await, Err(ApiError::NotHere(_))), "it asks no other node");
+        assert_eq!(find(2, false).await, Ok(()));
+        assert!(matches!(find(1, false).await, Err(ApiError::UnknownRange(_))));
     }
 }

@@ -262,9 +262,9 @@ impl Service {
         let operation = messages::txn(request)?.into();
         let answer = self.gateway.write(call, Write { keyspace, operation, session }).await?;
         match answer.value {
-            kv::Outcome::Txn(txn) if txn.results_lost => Err(ApiError::FailedPrecondition(
-                "the transaction was already applied, but its results have been compacted".into(),
-            )),
+            kv::Outcome::Txn(txn) if txn.results_lost => {
+                Err(ApiError::ResultsLost { revision: txn.revision.0, succeeded: txn.succeeded })
+            }
             kv::Outcome::Txn(txn) => Ok(v1::TxnResponse {
                 header: Some(convert::header(&answer.header)),
                 succeeded: txn.succeeded,

@@ -1,8 +1,8 @@
 //! Service `Session`: exactly-once sessions of ranges.
 
-use holdfast_gateway::api::{ApiError, Operation, Session, SessionOf};
+use holdfast_gateway::api::{ApiError, Operation, Session, SessionFor, SessionOf, SessionSubject};
 use holdfast_gateway::convert;
-use holdfast_model::RangeId;
+use holdfast_model::{LeaseId, RangeId};
 use holdfast_wire::v1;
 use tonic::{Request, Response, Status, async_trait};
 
@@ -17,9 +17,16 @@ impl v1::session_server::Session for Service {
         let started = self.gateway.now();
         let call = self.call(&request, false);
         let result = async {
-            let v1::SessionOpenRequest { keyspace, range_id, client_id } = request.into_inner();
-            let session = session_of(keyspace, range_id, &client_id, 0)?;
-            let answer = self.gateway.open(&call?, session).await?;
+            let request = request.into_inner();
+            let subject = subject_of(&request)?;
+            let v1::SessionOpenRequest { keyspace, range_id, client_id, .. } = request;
+            let answer = if let Some(subject) = subject {
+                let client = messages::client_id(&client_id)?;
+                self.gateway.open_for(&call?, SessionFor { keyspace, subject, client }).await?
+            } else {
+                let session = session_of(keyspace, range_id, &client_id, 0)?;
+                self.gateway.open(&call?, session).await?
+            };
             let header = Some(convert::header(&answer.header));
             Ok(v1::SessionOpenResponse { header, idle_max_ms: answer.value })
         };
@@ -62,12 +69,30 @@ impl v1::session_server::Session for Service {
     }
 }
 
+/// Returns the key or lease that selects the range of a session; `None` if it is named by its id.
+fn subject_of(request: &v1::SessionOpenRequest) -> Result<Option<SessionSubject>, ApiError> {
+    let got = match (request.key.is_empty(), request.lease_id, request.range_id) {
+        (false, 0, 0) => return Ok(Some(SessionSubject::Key(request.key.clone()))),
+        (true, id @ 1.., 0) => return Ok(Some(SessionSubject::Lease(LeaseId(id)))),
+        (true, 0, 1..) => return Ok(None),
+        (true, 0, 0) => "none",
+        _ => "several",
+    };
+    Err(ApiError::Invalid(format!(
+        "a session needs exactly one of key, lease_id and range_id to select its range, got {got}"
+    )))
+}
+
 fn session_of(
     keyspace: String,
     range: u64,
     client: &[u8],
     watermark: u64,
 ) -> Result<SessionOf, ApiError> {
+    if range == 0 {
+        let text = "range_id is missing; use header.range_id of the response to Session.Open";
+        return Err(ApiError::Invalid(text.into()));
+    }
     let client = messages::client_id(client)?;
     Ok(SessionOf { keyspace, range: RangeId(range), client, watermark })
 }

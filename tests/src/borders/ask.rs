@@ -104,6 +104,7 @@ async fn dressed(
             keyspace: surroundings.keyspace.clone(),
             range_id: surroundings.range,
             client_id: Bytes::copy_from_slice(&session),
+            ..Default::default()
         };
         let _ = rpc.session().open(caller.request(open)).await;
     }

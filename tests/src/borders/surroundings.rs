@@ -128,6 +128,8 @@ impl Surroundings {
             }
             ("etcdserverpb.LeaseGrantRequest", "TTL") => Some(Value::I64(60)),
             ("etcdserverpb.LeaseGrantRequest", "ID") => None,
+            // It names its range already.
+            ("holdfast.v1.SessionOpenRequest", "key") => None,
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
             ("authpb.Permission", "key") => bytes(b"k"),
             ("etcdserverpb.AuthRoleGrantPermissionRequest", "name") => text(&self.role),

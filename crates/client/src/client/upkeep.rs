@@ -137,6 +137,7 @@ impl Inner {
             keyspace: keyspace.to_owned(),
             range_id: session.range.0,
             client_id: session.identity.bytes.clone(),
+            ..v1::SessionOpenRequest::default()
         };
         let answer = self.call(&method::SESSION_OPEN, &request, plan_of(session, limit)).await;
         match answer {

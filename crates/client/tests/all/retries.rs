@@ -90,6 +90,22 @@ async fn a_put_without_session_goes_elsewhere_when_its_node_refuses_connections(
 }
 
 #[tokio::test]
+async fn transaction_whose_results_are_lost_is_unknown_without_further_retries() {
+    let cluster = Cluster::start(|_, call, before| match (call, before) {
+        (Call::Txn(_), 0) => Reply::Refuse(holdfast_wire::status_of(v1::ErrorInfo {
+            code: ErrorCode::OutcomeUnknown.into(),
+            outcome_unknown: true,
+            bound: 9,
+            ..Default::default()
+        })),
+        _ => Reply::Usual,
+    })
+    .await;
+    let client = cluster.client().await;
+    assert!(client.txn().then(Operation::put("k", "v")).await.unwrap_err().is_unknown());
+}
+
+#[tokio::test]
 async fn a_put_in_a_session_is_sent_again_under_the_same_number() {
     let cluster = Cluster::start(|_, call, before| match (call, before) {
         (Call::Put(_), 0) => unknown(),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
@@ -11,7 +12,7 @@ use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, ReadLevel, WatchItem};
 use holdfast_gateway::roles::Roles;
 use holdfast_kv::{EventKind, RevisionEvents};
-use holdfast_model::{ClusterMap, Revision};
+use holdfast_model::{ClusterMap, RangeId, Revision};
 use holdfast_runtime::{Deadline, Stop};
 use tokio::sync::Notify;
 
@@ -108,15 +109,39 @@ impl Follower {
         name: &str,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
+        let is_known = |map: &ClusterMap| map.keyspace(name).is_ok();
+        self.look_for(layout::keyspace_key(name), is_known, deadline).await
+    }
+
+    /// Like [`Self::look_for_keyspace`], for a range.
+    ///
+    /// # Errors
+    /// As [`Self::look_for_keyspace`].
+    pub(crate) async fn look_for_range(
+        &self,
+        range: RangeId,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let is_known = |map: &ClusterMap| map.ranges.contains_key(&range);
+        self.look_for(layout::range_key(range), is_known, deadline).await
+    }
+
+    /// Refreshes the copy if range 0 has the record `key`, unless it `is_known` in the copy.
+    async fn look_for(
+        &self,
+        key: Bytes,
+        is_known: impl FnOnce(&ClusterMap) -> bool,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
         let store = self.system_range.store()?;
-        if store.get(layout::keyspace_key(name), deadline).await?.is_none() {
+        if store.get(key, deadline).await?.is_none() {
             return Ok(());
         }
         let turn = deadline.limit(self.catching_up.lock()).await;
         let _turn =
             turn.map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
         // The previous holder of the lock may have published it.
-        if self.map.peek().keyspace(name).is_err() {
+        if !is_known(&self.map.peek()) {
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
             self.publish(&records);
         }

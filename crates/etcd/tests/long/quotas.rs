@@ -100,6 +100,7 @@ async fn a_keyspace_that_has_used_its_quota_up_takes_only_deletes_until_it_has_r
         keyspace: "etcd".to_owned(),
         range_id: running.node.map().load().ranges_of("etcd").unwrap()[0].id.0,
         client_id: b"a session's id..".to_vec().into(),
+        ..Default::default()
     };
     soon(SessionClient::new(running.channel().await).open(open)).await.unwrap();
     assert_eq!(range(&mut kv, one("large")).await.count, 1);

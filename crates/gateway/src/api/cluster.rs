@@ -31,6 +31,9 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// keyspace exists, the copy contains it afterwards.
     fn look_for_keyspace<'a>(&'a self, call: &'a Call, name: &'a str) -> Reply<'a, ()>;
 
+    /// Does the same for a range.
+    fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()>;
+
     /// Hands the leadership of a range to a node, or to any up-to-date voter.
     fn transfer_leader<'a>(
         &'a self,

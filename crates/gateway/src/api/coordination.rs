@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_model::{ClientId, LeaseId, RangeId};
+use holdfast_model::{ClientId, LeaseId, RangeId, position};
 
 use super::{Answer, AnswerHeld, Call, ReadOptions, Reply, SessionTag};
 
@@ -19,10 +19,43 @@ pub struct SessionOf {
     pub watermark: u64,
 }
 
+/// A session in the range of a key or lease, for clients that do not know the ranges.
+#[derive(Clone, Debug)]
+pub struct SessionFor {
+    /// Keyspace; empty = `default`.
+    pub keyspace: String,
+    /// The key or lease that selects the range.
+    pub subject: SessionSubject,
+    /// The client.
+    pub client: ClientId,
+}
+
+/// Selects the range of a session. Neither the key nor the lease has to exist.
+#[derive(Clone, Debug)]
+pub enum SessionSubject {
+    /// The range of a key.
+    Key(Bytes),
+    /// The range of a lease.
+    Lease(LeaseId),
+}
+
+impl SessionSubject {
+    /// Returns its position on the ring.
+    pub(crate) fn position(&self) -> u64 {
+        match self {
+            Self::Key(key) => position(key),
+            Self::Lease(id) => id.position(),
+        }
+    }
+}
+
 /// Exactly-once sessions of a range.
 pub trait Session: Send + Sync + 'static {
     /// Opens a session; returns how long it may stay idle, milliseconds of range time. Idempotent.
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;
+
+    /// Like [`Session::open`]; the header of the answer has the range.
+    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, Answer<u64>>;
 
     /// Keeps an idle session from ending.
     fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>>;

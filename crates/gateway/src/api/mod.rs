@@ -22,7 +22,8 @@ pub use call::{
 pub use cluster::{APPLIED_MEANWHILE, ClusterAdmin};
 pub use coordination::{
     Lease, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLock, ListedLocks, Lock,
-    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionOf,
+    LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, Session, SessionFor,
+    SessionOf, SessionSubject,
 };
 pub use holdfast_replica::ReadLevel;
 pub use kv::{

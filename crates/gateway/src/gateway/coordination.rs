@@ -10,10 +10,11 @@ use super::Gateway;
 use crate::api::{
     self, Answer, Call, LeaseGrant, LeaseRemaining, LeaseState, ListedLease, ListedLocks,
     LockAcquire, LockAcquired, LockKeepAlive, LockList, LockName, LockRelease, ReadOptions, Reply,
-    SessionOf, SessionTag,
+    SessionFor, SessionOf, SessionTag,
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Begun, Recorded, done_at, done_if};
+use crate::topology::Locator;
 
 impl api::Session for Gateway {
     fn open<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {
@@ -23,6 +24,17 @@ impl api::Session for Gateway {
             .coordination
             .session(call, session, SessionOpen { client }.into())
             .recorded(noted, done_at)
+    }
+
+    fn open_for<'a>(&'a self, call: &'a Call, session: SessionFor) -> Reply<'a, Answer<u64>> {
+        let keyspace = session.keyspace.as_str();
+        let noted = self.shared.auditor.note(call, keyspace, || {
+            let place = Locator::Position { keyspace, position: session.subject.position() };
+            let target = self.shared.topology.resolve(place);
+            let target = target.map(|target| format!("range {}", target.range.0));
+            Steps::Whole(Class::Read, "open_session", target.unwrap_or_default())
+        });
+        self.services.coordination.session_for(call, session).recorded(noted, done_at)
     }
 
     fn keep_alive<'a>(&'a self, call: &'a Call, session: SessionOf) -> Reply<'a, Answer<u64>> {

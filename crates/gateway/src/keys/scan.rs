@@ -220,6 +220,10 @@ impl Merge {
         service.authorizer.allow(call, Verb::Read, &request.keyspace, keys)?;
         let keys_max = service.validator.limits.scan_page_keys_max;
         at_most("number of keys per page", keys_max, request.page_keys)?;
+        if request.range.0 != 0 {
+            let (keyspace, range) = (&request.keyspace, request.range);
+            service.admission.find_range(call, keyspace, range, ApiError::Invalid).await?;
+        }
         let ranges = service.topology.ranges_of_question(
             &request.keyspace,
             request.range,

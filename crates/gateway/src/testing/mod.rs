@@ -78,7 +78,14 @@ macro_rules! not_asked {
     };
 }
 
-impl ClusterAdmin for Alone {
+/// Range 0 of the tests.
+#[derive(Default)]
+pub(crate) struct SystemRange {
+    /// A node's copy of the map, and the newer map that it gets when it looks for a range.
+    pub newer: Option<(Arc<MapCache>, ClusterMap)>,
+}
+
+impl ClusterAdmin for SystemRange {
     fn status(&self) -> v1::StatusResponse {
         v1::StatusResponse::default()
     }
@@ -96,6 +103,13 @@ impl ClusterAdmin for Alone {
     }
 
     fn look_for_keyspace<'a>(&'a self, _: &'a Call, _: &'a str) -> Reply<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn look_for_range<'a>(&'a self, _: &'a Call, _: RangeId) -> Reply<'a, ()> {
+        if let Some((copy, newer)) = &self.newer {
+            copy.publish(newer.clone());
+        }
         Box::pin(async { Ok(()) })
     }
 
@@ -155,7 +169,7 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         local: Arc::new(Alone),
         map: Arc::new(MapCache::new(ClusterMap::new(ClusterId(7), Revision(1)))),
         forward,
-        admin: Arc::new(Alone),
+        admin: Arc::new(SystemRange::default()),
         roles,
         observer: Arc::new(Silent),
         audit: None,

@@ -86,6 +86,10 @@ async fn open(
     request: Watch,
 ) -> Result<BoxStream<'static, WatchItem>, ApiError> {
     service.admission.enter(&call, &request.keyspace).await?;
+    if request.range.0 != 0 {
+        let (keyspace, range) = (&request.keyspace, request.range);
+        service.admission.find_range(&call, keyspace, range, ApiError::Invalid).await?;
+    }
     let question = question(&service, &call, &request)?;
     let keyspace: Arc<str> = request.keyspace.as_str().into();
     let arms = question.begins.iter().map(|begin| {

@@ -90,9 +90,9 @@ async fn a_retry_inside_a_session_is_carried_out_once() {
     let first = kv.get(get("n")).await.unwrap().into_inner().header.unwrap();
     let mut session = v1::session_client::SessionClient::new(running.channel().await);
     let open = v1::SessionOpenRequest {
-        keyspace: String::new(),
         range_id: first.range_id,
         client_id: vec![7; 16].into(),
+        ..Default::default()
     };
     assert!(session.open(open).await.unwrap().into_inner().idle_max_ms > 0);
     let increment = v1::IncrementRequest {

@@ -15,6 +15,7 @@ mod net;
 mod refusals;
 mod rig;
 mod scans;
+mod sessions;
 mod sizes;
 mod totals;
 mod transport;
