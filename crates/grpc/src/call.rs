@@ -33,6 +33,13 @@ impl Service {
         })
     }
 
+    /// Builds the [`Call`] of a request that waits for as long as its caller does. Neither the
+    /// default deadline nor the maximum applies to it.
+    pub(super) fn waiting_call<T>(&self, request: &Request<T>) -> Result<Call, ApiError> {
+        let deadline = answer_by(timeout(request.metadata())?.unwrap_or(Duration::MAX));
+        Ok(Call { deadline, ..self.call(request, false)? })
+    }
+
     /// Ends a unary call: counts it and converts its result for gRPC.
     pub(super) fn done<T>(
         &self,

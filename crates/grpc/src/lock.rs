@@ -21,7 +21,10 @@ impl v1::lock_server::Lock for Service {
         request: Request<v1::LockAcquireRequest>,
     ) -> Result<Response<v1::LockAcquireResponse>, Status> {
         let started = self.gateway.now();
-        let call = self.call(&request, false);
+        let call = match request.get_ref().wait {
+            true => self.waiting_call(&request),
+            false => self.call(&request, false),
+        };
         let result = async {
             let request = request.into_inner();
             let acquire = LockAcquire {

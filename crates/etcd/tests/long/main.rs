@@ -19,4 +19,5 @@ mod operators;
 mod quotas;
 mod refusals;
 mod users;
+mod waits;
 mod watches;

@@ -14,6 +14,7 @@ use crate::api::{
 };
 use crate::auth::{Keys, Verb};
 use crate::limits;
+use crate::local::step_of;
 use crate::lock_owners::{NOBODY, marked, shown};
 use crate::query::{Query, Reply, lock_outcome};
 use crate::topology::Locator;
@@ -33,7 +34,8 @@ impl CoordinationService {
         call: &Call,
         request: LockAcquire,
     ) -> Result<Answer<LockAcquired>, ApiError> {
-        self.admission.enter(call, &request.lock.keyspace).await?;
+        let step = Call { deadline: step_of(call.deadline), ..call.clone() };
+        self.admission.enter(&step, &request.lock.keyspace).await?;
         limits::ttl(request.ttl_ms)?;
         let place = self.place_of_lock(call, &request.lock)?;
         self.topology

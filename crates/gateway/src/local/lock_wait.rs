@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{LockAcquire, LockKeepAlive, LockRelease, lock_secret};
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_replica::{LockWaiter, Replica, WatchError};
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn, timeout};
@@ -29,6 +30,12 @@ const LEAVE_MAX: Duration = Duration::from_millis(250);
 const GIVE_UP_MAX: Duration = Duration::from_secs(2);
 /// Keep-alives of a place within its TTL.
 const KEEP_ALIVES_PER_TTL: u32 = 3;
+
+/// Returns the deadline of one step of a wait that lasts until `deadline`. The wait may have no
+/// end, but a step takes no longer than any other request.
+pub(crate) fn step_of(deadline: Deadline) -> Deadline {
+    deadline.min(Deadline::after(REQUEST_DEADLINE_MAX))
+}
 
 impl Executor {
     /// Takes a lock on a replica of this node, waiting for the grant. Sets `is_queued` if a place
@@ -61,7 +68,7 @@ impl Executor {
                 },
                 _ => stopped(replica.options().range),
             })?;
-            let proposed = self.propose(replica, who, command, deadline).await?;
+            let proposed = self.propose(replica, who, command, step_of(deadline)).await?;
             if !is_waiting(&proposed) {
                 return Ok(proposed);
             }
@@ -88,7 +95,7 @@ impl Executor {
                 Ended::Held(answer) => return Ok(answer),
                 Ended::Late => {
                     let mut release = place.release();
-                    return self.propose(replica, who, &mut release, deadline).await;
+                    return self.propose(replica, who, &mut release, step_of(deadline)).await;
                 }
                 Ended::Lost => {}
             }
@@ -177,7 +184,7 @@ impl QueuePlace {
             }
             let replica = &self.replica;
             let mut keep_alive = self.keep_alive();
-            let kept = executor.propose(replica, &self.who, &mut keep_alive, until).await;
+            let kept = executor.propose(replica, &self.who, &mut keep_alive, step_of(until)).await;
             match kept.and_then(Proposed::single).and_then(lock_outcome) {
                 Ok((header, lock)) => match lock.standing {
                     kv::LockStanding::Waiting { .. } => {}

@@ -25,6 +25,7 @@ use rates::RateLimiter;
 
 pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
+pub(crate) use lock_wait::step_of;
 
 /// Attempts to authorize a call whose keyspace's users keep changing.
 const JUDGED_MAX: usize = 3;

@@ -35,6 +35,8 @@ impl Router {
             Some(Work::LockWait(bytes)) => {
                 let who = &self.authorizer.caller_for_long(who.clone(), request.users_revision)?;
                 let command = &mut self.forwarded_command(who, bytes)?;
+                // The maximum does not apply: a wait that began again would lose its place.
+                let deadline = answer_by(time);
                 let mut is_queued = false;
                 let waiting =
                     self.executor.acquire_here(&replica, who, command, deadline, &mut is_queued);

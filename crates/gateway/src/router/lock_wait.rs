@@ -1,17 +1,34 @@
 //! Takes a wait for a lock to the leader of its range, and to the next one if that changes.
+//!
+//! A wait may have no deadline. The search for a leader has one, and the number of waits is limited
+//! here, by each replica, and by the queue of each lock.
+
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use holdfast_kv as kv;
 use holdfast_kv::command::LockAcquire;
+use holdfast_model::NodeId;
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::forward_request::Work;
+use holdfast_wire::v1::ErrorCode;
 
 use super::backoff::Backoff;
 use super::{Destination, Router, messages, unsent};
 use crate::api::{ApiError, Call, Header};
-use crate::local::{Leadership, leader_lost};
+use crate::local::{Leadership, leader_lost, step_of};
 use crate::query::{Proposed, lock_outcome};
 use crate::topology::Locator;
+
+/// Maximum number of waits that a node forwards at a time. Each takes a stream of a connection
+/// between nodes, and at least half of those must stay free for reads.
+pub(super) const FORWARDED_WAITS_MAX: usize = 2_048;
+/// Time after which a wait that was refused for that limit may be repeated.
+const FULL_RETRY: Duration = Duration::from_millis(250);
+/// An attempt that lasts this long has waited in the queue.
+const WAITED_MIN: Duration = Duration::from_secs(1);
+/// A wait that ends with more time left was cut short. The leader reserves less for its answer.
+const REST_MIN: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Takes a lock, waiting for it at the node that leads its range.
@@ -46,37 +63,59 @@ impl Router {
     ) -> Result<(Header, kv::LockOutcome), ApiError> {
         let items = vec![kv::Item { seq: 0, operation: Some(acquire.into()) }];
         let mut command = self.validator.command(call, None, items)?;
-        let mut backoff = Backoff::new(call.deadline);
+        let mut backoff = Backoff::new(step_of(call.deadline));
         let (mut hint, mut leadership) = (None, None);
         loop {
-            let error = match self.topology.resolve(place) {
-                Ok(target) => match self.route_to_leader(call, &target, hint) {
-                    Ok(Destination::Local(replica)) => {
-                        let who = &call.identity;
-                        let deadline = call.deadline;
-                        self.executor
-                            .acquire_here(&replica, who, &mut command, deadline, is_queued)
-                            .await
-                    }
-                    Ok(Destination::Remote(node)) => {
-                        let work = Work::LockWait(command.to_bytes());
-                        let answer = self.send(call, target.range, node, work).await;
-                        *is_queued |= answer.as_ref().is_ok_and(messages::stays_queued);
-                        answer.map_err(|error| unsent(error, call)).and_then(messages::proposed)
-                    }
-                    Err(error) => Err(error),
+            let waited = Deadline::after(WAITED_MIN);
+            let answer = self.acquire_once(call, place, hint, &mut command, is_queued).await;
+            if waited.has_passed() {
+                // The time to find a leader counts from the loss of the last one.
+                (backoff, leadership) = (Backoff::new(step_of(call.deadline)), None);
+            }
+            let error = match answer.and_then(Proposed::single).and_then(lock_outcome) {
+                // Nodes of version 0.1.0 end a wait at their maximum deadline.
+                Ok((_, lock))
+                    if lock.standing == kv::LockStanding::Absent
+                        && call.deadline.remaining() > REST_MIN =>
+                {
+                    continue;
                 }
-                .and_then(Proposed::single),
-                Err(error) => Err(error),
+                Ok(answer) => return Ok(answer),
+                // The same owner finds the place or the grant that the attempt may have left.
+                Err(error) if is_interrupted(&error) => {
+                    *is_queued = true;
+                    ApiError::NoQuorum(error.to_string())
+                }
+                Err(error) => error,
             };
-            match error {
-                Ok(answer) => return lock_outcome(answer),
-                Err(error) => {
-                    if error.is_elsewhere() {
-                        self.still_led(place, &mut leadership)?;
-                    }
-                    hint = self.again(call, &mut backoff, error).await?;
-                }
+            if error.is_elsewhere() {
+                self.still_led(place, &mut leadership)?;
+            }
+            hint = self.again(call, &mut backoff, error).await?;
+        }
+    }
+
+    /// Waits at the node that is taken for the leader.
+    async fn acquire_once(
+        &self,
+        call: &Call,
+        place: Locator<'_>,
+        hint: Option<NodeId>,
+        command: &mut kv::Command,
+        is_queued: &mut bool,
+    ) -> Result<Proposed, ApiError> {
+        let target = self.topology.resolve(place)?;
+        match self.route_to_leader(call, &target, hint)? {
+            Destination::Local(replica) => {
+                let who = &call.identity;
+                self.executor.acquire_here(&replica, who, command, call.deadline, is_queued).await
+            }
+            Destination::Remote(node) => {
+                let _permit = self.forwarded_waits.try_acquire().map_err(|_| too_many_waits())?;
+                let work = Work::LockWait(command.to_bytes());
+                let answer = self.send(call, target.range, node, work).await;
+                *is_queued |= answer.as_ref().is_ok_and(messages::stays_queued);
+                answer.map_err(|error| unsent(error, call)).and_then(messages::proposed)
             }
         }
     }
@@ -100,6 +139,16 @@ impl Router {
     }
 }
 
+/// Whether an attempt ended with an unknown outcome because its leader or its connection was lost.
+fn is_interrupted(error: &ApiError) -> bool {
+    error.info().code() == ErrorCode::OutcomeUnknown && !error.is_late()
+}
+
+fn too_many_waits() -> ApiError {
+    let what = format!("this node forwards at most {FORWARDED_WAITS_MAX} waits for locks");
+    ApiError::Overloaded { what, retry_after: FULL_RETRY }
+}
+
 /// The error of a wait that ended with `error` and may have left its place in the queue.
 fn left_in_queue(error: &ApiError, ttl_ms: u64, deadline: Deadline) -> ApiError {
     let text = error.to_string();
@@ -117,35 +166,68 @@ fn left_in_queue(error: &ApiError, ttl_ms: u64, deadline: Deadline) -> ApiError 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::{AtomicBool, Ordering};
-    use std::time::Duration;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use futures_util::future::{join_all, pending};
     use futures_util::stream::BoxStream;
-    use holdfast_model::NodeId;
+    use holdfast_model::Revision;
+    use holdfast_model::limits::REQUEST_DEADLINE_MAX;
+    use holdfast_runtime::{sleep, timeout};
     use holdfast_wire::peer::v1 as peer;
-    use holdfast_wire::v1::ErrorCode;
 
     use super::*;
     use crate::forward::{ForwardError, ForwardSender};
     use crate::testing::{Forwarded, call, gateway_beside};
 
-    /// A node that has lost its leadership, and the place of the first wait with it if `is_queued`.
-    #[derive(Debug)]
-    struct Deposed {
-        is_queued: AtomicBool,
+    /// The end of an attempt at the leader.
+    #[derive(Clone, Copy, Debug)]
+    enum Attempt {
+        /// It has lost its leadership, and a place in the queue with it if `is_queued`.
+        Deposed {
+            is_queued: bool,
+        },
+        /// It gives the place up after its maximum deadline.
+        CutShort,
+        /// The connection breaks after an hour.
+        Broken,
+        Granted,
+        Endless,
     }
 
-    impl ForwardSender for Deposed {
+    /// A leader that ends attempts in the given ways, and all further ones like the last.
+    #[derive(Debug)]
+    struct Leader {
+        attempts: Vec<Attempt>,
+        count: AtomicUsize,
+    }
+
+    impl ForwardSender for Leader {
         fn forward(
             &self,
-            _: NodeId,
+            to: NodeId,
             _: peer::ForwardRequest,
             _: Duration,
         ) -> Forwarded<peer::ForwardResponse> {
-            let is_queued = self.is_queued.swap(false, Ordering::Relaxed);
-            let error = ApiError::NoQuorum("no leader".into());
-            let answer = messages::failed_wait_message(&error, is_queued);
-            Box::pin(async move { Ok(answer) })
+            let count = self.count.fetch_add(1, Ordering::Relaxed);
+            let attempt = self.attempts[count.min(self.attempts.len() - 1)];
+            Box::pin(async move {
+                match attempt {
+                    Attempt::Deposed { is_queued } => {
+                        let error = ApiError::NoQuorum("no leader".into());
+                        Ok(messages::failed_wait_message(&error, is_queued))
+                    }
+                    Attempt::CutShort => {
+                        sleep(REQUEST_DEADLINE_MAX).await;
+                        Ok(answer(kv::LockStanding::Absent))
+                    }
+                    Attempt::Broken => {
+                        sleep(Duration::from_secs(3_600)).await;
+                        Err(ForwardError::Unknown(to, "it stopped responding".into()))
+                    }
+                    Attempt::Granted => Ok(answer(HELD)),
+                    Attempt::Endless => pending().await,
+                }
+            })
         }
 
         fn watch(
@@ -157,6 +239,34 @@ mod tests {
         }
     }
 
+    const HELD: kv::LockStanding = kv::LockStanding::Held { token: Revision(7) };
+    const NO_LEADER: Attempt = Attempt::Deposed { is_queued: false };
+
+    fn answer(standing: kv::LockStanding) -> peer::ForwardResponse {
+        let state = kv::LockState::default();
+        let lock = kv::LockOutcome { standing, expires_at_ms: 0, changed: true, state };
+        let items = vec![Ok(kv::Outcome::Lock(lock))];
+        messages::proposed_message(Proposed { header: Header::default(), items })
+    }
+
+    fn router(attempts: &[Attempt]) -> Arc<Router> {
+        let leader = Leader { attempts: attempts.to_vec(), count: AtomicUsize::new(0) };
+        gateway_beside(Arc::new(leader), 1).services.router.clone()
+    }
+
+    async fn wait(router: &Router, time: Duration) -> Result<kv::LockStanding, ApiError> {
+        let acquire = LockAcquire {
+            name: "lock".into(),
+            owner: "owner".into(),
+            ttl_ms: 7_000,
+            wait: true,
+            ..LockAcquire::default()
+        };
+        let place = Locator::Position { keyspace: "", position: 0 };
+        let call = Call { deadline: Deadline::after(time), ..call() };
+        Ok(router.acquire_waiting(&call, place, acquire).await?.1.standing)
+    }
+
     #[tokio::test(start_paused = true)]
     async fn who_may_still_be_in_a_queue_is_not_told_that_nothing_happened() {
         let no_leader = "no leader; nothing was proposed";
@@ -165,19 +275,33 @@ mod tests {
         let expected =
             [(false, ErrorCode::NoQuorum, no_leader), (true, ErrorCode::OutcomeUnknown, left)];
         for (is_queued, code, text) in expected {
-            let node = Deposed { is_queued: AtomicBool::new(is_queued) };
-            let gateway = gateway_beside(Arc::new(node), 1);
-            let acquire = LockAcquire {
-                name: "lock".into(),
-                owner: "owner".into(),
-                ttl_ms: 7_000,
-                wait: true,
-                ..LockAcquire::default()
-            };
-            let place = Locator::Position { keyspace: "", position: 0 };
-            let error =
-                gateway.services.router.acquire_waiting(&call(), place, acquire).await.unwrap_err();
+            let router = router(&[Attempt::Deposed { is_queued }, NO_LEADER]);
+            let error = wait(&router, Duration::from_secs(1)).await.unwrap_err();
             assert_eq!((error.info().code(), error.to_string().as_str()), (code, text));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_outlasts_the_maximum_deadline_and_the_loss_of_a_leader() {
+        use Attempt::{Broken, CutShort, Granted};
+        let router = router(&[CutShort, CutShort, Broken, NO_LEADER, NO_LEADER, Granted]);
+        assert_eq!(wait(&router, Duration::MAX).await, Ok(HELD));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_without_deadline_fails_if_no_leader_is_found() {
+        let router = router(&[Attempt::Broken, NO_LEADER]);
+        let ended = timeout(Duration::from_secs(4_000), wait(&router, Duration::MAX)).await;
+        assert!(ended.expect("the search has a deadline").unwrap_err().is_unknown());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn forwarded_waits_are_limited_until_their_callers_leave() {
+        let router = router(&[Attempt::Endless]);
+        let one = || timeout(REQUEST_DEADLINE_MAX, wait(&router, Duration::MAX));
+        let all = join_all((0..=FORWARDED_WAITS_MAX).map(|_| one())).await;
+        let refused: Vec<_> = all.into_iter().flatten().collect();
+        assert_eq!(refused, [Err(too_many_waits())]);
+        assert!(one().await.is_err(), "it waits");
     }
 }

@@ -30,6 +30,7 @@ use holdfast_replica::{Replica, ReplicationState, Role};
 use holdfast_runtime::{Deadline, apart};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_request::Work;
+use tokio::sync::Semaphore;
 
 use crate::api::{ApiError, Call, Header, ReadLevel, SessionTag};
 use crate::auth::Identity;
@@ -67,6 +68,8 @@ pub(crate) struct Router {
     entropy: Arc<dyn Entropy>,
     seen: Arc<SeenRevisions>,
     leaderless: Arc<Leaderless>,
+    /// One permit for each wait for a lock that is forwarded to another node.
+    forwarded_waits: Arc<Semaphore>,
 }
 
 /// The node that serves an attempt.
@@ -85,7 +88,18 @@ impl Router {
     ) -> Self {
         let (forward, entropy) = (parts.forward.clone(), parts.entropy.clone());
         let (seen, leaderless) = (Arc::default(), Arc::default());
-        Self { topology, validator, authorizer, executor, forward, entropy, seen, leaderless }
+        let forwarded_waits = Arc::new(Semaphore::new(lock_wait::FORWARDED_WAITS_MAX));
+        Self {
+            topology,
+            validator,
+            authorizer,
+            executor,
+            forward,
+            entropy,
+            seen,
+            leaderless,
+            forwarded_waits,
+        }
     }
 
     /// Returns the same router, but gathering the reads of one thread.
