@@ -58,6 +58,10 @@ and takes precedence. Without either, the node uses the client certificate of th
 
 **Deadline.** The server honors the standard gRPC deadline (`grpc-timeout`). It applies a default if
 a request has none, and shortens a deadline that exceeds the maximum. See [Limits](limits.md).
+Neither applies to a wait for a lock.
+
+**Compression.** The server does not support gzip or any other message compression. It rejects a
+request whose `grpc-encoding` is not `identity` with `UNIMPLEMENTED`.
 
 **Cluster ID.** To make sure that a request reaches the intended cluster, set `holdfast-cluster-id`
 to the `cluster_id` of the cluster map, as 32 hexadecimal digits. A node of a different cluster

@@ -17,7 +17,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tonic::{Status, TimeoutExpired};
+use tonic::Status;
 
 use super::contained::{Answered, Serving};
 use super::port::{Port, Router};
@@ -92,7 +92,7 @@ async fn in_time(
 ) -> Result<Response<Answered>, Infallible> {
     let Some(limit) = limit else { return Ok(serving.await) };
     let answer = timeout(limit, &mut serving).await;
-    let expired = || Status::cancelled(TimeoutExpired(()).to_string());
+    let expired = || Status::deadline_exceeded("deadline exceeded: grpc-timeout has passed");
     Ok(answer.unwrap_or_else(|_| serving.refused(expired())))
 }
 
@@ -121,7 +121,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_service_has_the_whole_limit_however_long_its_call_was_queued() {
         assert_eq!(status(LIMIT * 9 / 10, Some(LIMIT)).await, Code::Unavailable);
-        assert_eq!(status(LIMIT * 11 / 10, Some(LIMIT)).await, Code::Cancelled);
+        assert_eq!(status(LIMIT * 11 / 10, Some(LIMIT)).await, Code::DeadlineExceeded);
         assert_eq!(status(LIMIT * 10_000, None).await, Code::Unavailable);
     }
 }

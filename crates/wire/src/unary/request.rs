@@ -17,6 +17,7 @@ use tonic::{Status, Streaming};
 use super::{PREFIX_BYTES, Settings};
 use crate::codec;
 use crate::shape::Shape;
+use crate::v1::{ErrorCode, ErrorInfo};
 
 /// Maximum length of a message that is decoded at once: a frame of HTTP/2.
 const SHORT_BYTES_MAX: usize = 16 * 1_024;
@@ -30,7 +31,7 @@ pub(super) type Decode<R> = fn(Bytes, Option<&'static Shape>) -> Result<R, Statu
 /// The result of reading a body; `None` at its end.
 type Next = Option<Result<Frame<Bytes>, Status>>;
 
-/// Reads `body` to its end, and returns its first message. Trailers are added to `metadata`.
+/// Reads `body` to its end, and returns its only message. Trailers are added to `metadata`.
 pub(super) async fn read<B, R>(
     mut body: Frames<B>,
     metadata: &mut MetadataMap,
@@ -69,12 +70,24 @@ where
 {
     let mut stream = Streaming::new_request(decoder, body, None, bytes_max);
     let request = stream.message().await?;
-    let request = request.ok_or_else(|| Status::internal("Missing request message."))?;
+    let request = request.ok_or_else(|| not_one("none"))?;
+    if stream.message().await?.is_some() {
+        return Err(not_one("several"));
+    }
     if let Some(trailers) = stream.trailers().await? {
         let headers: &mut HeaderMap = metadata.as_mut();
         headers.extend(trailers.into_headers());
     }
     Ok(request)
+}
+
+/// Returns the status of a request that does not consist of exactly one message.
+fn not_one(got: &str) -> Status {
+    crate::status_of(ErrorInfo {
+        code: ErrorCode::Malformed.into(),
+        message: format!("a unary request must have exactly one message, got {got}"),
+        ..ErrorInfo::default()
+    })
 }
 
 /// Refuses compressed messages, as gRPC prescribes.
@@ -202,7 +215,7 @@ mod tests {
         let cases: [(&[u8], Result<&str, Code>); 9] = [
             (b"\0\0\0\0\x03abc", Ok("abc")),
             (b"\0\0\0\0\0", Ok("")),
-            (b"\0\0\0\0\x03abc\0\0\0\0\x01d", Ok("abc")),
+            (b"\0\0\0\0\x03abc\0\0\0\0\x01d", Err(Code::InvalidArgument)),
             (b"\0\0\0\0\x03bad", Err(Code::InvalidArgument)),
             (b"\0\0\0\0\x03abc\0\0\0\0\x03bad", Err(Code::InvalidArgument)),
             (b"\0\0\0\0\x04abcd", Err(Code::OutOfRange)),
@@ -216,7 +229,7 @@ mod tests {
                 assert_eq!(found, expected.map(Bytes::from), "{bytes:?} in pieces of {cut}");
             }
         }
-        assert_eq!(outcome(Vec::new(), &mut MetadataMap::new()), Err(Code::Internal));
+        assert_eq!(outcome(Vec::new(), &mut MetadataMap::new()), Err(Code::InvalidArgument));
     }
 
     #[test]
