@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_gateway::api::{
     Answer, AnswerHeld, ApiError, EtcdRead, Get, GetResult, Header, Operation, ReadOptions, Write,
 };
-use holdfast_kv::command::{Compact, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
+use holdfast_kv::command::{Compact, ETCD_DEPTH_MAX, EtcdOperation, EtcdRange, EtcdSort, EtcdTxn};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult, Outcome};
 use holdfast_model::Revision;
 use holdfast_runtime::Deadline;
@@ -130,6 +130,7 @@ impl kv_server::Kv for Service {
             self.check_size(request.get_ref())?;
         }
         let txn = request::txn(request.into_inner(), most)?;
+        check_depth(&txn).map_err(|error| crate::error_of(&error))?;
         if let Some(read) = reads {
             let level = Some(read.level);
             let result = self.read_txn(&asked, txn, read).await;
@@ -321,6 +322,27 @@ pub(crate) fn only(range: EtcdRange) -> EtcdTxn {
 /// Returns a read whose answer is only a header.
 fn nothing(keyspace: &str) -> EtcdRead {
     EtcdRead { keyspace: keyspace.to_owned(), ..EtcdRead::default() }
+}
+
+/// Refuses a transaction that is nested deeper than replicas apply. etcd has no such limit, and so
+/// no error that would name the cause.
+fn check_depth(txn: &EtcdTxn) -> Result<(), ApiError> {
+    let depth = depth_of(txn);
+    if depth <= ETCD_DEPTH_MAX {
+        return Ok(());
+    }
+    Err(ApiError::Invalid(format!(
+        "transaction is nested {depth} levels deep, which exceeds the limit of {ETCD_DEPTH_MAX}"
+    )))
+}
+
+/// Returns the number of levels of a transaction. Its decoder has limited the recursion.
+fn depth_of(txn: &EtcdTxn) -> usize {
+    let nested = txn.success.iter().chain(&txn.failure).map(|step| match &step.operation {
+        Some(EtcdOperation::Txn(nested)) => depth_of(nested),
+        _ => 0,
+    });
+    1 + nested.max().unwrap_or(0)
 }
 
 /// Returns the read options of a read-only transaction; `None` if it writes or nests another one.

@@ -228,7 +228,7 @@ impl Service {
                 Ok(answer) => break answer.hash,
                 Err(error) => {
                     attempts += 1;
-                    hash_again(error, attempts)?;
+                    hash_again(self.without_replica(asked, error), attempts)?;
                 }
             }
         };
@@ -244,7 +244,8 @@ impl Service {
         upto: i64,
     ) -> Result<HashKvResponse, Failure> {
         let upto = Revision(u64::try_from(upto).unwrap_or(0));
-        let answer = self.gateway.history_hash(&asked.call, &asked.keyspace, upto).await?;
+        let answer = self.gateway.history_hash(&asked.call, &asked.keyspace, upto).await;
+        let answer = answer.map_err(|error| self.without_replica(asked, error))?;
         let signed = |revision: Revision| i64::try_from(revision.0).unwrap_or(i64::MAX);
         let compacted = answer.value.compacted;
         Ok(HashKvResponse {
@@ -253,6 +254,19 @@ impl Service {
             compact_revision: if compacted.0 == 0 { NEVER_COMPACTED } else { signed(compacted) },
             hash_revision: signed(answer.value.revision),
         })
+    }
+
+    /// Explains the error of a hash that this node has no replica for. etcd's clients would get "no
+    /// leader", and try again. The hash of another node would defeat the comparison of members.
+    fn without_replica(&self, asked: &KeyspaceCall, error: ApiError) -> ApiError {
+        if !matches!(error, ApiError::NotHere(_)) {
+            return error;
+        }
+        ApiError::FailedPrecondition(format!(
+            "this node has no replica of keyspace {:?}; send the request to one of the members \
+             that `etcdctl member list` shows",
+            asked.keyspace
+        ))
     }
 
     async fn hand_over(

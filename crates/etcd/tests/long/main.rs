@@ -13,6 +13,7 @@ mod json;
 mod keys;
 mod keyspaces;
 mod leases;
+mod limits;
 mod locks;
 mod maintenance;
 mod operators;
