@@ -11,7 +11,7 @@
 //! | 2 | formats 1 of all files, apply behaviour 2; no node mistakes newer files for damaged ones |
 //! | 3 | as 2, and the records and calls by which nodes join and leave, and replicas move |
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
-//! | 5 | as 4, and one record per user and role, and lock owners that name their user |
+//! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only

@@ -314,6 +314,9 @@ pub(crate) struct LeaseRecord {
     /// Number of attached keys and locks.
     #[prost(uint64, tag = "4")]
     pub attached: u64,
+    /// The user of the cluster who granted it; empty if there is none.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub owner: Bytes,
 }
 
 /// A lock with its queue. Exists only while the lock is held.

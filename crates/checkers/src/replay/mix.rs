@@ -260,7 +260,7 @@ impl Mix {
             1..5 => Put { lease: self.lease(random), ..self.put(random) }.into(),
             _ => {
                 self.leases += 1;
-                LeaseGrant { id: self.leases, ttl_ms: pick(random, &TTLS_MS) }.into()
+                LeaseGrant::new(self.leases, pick(random, &TTLS_MS)).into()
             }
         }
     }

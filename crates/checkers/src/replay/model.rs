@@ -186,7 +186,10 @@ impl Model {
         Ok(Outcome::Applied(Mutation { number, ..stored }))
     }
 
-    fn grant_lease(&mut self, &LeaseGrant { id, ttl_ms }: &LeaseGrant) -> Result<Outcome, Refusal> {
+    fn grant_lease(
+        &mut self,
+        &LeaseGrant { id, ttl_ms, .. }: &LeaseGrant,
+    ) -> Result<Outcome, Refusal> {
         if self.leases.contains_key(&id) {
             return Err(Refusal::LeaseExists);
         }

@@ -167,7 +167,7 @@ fn range_time_must_start_at_the_wall_time_of_some_node() {
 fn lease_must_live_as_long_as_a_renewal_promised() {
     let renewed_at = |call_ms| {
         move |ledger: &mut Ledger| {
-            append(ledger, 120, 10_000, Command::single(LeaseGrant { id: 7, ttl_ms: 1_000 }));
+            append(ledger, 120, 10_000, Command::single(LeaseGrant::new(7, 1_000)));
             append(ledger, 1_120, 11_000, Command::single(Expire { keys_max: 64 }));
             ledger.renewals.push(Renewal { lease: 7, call: ms(call_ms), left: ms(1_000) });
         }

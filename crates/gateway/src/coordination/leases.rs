@@ -18,6 +18,8 @@ use crate::topology::{Locator, keyspace_of};
 
 /// Maximum number of attempts to draw a lease id that does not exist yet.
 const LEASE_DRAWS_MAX: usize = 8;
+/// The first cluster version in which a lease records the user who granted it.
+const OWNERS_VERSION: u32 = 5;
 
 impl CoordinationService {
     pub(crate) async fn lease_grant(
@@ -30,12 +32,15 @@ impl CoordinationService {
         let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
         self.authorizer.allow(call, Verb::Write, &request.keyspace, keys)?;
         let at = self.position_of_lease(&request)?;
+        let has_owner = self.topology.local.version() >= OWNERS_VERSION;
+        let owner = if has_owner { call.identity.name() } else { "" };
         for draw in 0..LEASE_DRAWS_MAX {
             let id = match request.id.0 {
                 0 => self.draw_lease(at, request.session, draw),
                 _ => request.id,
             };
-            let operation = GrantCommand { id: id.0, ttl_ms: request.ttl_ms };
+            let owner = Bytes::copy_from_slice(owner.as_bytes());
+            let operation = GrantCommand { id: id.0, ttl_ms: request.ttl_ms, owner };
             let place = Locator::Position { keyspace: &request.keyspace, position: id.position() };
             match self.router.execute_operation(call, place, request.session, operation).await {
                 Ok((header, kv::Outcome::Lease(value))) => return Ok(Answer { header, value }),

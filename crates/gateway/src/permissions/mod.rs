@@ -3,6 +3,7 @@
 //! A request is checked twice: by the rules of the cluster at the node that was asked (this file
 //! and `operations`), and again at the replica that serves it (`replica`).
 
+mod lease_owners;
 mod operations;
 mod passwords;
 mod refusals;

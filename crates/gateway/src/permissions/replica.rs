@@ -82,6 +82,14 @@ impl Authorizer {
                 let leases = caller.leases(operation);
                 if !leases.is_empty() {
                     self.allow_leases(reader, caller, AuthAccess::Write, leases, deadline).await?;
+                    if let Caller::OfCluster { rules, who, keyspace } = caller
+                        && !caller.may_all(AuthAccess::Write)?
+                    {
+                        // In a box, because few commands come this far.
+                        let allowed =
+                            self.allow_attaching(reader, rules, who, keyspace, operation, deadline);
+                        Box::pin(allowed).await?;
+                    }
                 }
             }
         }

@@ -37,6 +37,7 @@ impl Applier<'_> {
             expires_at_ms,
             indexed_ms: expires_at_ms,
             attached: 0,
+            owner: grant.owner.clone(),
         };
         self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
         self.set_lease(id, Some(&record));

@@ -1,5 +1,6 @@
 //! Operations on leases.
 
+use bytes::Bytes;
 use prost::Message;
 
 /// Creates a lease.
@@ -11,6 +12,17 @@ pub struct LeaseGrant {
     /// Its time to live, milliseconds of range time; every renewal restarts it.
     #[prost(uint64, tag = "2")]
     pub ttl_ms: u64,
+    /// The user of the cluster who grants it; empty if there is none. It is only stored. Set from
+    /// cluster version 5 on, because earlier replicas would store the lease without it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub owner: Bytes,
+}
+
+impl LeaseGrant {
+    /// Returns the grant of a lease without an owner.
+    pub fn new(id: u64, ttl_ms: u64) -> Self {
+        Self { id, ttl_ms, owner: Bytes::new() }
+    }
 }
 
 /// Restarts the time to live of leases; an expired lease stays expired.

@@ -7,7 +7,8 @@
 //!   files under `tests/golden` fix it.
 //! * Byte fields decode without copying, as slices of the entry.
 //! * A replica that meets an operation it does not know stops before applying. An added field or a
-//!   changed meaning comes with a higher [`APPLY_VERSION`], which has the same effect.
+//!   changed meaning comes with a higher [`APPLY_VERSION`], which has the same effect, or is
+//!   written only at a cluster version at which no older replica runs.
 
 mod alarm;
 mod auth;

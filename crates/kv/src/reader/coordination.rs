@@ -41,6 +41,22 @@ impl Reader {
         record.map(|record| lease_info(id, record.value)).transpose()
     }
 
+    /// Returns the user who granted a lease; empty if there is none, or no such lease.
+    ///
+    /// # Errors
+    /// As [`Reader::lease`].
+    pub fn lease_owner(&self, id: LeaseId) -> Result<Bytes> {
+        self.shared.noted(self.read_lease_owner(id))
+    }
+
+    fn read_lease_owner(&self, id: LeaseId) -> Result<Bytes> {
+        let Some(record) = self.engine.get(Family::Lease, &lease_key(id), newest())? else {
+            return Ok(Bytes::new());
+        };
+        let record: LeaseRecord = unseal("lease", record.value)?;
+        Ok(record.owner)
+    }
+
     /// Like [`Reader::lease`], but returns [`Cached::NeedsIo`] instead of reading from the disk.
     ///
     /// # Errors

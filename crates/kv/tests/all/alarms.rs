@@ -61,7 +61,7 @@ fn without_space_nothing_is_stored_but_everything_can_be_removed() {
     world.one(put("a"));
     raise(&mut world, 1, NO_SPACE);
     let store = EtcdPut { key: "b".into(), ..EtcdPut::default() };
-    let grant = LeaseGrant { id: 7, ttl_ms: 5_000 };
+    let grant = LeaseGrant::new(7, 5_000);
     for operation in [put("b"), etcd(EtcdOperation::Put(store)), grant.into()] {
         assert_eq!(world.one(operation), Outcome::Refused(Refusal::NoSpace));
     }

@@ -66,7 +66,7 @@ fn a_command_is_told_its_own_revision_whatever_follows_it_in_the_batch() {
     let newest = world.reader().point().revision.0;
     let first = vec![
         Command::single(SessionOpen { client }),
-        Command::single(LeaseGrant { id: 7, ttl_ms: 9_000 }),
+        Command::single(LeaseGrant::new(7, 9_000)),
         put("a", 7),
         numbered.clone(),
     ];

@@ -47,7 +47,7 @@ fn a_range_delete_stops_at_its_bound_and_one_in_a_transaction_is_refused() {
 #[test]
 fn a_lease_takes_no_more_keys_than_a_revoke_removes() {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 1, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(1, 60_000));
     let put = |at| Put { key: key(at), lease: 1, ..Put::default() };
     run(&mut world, RANGE_DELETE_KEYS_MAX, |at| Operation::Put(put(at)));
     let limit = RANGE_DELETE_KEYS_MAX as u64;
@@ -151,7 +151,7 @@ fn one_expire_handles_no_more_than_it_may() {
 /// Returns a world of `keys` keys with a value of 1 MiB, the first half attached to lease 1.
 fn heavy_world(keys: usize) -> World {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 1, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(1, 60_000));
     let value = Bytes::from(vec![7; 1 << 20]);
     for at in 0..keys {
         let lease = u64::from(at < keys / 2);

@@ -74,7 +74,7 @@ fn index_of_expired_keys_is_one_interval_and_what_is_not_due_stays() {
 fn attachments_of_a_lease_are_one_interval_and_those_of_others_stay() {
     let mut world = World::new();
     for id in [7, 8, 9] {
-        world.one(LeaseGrant { id, ttl_ms: 60_000 });
+        world.one(LeaseGrant::new(id, 60_000));
         for n in 0..200 {
             world.one(put(format!("{id}-{n:03}"), id, 0));
         }
@@ -84,7 +84,7 @@ fn attachments_of_a_lease_are_one_interval_and_those_of_others_stay() {
     assert!(matches!(outcome, Outcome::Lease(lease) if lease.keys_removed == 200));
     assert_eq!(live(&world, Family::Lease), 2 * 201);
     // A lease with the same id starts without attachments.
-    world.one(LeaseGrant { id: 8, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(8, 60_000));
     world.one(put("8-new".into(), 8, 0));
     assert_eq!(live(&world, Family::Lease), 2 * 201 + 2);
     world.flush();
@@ -98,7 +98,7 @@ fn attachments_of_a_lease_are_one_interval_and_those_of_others_stay() {
 #[test]
 fn lease_that_ends_and_begins_again_within_one_call_keeps_what_it_got_since() {
     let mut world = World::new();
-    let grant = LeaseGrant { id: 5, ttl_ms: 60_000 };
+    let grant = LeaseGrant::new(5, 60_000);
     world.one(grant.clone());
     for n in 0..100 {
         world.one(put(format!("old-{n:03}"), 5, 0));
@@ -142,7 +142,7 @@ fn space_of_expired_keys_comes_back_when_history_moves_on_and_nobody_writes() {
 fn halved(drop_foreign: bool) -> World {
     let mut world = World::new();
     let lower = Span::new(0, 1 << 63).expect("span");
-    world.one(LeaseGrant { id: 3, ttl_ms: 20_000 });
+    world.one(LeaseGrant::new(3, 20_000));
     fill(&mut world, 300, 0, 10_000);
     for n in 0..300 {
         world.one(put(format!("leased-{n:03}"), 3, 0));

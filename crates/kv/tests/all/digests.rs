@@ -25,7 +25,7 @@ fn differences(one: &World, other: &World) -> Vec<StatePart> {
 
 /// Writes keys, replaces some, deletes others, and lets the rest of them expire.
 fn write(world: &mut World) {
-    world.one(LeaseGrant { id: 7, ttl_ms: 600_000 });
+    world.one(LeaseGrant::new(7, 600_000));
     for round in 0..3u64 {
         for number in 0..200u64 {
             let key = Bytes::from(format!("key-{number:03}"));

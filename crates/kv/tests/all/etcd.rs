@@ -345,7 +345,7 @@ fn reads_of(txn: &EtcdTxn) -> EtcdTxn {
 
 fn world() -> World {
     let mut world = World::new();
-    world.one(LeaseGrant { id: LEASE, ttl_ms: 1_000_000 });
+    world.one(LeaseGrant::new(LEASE, 1_000_000));
     world
 }
 

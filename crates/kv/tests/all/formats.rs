@@ -74,7 +74,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("delete_range", delete_range.into()),
         ("increment", increment.into()),
         ("txn", txn.into()),
-        ("lease_grant", LeaseGrant { id: 1, ttl_ms: 2 }.into()),
+        ("lease_grant", LeaseGrant::new(1, 2).into()),
         ("renew", Renew { leases: vec![1, 2] }.into()),
         ("lease_revoke", LeaseRevoke { id: 1 }.into()),
         ("lock_acquire", lock.into()),
@@ -279,7 +279,7 @@ fn state() -> World {
     let mut open = Command::single(SessionOpen { client: client.to_bytes().to_vec().into() });
     open.user = Some(User { name: "ann".into(), auth_revision: 6 });
     world.command(open);
-    world.one(LeaseGrant { id: 1 << 40, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(1 << 40, 60_000));
     for (key, ttl_ms, lease) in [("a", 0, 0), ("b", 5_000, 0), ("c", 0, 1 << 40), ("d", 0, 0)] {
         let value = Bytes::from_static(b"value");
         let mut command =

@@ -124,9 +124,9 @@ fn numbers_of_a_session_must_grow_from_the_watermark() {
 
 #[test]
 fn leases_and_locks_have_bounds() {
-    accepted(LeaseGrant { id: 1, ttl_ms: 1_000 });
-    refused(LeaseGrant { id: 0, ttl_ms: 1_000 }, "lease id");
-    refused(LeaseGrant { id: 1, ttl_ms: 0 }, "TTL");
+    accepted(LeaseGrant::new(1, 1_000));
+    refused(LeaseGrant::new(0, 1_000), "lease id");
+    refused(LeaseGrant::new(1, 0), "TTL");
     refused(LeaseRevoke { id: 0 }, "lease id");
     refused(Renew { leases: vec![1; 10_001] }, "leases to renew");
     let lock = LockAcquire {

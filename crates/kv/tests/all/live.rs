@@ -50,7 +50,7 @@ fn put(kind: &str, number: u64, round: u64) -> Put {
 /// Operations that store, replace and remove keys in all ways.
 fn changes(round: u64) -> Vec<Operation> {
     let lease = 7 + round;
-    let mut all = vec![Operation::from(LeaseGrant { id: lease, ttl_ms: 600_000 })];
+    let mut all = vec![Operation::from(LeaseGrant::new(lease, 600_000))];
     for number in 0..12 {
         all.push(put("plain", number, round).into());
         // Some are removed when they are due, others only when they are written again.

@@ -54,7 +54,7 @@ fn all(world: &mut World, operations: impl IntoIterator<Item = Operation>) {
 /// Returns a state without any records in memory.
 fn cold_world() -> World {
     let mut world = World::new();
-    let grants = (1..=LEASES).map(|id| Operation::LeaseGrant(LeaseGrant { id, ttl_ms: 600_000 }));
+    let grants = (1..=LEASES).map(|id| Operation::LeaseGrant(LeaseGrant::new(id, 600_000)));
     all(&mut world, grants);
     let puts = (0..200).flat_map(|i| {
         [
@@ -361,7 +361,7 @@ fn a_replica_that_answers_no_callers_reads_no_long_values_for_them() {
 /// keys with a lease.
 fn long_values(leased: u64) -> World {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 7, ttl_ms: 600_000 });
+    world.one(LeaseGrant::new(7, 600_000));
     all(&mut world, (0..leased).map(|i| put(key("leased", i), 7, 0)));
     let value = Bytes::from(vec![7; 100 << 10]);
     for (i, (lease, ttl_ms)) in (0..20).zip([(7, 0), (0, 0), (0, 600_000)].into_iter().cycle()) {
@@ -430,7 +430,7 @@ fn a_removed_key_with_a_long_value_leaves_its_lease_however_many_others_have_one
 #[test]
 fn removals_read_little_more_than_what_they_remove_however_many_other_keys_have_a_lease() {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 7, ttl_ms: 600_000 });
+    world.one(LeaseGrant::new(7, 600_000));
     all(&mut world, (0..200).map(|i| put(noise(i, 4_000), 7, 0)));
     for i in 0..128 {
         world.one(Put { key: key("long", i), value: noise(i, 33 << 10), ..Put::default() });
@@ -451,7 +451,7 @@ fn removals_read_little_more_than_what_they_remove_however_many_other_keys_have_
 #[test]
 fn entries_that_look_at_very_many_keys_are_heavy_and_a_revoke_of_a_lease_that_is_gone_is_not() {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 7, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(7, 60_000));
     for part in 0..12_u64 {
         let put = |i| put(key("many", 1_000 * part + i), 7, 0);
         all(&mut world, (0..1_000).map(put));

@@ -147,8 +147,8 @@ fn cached_reads_answer_from_memory_and_say_when_they_cannot() {
 #[test]
 fn keys_of_a_lease_come_in_pages() {
     let mut world = World::new();
-    world.one(LeaseGrant { id: 1, ttl_ms: 60_000 });
-    world.one(LeaseGrant { id: 2, ttl_ms: 60_000 });
+    world.one(LeaseGrant::new(1, 60_000));
+    world.one(LeaseGrant::new(2, 60_000));
     for key in ["a", "b", "c"] {
         world.one(Put { key: key.into(), lease: 1, ..Put::default() });
     }
@@ -182,7 +182,7 @@ fn the_next_due_time_is_found_behind_many_replaced_ones() {
 fn what_is_waited_for_is_told_apart_from_keys_that_are_due() {
     let mut world = World::new();
     let operations: [Operation; 2] = [
-        LeaseGrant { id: 1, ttl_ms: 9_000 }.into(),
+        LeaseGrant::new(1, 9_000).into(),
         Put { key: "k".into(), ttl_ms: 4_000, ..Put::default() }.into(),
     ];
     let envelope = world.envelope(vec![Command::batch(operations)]);

@@ -63,7 +63,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         4 => txn().prop_map(Operation::Txn),
         4 => etcd::txn(&[0, 0, 0, 1, 2, 3]).prop_map(Operation::Etcd),
         2 => (id.clone(), ttl()).prop_map(|(id, ttl_ms)| {
-            Operation::LeaseGrant(LeaseGrant { id, ttl_ms })
+            Operation::LeaseGrant(LeaseGrant::new(id, ttl_ms))
         }),
         1 => Just(Operation::Renew(Renew { leases: vec![1, 2, 3] })),
         1 => id.prop_map(|id| Operation::LeaseRevoke(LeaseRevoke { id })),

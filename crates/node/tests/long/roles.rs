@@ -9,7 +9,7 @@ use holdfast_gateway::api::{
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv::Operation;
-use holdfast_kv::command::Put;
+use holdfast_kv::command::{Put, Txn, TxnOperation, TxnStep};
 use holdfast_model::{ETCD_KEYSPACE, LeaseId};
 use holdfast_runtime::{Deadline, timeout};
 use holdfast_wire::v1::change_users_request::Change;
@@ -295,6 +295,47 @@ async fn a_lease_is_renewed_and_ended_only_by_who_may_write_all_of_its_keys() {
     assert_eq!(gateway.revoke(&anna, "", lease, None).await.err(), denied);
     assert!(gateway.renew(&root, "", lease).await.is_ok());
     assert!(gateway.revoke(&root, "", lease, None).await.is_ok());
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn another_user_cannot_lock_the_owner_out_of_an_empty_lease() {
+    let node = Running::single().await;
+    let [root, anna] = populate(&node).await;
+    let (root, anna) = (showing(&node, &root), showing(&node, &anna));
+    let role = || "wider".to_owned();
+    change(&node, &root, Change::AddRole(role())).await.unwrap();
+    for prefix in ["a/", "b/"] {
+        let (keyspace, prefix) = ("*".to_owned(), prefix.into());
+        let permission = Some(Permission { keyspace, prefix, write: true, ..Default::default() });
+        let grant = v1::RolePermission { role: role(), permission };
+        change(&node, &root, Change::Grant(grant)).await.unwrap();
+    }
+    let add = v1::AddUser { name: "ben".into(), password: String::new(), roles: vec![role()] };
+    change(&node, &root, Change::AddUser(add)).await.unwrap();
+    let (ben, gateway) = (call(Identity::named("ben")), node.node.gateway());
+    eventually("leases have owners, and ben is known", || async {
+        gateway.version() >= 5 && put_at(&node, &ben, "", "b/known").await.is_none()
+    })
+    .await;
+    for keyspace in ["", ETCD_KEYSPACE] {
+        let (key, id) = ("a/{t}".into(), LeaseId(0));
+        let grant =
+            LeaseGrant { keyspace: keyspace.into(), ttl_ms: 60_000, key, id, session: None };
+        let lease = gateway.grant(&anna, grant).await.unwrap().value.id;
+        let put = |key: &'static str| Put { key: key.into(), lease: lease.0, ..Put::default() };
+        let write = |operation| Write { keyspace: keyspace.into(), operation, session: None };
+        let step = TxnStep { operation: Some(TxnOperation::Put(put("b/{t}"))) };
+        let txn = Txn { success: vec![step], ..Txn::default() };
+        for operation in [Operation::from(put("b/{t}")), txn.into()] {
+            let refused = gateway.write(&ben, write(operation)).await.err();
+            assert_eq!(refused, Some(ApiError::PermissionDenied));
+        }
+        // A key that both may write can share the lease.
+        gateway.write(&ben, write(put("a/{t}").into())).await.unwrap();
+        assert!(gateway.renew(&anna, keyspace, lease).await.unwrap().value.ttl_ms > 0);
+        gateway.revoke(&anna, keyspace, lease, None).await.unwrap();
+    }
     node.stop().await;
 }
 

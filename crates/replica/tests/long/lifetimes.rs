@@ -43,7 +43,7 @@ async fn keep_busy(cluster: &Cluster, span: Duration) {
 async fn grant(cluster: &Cluster, id: u64, key: &'static str, ttl: Duration) -> Duration {
     let began = cluster.clock.monotonic();
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap();
-    let granted = LeaseGrant { id, ttl_ms };
+    let granted = LeaseGrant::new(id, ttl_ms);
     cluster.propose(&Command::single(Operation::LeaseGrant(granted))).await;
     let bound = Put { key: key.into(), value: "v".into(), lease: id, ..Put::default() };
     cluster.propose(&Command::single(bound)).await;
@@ -230,7 +230,7 @@ async fn keys_of_a_lease_that_ended_while_its_leader_stood_still_are_not_shown_a
 #[tokio::test(start_paused = true)]
 async fn no_lease_of_many_that_ended_while_their_leader_stood_still_is_shown_after_that() {
     let (cluster, leader) = led_by_a_clock_at(100).await;
-    let leases = (2..1_002).map(|id| Operation::LeaseGrant(LeaseGrant { id, ttl_ms: 29_000 }));
+    let leases = (2..1_002).map(|id| Operation::LeaseGrant(LeaseGrant::new(id, 29_000)));
     cluster.propose(&Command::batch(leases)).await;
     grant(&cluster, 1, "k", 30 * SECOND).await;
     assert_eq!(read_after_a_pause(&cluster, leader, "k", ReadLevel::Linearizable).await, None);

@@ -13,7 +13,7 @@ use holdfast_runtime::{Deadline, sleep, spawn};
 use crate::cluster::{Cluster, Node, deadline, put};
 
 fn grant(id: u64, ttl_ms: u64) -> Command {
-    Command::single(Operation::LeaseGrant(LeaseGrant { id, ttl_ms }))
+    Command::single(Operation::LeaseGrant(LeaseGrant::new(id, ttl_ms)))
 }
 
 fn attached(key: String, lease: u64) -> Operation {

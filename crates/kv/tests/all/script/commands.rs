@@ -56,7 +56,7 @@ fn operation(line: &str) -> Operation {
         }
         "incr" => Operation::Increment(incr(arg(0), &options)),
         "txn" => Operation::Txn(txn(args)),
-        "grant" => Operation::LeaseGrant(LeaseGrant { id: int(arg(0)), ttl_ms: millis(arg(1)) }),
+        "grant" => Operation::LeaseGrant(LeaseGrant::new(int(arg(0)), millis(arg(1)))),
         "renew" => Operation::Renew(Renew { leases: args.iter().map(|id| int(id)).collect() }),
         "revoke" => Operation::LeaseRevoke(LeaseRevoke { id: int(arg(0)) }),
         "lock" => Operation::LockAcquire(LockAcquire {

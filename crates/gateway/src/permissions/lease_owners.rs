@@ -1,0 +1,95 @@
+//! Protects the user who granted a lease from keys that other users attach to it.
+//!
+//! A lease is renewed and revoked only by users who may write all of its keys. A key that its owner
+//! may not write would therefore lock the owner out. Users who may write the whole keyspace are not
+//! checked here, nor are those that an etcd keyspace has itself, which follow etcd's rules.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{EtcdOperation, EtcdTxn, Txn, TxnOperation};
+use holdfast_model::LeaseId;
+use holdfast_runtime::Deadline;
+
+use super::Authorizer;
+use crate::api::ApiError;
+use crate::auth::{Access, Identity, Keys, Verb};
+use crate::disk::Effort;
+use crate::roles::Rules;
+
+impl Authorizer {
+    /// Checks that the owner of each lease may write the keys that `who` attaches to it.
+    ///
+    /// # Errors
+    /// [`ApiError::PermissionDenied`]; those of reading the leases.
+    pub(super) async fn allow_attaching(
+        &self,
+        reader: &kv::Reader,
+        rules: &Rules,
+        who: &Identity,
+        keyspace: &str,
+        operation: &kv::Operation,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        for (id, keys) in Attached::of(operation).0 {
+            let read = move |reader: &kv::Reader| reader.lease_owner(id);
+            let owner = self.disk.read_disk(Effort::Lookup, deadline, reader, read).await?;
+            let owner = std::str::from_utf8(&owner).unwrap_or_default();
+            if owner.is_empty() || owner == who.name() {
+                continue;
+            }
+            let owner = Identity::named(owner);
+            let may_write =
+                |keys| rules.judge(&owner, Access::In { keyspace, verb: Verb::Write, keys });
+            // A user who may write nothing here, such as a deleted one, has no lease to lose.
+            if may_write(Keys::None).is_ok() {
+                keys.into_iter().try_for_each(|key| may_write(Keys::One(key)))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The keys that an operation may attach to leases, in any branch. Validation bounds its depth.
+#[derive(Default)]
+struct Attached<'a>(BTreeMap<LeaseId, Vec<&'a Bytes>>);
+
+impl<'a> Attached<'a> {
+    fn of(operation: &'a kv::Operation) -> Self {
+        let mut attached = Self::default();
+        match operation {
+            kv::Operation::Put(put) => attached.add(put.lease, &put.key),
+            kv::Operation::Txn(txn) => attached.add_txn(txn),
+            kv::Operation::Etcd(txn) => attached.add_etcd(txn),
+            _ => {}
+        }
+        attached
+    }
+
+    fn add(&mut self, lease: u64, key: &'a Bytes) {
+        if lease != 0 {
+            self.0.entry(LeaseId(lease)).or_default().push(key);
+        }
+    }
+
+    fn add_txn(&mut self, txn: &'a Txn) {
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(TxnOperation::Put(put)) => self.add(put.lease, &put.key),
+                Some(TxnOperation::Txn(nested)) => self.add_txn(nested),
+                _ => {}
+            }
+        }
+    }
+
+    fn add_etcd(&mut self, txn: &'a EtcdTxn) {
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(EtcdOperation::Put(put)) => self.add(put.lease, &put.key),
+                Some(EtcdOperation::Txn(nested)) => self.add_etcd(nested),
+                _ => {}
+            }
+        }
+    }
+}
