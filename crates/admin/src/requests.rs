@@ -163,7 +163,7 @@ fn root(error: &dyn std::error::Error) -> String {
 /// Returns the error for a status with which the node at `address` has answered.
 fn told(address: &str, status: &Status) -> anyhow::Error {
     let text = format!("{address}: {}", status.message());
-    failure(code_name(status.code()), Exit::Failed, text)
+    failure(code_name(status.code()), status.into(), text)
 }
 
 /// Returns the status of the node at `address`.

@@ -23,7 +23,7 @@ type Answers = BTreeMap<NodeId, Result<HotKeysResponse>>;
 /// Shows the `most` hottest keys of the cluster, as its nodes report them within `limit`.
 ///
 /// # Errors
-/// No node answers; there is no such keyspace.
+/// No node answers; the caller lacks the permission; there is no such keyspace.
 pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, limit).await?;
     let keyspace = match cli.names_keyspace {
@@ -37,8 +37,12 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
     let answers: Answers = join_all(asked).await.into_iter().collect();
     let silent = silent(&answers);
     if silent.len() == answers.len() {
+        let mut errors = answers.into_values().filter_map(Result::err);
+        if let Some(denied) = errors.find(|error| Exit::from(error) == Exit::Usage) {
+            return Err(denied.context("cannot list hot keys, which requires `admin` on `*`"));
+        }
         let reasons: Vec<_> = silent.into_values().collect();
-        return Err(unavailable(format!("no node is reachable: {}", reasons.join("; "))));
+        return Err(unavailable(format!("no node reported its hot keys: {}", reasons.join("; "))));
     }
     let found = HotKeys::of(&answers, keyspace.map(|keyspace| keyspace.name.as_str()), most);
     match cli.output {

@@ -212,7 +212,7 @@ fn show_log(layout: &Layout, i: u16, form: Output) -> Result<()> {
     let log = layout.log(i);
     let text = fs::read(&log).with_context(|| log.display().to_string())?;
     if form != Output::Json {
-        return Ok(output::emit(&text)?);
+        return Ok(output::emit_text(&text)?);
     }
     let mut documents = String::new();
     for line in text.split_inclusive(|byte| *byte == b'\n') {
@@ -222,7 +222,7 @@ fn show_log(layout: &Layout, i: u16, form: Output) -> Result<()> {
         documents += &Value::Object(document).to_string();
         documents.push('\n');
     }
-    Ok(output::emit(documents.as_bytes())?)
+    Ok(output::emit_text(documents.as_bytes())?)
 }
 
 fn wipe(arguments: &LocalArgs, form: Output) -> Result<Exit> {

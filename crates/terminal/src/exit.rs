@@ -54,7 +54,19 @@ impl From<&anyhow::Error> for Exit {
         if let Some(failure) = error.downcast_ref::<Failure>() {
             return failure.exit;
         }
-        error.downcast_ref::<Error>().map_or(Self::Failed, Self::from)
+        if let Some(error) = error.downcast_ref::<Error>() {
+            return error.into();
+        }
+        error.downcast_ref::<Status>().map_or(Self::Failed, Self::from)
+    }
+}
+
+impl From<&Status> for Exit {
+    /// Judges the status of a request that changes nothing. A node that rejects the caller has not
+    /// failed. Only a typed status comes from a node: HTTP/2 uses these codes for its own errors.
+    fn from(status: &Status) -> Self {
+        let is_denied = matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied);
+        if is_denied && !status.details().is_empty() { Self::Usage } else { Self::Failed }
     }
 }
 

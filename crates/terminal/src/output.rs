@@ -1,5 +1,6 @@
 //! Output: exact bytes on standard output, tables for people; a closed pipe is not an error.
 
+use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal, Write};
 
@@ -31,9 +32,15 @@ pub fn emit(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Writes a line to standard output.
+/// Writes whole lines of text or JSON to standard output. A file or a pipe gets the exact bytes; a
+/// terminal gets escapes for the characters that it would act on.
+pub fn emit_text(bytes: &[u8]) -> io::Result<()> {
+    if is_terminal() { emit(inert(bytes).as_bytes()) } else { emit(bytes) }
+}
+
+/// Writes a line to standard output, like [`emit_text`].
 pub fn line(text: &str) -> io::Result<()> {
-    emit(format!("{text}\n").as_bytes())
+    emit_text(format!("{text}\n").as_bytes())
 }
 
 /// Reports that the answer is no, or that something has failed: on standard error, because standard
@@ -47,6 +54,7 @@ pub fn verdict(form: Output, document: &Value, text: &str) {
 
 /// Writes a line to standard error, in one piece: others may write there too.
 pub fn note(text: &str) {
+    let text = if is_followed() { Cow::Owned(inert(text.as_bytes())) } else { text.into() };
     // There is no other place to report a failure.
     let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
 }
@@ -69,6 +77,33 @@ fn forbids_colour(no_color: Option<&OsStr>) -> bool {
 /// Whether standard output is a terminal, and so read by people.
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
+}
+
+/// Whether a terminal acts on a character instead of showing it: a control character, a line or
+/// paragraph separator, or a bidirectional control, which reorders the text around it.
+fn is_active(character: char) -> bool {
+    character.is_control()
+        || matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        )
+}
+
+/// Returns lines that are safe to show on a terminal. Active characters other than tabs and line
+/// ends become escapes of JSON, so that a JSON document keeps its value.
+fn inert(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if is_active(character) && !matches!(character, '\t' | '\n') {
+                text.push_str(&format!("\\u{:04x}", u32::from(character)));
+            } else {
+                text.push(character);
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
 }
 
 /// Formats bytes on one line: escaped on a terminal. Elsewhere printable text stays unchanged,
@@ -94,7 +129,7 @@ pub fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            if character == '\\' || character.is_control() {
+            if character == '\\' || is_active(character) {
                 let mut bytes = [0; 4];
                 let bytes = character.encode_utf8(&mut bytes).as_bytes();
                 text.extend(bytes.escape_ascii().map(char::from));
@@ -173,8 +208,11 @@ impl Table {
         Self { rows: vec![heads.iter().map(|h| (*h).to_owned()).collect()] }
     }
 
-    /// Adds a row.
-    pub fn row(&mut self, cells: Vec<String>) {
+    /// Adds a row. On a terminal, active characters are escaped before the columns are measured.
+    pub fn row(&mut self, mut cells: Vec<String>) {
+        if is_terminal() {
+            cells = cells.iter().map(|cell| inert(cell.as_bytes())).collect();
+        }
         self.rows.push(cells);
     }
 
@@ -240,6 +278,15 @@ mod tests {
     }
 
     #[test]
+    fn json_for_a_terminal_keeps_its_value_without_active_characters() {
+        let value = Value::from(('\0'..='\u{2100}').collect::<String>());
+        let shown = inert(value.to_string().as_bytes());
+        assert!(!shown.contains(is_active));
+        assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), value);
+        assert_eq!(inert(b"k\t\x1b[2J\xff\n"), "k\t\\u001b[2J\\xff\n");
+    }
+
+    #[test]
     fn bytes_that_are_not_text_are_escaped() {
         assert_eq!(readable("grün".as_bytes()), "grün");
         assert_eq!(readable(b"a\n\xff"), "a\\n\\xff");
@@ -253,6 +300,7 @@ mod tests {
             (b"C:\new", "C:\\new"),
             ("grün\u{85}\"".as_bytes(), "grün\\xc2\\x85\""),
             (b"lat\xe9", "lat\\xe9"),
+            ("a\u{202e}b".as_bytes(), "a\\xe2\\x80\\xaeb"),
             (&all, &escaped(&all)),
         ] {
             assert_eq!(escaped(bytes), text);

@@ -93,11 +93,11 @@ pub async fn run(client: &Client, arguments: &DumpArgs) -> Result<Exit> {
                 tally.leave_out(&why);
             }
             if out.len() >= BUFFER_BYTES {
-                output::emit(&out)?;
+                output::emit_text(&out)?;
                 out.clear();
             }
         }
     }
-    output::emit(&out)?;
+    output::emit_text(&out)?;
     Ok(tally.conclude(arguments.format))
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // tests may panic
 
 mod cert;
+mod denied;
 mod endpoints;
 mod imports;
 mod foreign_certificates;

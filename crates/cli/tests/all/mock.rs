@@ -227,6 +227,23 @@ pub fn holdfast(endpoints: &str, arguments: &[&str]) -> Command {
     command
 }
 
+/// Refuses a request that carries `token`.
+fn refuse_token<T>(request: &Request<T>, token: &str, code: v1::ErrorCode) -> Result<(), Status> {
+    if request.metadata().get("authorization").is_none_or(|given| given != token) {
+        return Ok(());
+    }
+    let message = format!("{code:?}");
+    Err(holdfast_wire::status_of(v1::ErrorInfo { code: code.into(), message, ..<_>::default() }))
+}
+
+/// Returns the entry of a key or prefix. That of `active` has characters that a terminal acts on.
+fn entry_at(key: &[u8]) -> v1::Entry {
+    if key != b"active" {
+        return expiring();
+    }
+    v1::Entry { key: "active".into(), value: "\u{9b}2J\u{7f}\u{202e}".into(), ..<_>::default() }
+}
+
 fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> ClusterMap {
     // Each mock node is a cluster of its own.
     let mut map = ClusterMap::new(ClusterId(address.port().into()), Revision(2));
@@ -362,8 +379,8 @@ impl kv_server::Kv for Node {
         Ok(Response::new(v1::BatchWriteResponse { header: None, results }))
     }
 
-    async fn get(&self, _: Request<v1::GetRequest>) -> Answer<v1::GetResponse> {
-        let entry = Some(expiring());
+    async fn get(&self, request: Request<v1::GetRequest>) -> Answer<v1::GetResponse> {
+        let entry = Some(entry_at(&request.get_ref().key));
         Ok(Response::new(v1::GetResponse { found: true, entry, ..<_>::default() }))
     }
 
@@ -398,7 +415,8 @@ impl kv_server::Kv for Node {
         };
         let points = vec![v1::ReadPoint { revision: 1, clock_ms: 60_000, range_id }];
         let now_ms = self.tells_time.load(Ordering::SeqCst).then_some(100_000);
-        let (entries, now_ms) = (vec![expiring()], now_ms.into_iter().collect());
+        let entries = vec![entry_at(&request.get_ref().prefix)];
+        let now_ms = now_ms.into_iter().collect();
         let page = v1::ScanResponse { entries, points, now_ms, ..<_>::default() };
         Ok(Response::new(Box::pin(tokio_stream::once(Ok(page)))))
     }
@@ -480,7 +498,8 @@ impl cluster_server::Cluster for Node {
     type WatchMapStream = Maps;
     type CheckStream = Answers<v1::CheckResponse>;
 
-    async fn map(&self, _: Request<v1::MapRequest>) -> Answer<v1::MapResponse> {
+    async fn map(&self, request: Request<v1::MapRequest>) -> Answer<v1::MapResponse> {
+        refuse_token(&request, "stranger", v1::ErrorCode::Unauthenticated)?;
         Ok(Response::new((&*self.map).into()))
     }
 
@@ -575,7 +594,8 @@ impl cluster_server::Cluster for Node {
     }
 
     /// Range 1 gets 2,000 calls a second, most of them reads of one key.
-    async fn hot_keys(&self, _: Request<v1::HotKeysRequest>) -> Answer<v1::HotKeysResponse> {
+    async fn hot_keys(&self, request: Request<v1::HotKeysRequest>) -> Answer<v1::HotKeysResponse> {
+        refuse_token(&request, "reader", v1::ErrorCode::PermissionDenied)?;
         let key = v1::HotKey {
             keyspace: "default".to_owned(),
             range_id: 1,

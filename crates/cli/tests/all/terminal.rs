@@ -37,3 +37,26 @@ fn a_long_removal_reports_its_progress_on_a_terminal_also_without_colours() {
         assert_eq!(String::from_utf8(ended.stdout).unwrap(), "deleted 200000\n");
     }
 }
+
+#[test]
+fn stored_control_characters_reach_a_pipe_but_not_a_terminal() {
+    let mock = Mock::start();
+    let active = ['\u{9b}', '\u{7f}', '\u{202e}'];
+    for arguments in [
+        &["get", "active"][..],
+        &["-o", "json", "get", "active"],
+        &["scan", "active"],
+        &["-o", "json", "scan", "active"],
+        &["dump", "active"],
+        &["dump", "active", "--format", "tsv"],
+    ] {
+        let [reader, program] = terminal();
+        assert!(mock.holdfast(arguments).stdout(program).status().unwrap().success());
+        let mut shown = Vec::new();
+        let _ = File::from(reader).read_to_end(&mut shown);
+        let shown = String::from_utf8(shown).unwrap();
+        assert!(shown.contains("2J") && !shown.contains(active), "{arguments:?}: {shown:?}");
+    }
+    let piped = mock.holdfast(&["dump", "active", "--format", "tsv"]).output().unwrap();
+    assert_eq!(piped.stdout, "active\t\u{9b}2J\u{7f}\u{202e}\n".as_bytes());
+}
