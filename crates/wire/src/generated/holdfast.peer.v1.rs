@@ -806,7 +806,7 @@ pub struct ForwardRead {
     pub admitted: bool,
     #[prost(
         oneof = "forward_read::Query",
-        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20"
+        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22"
     )]
     pub query: ::core::option::Option<forward_read::Query>,
 }
@@ -841,6 +841,9 @@ pub mod forward_read {
         /// Held locks by name; likewise.
         #[prost(message, tag = "20")]
         Locks(super::ForwardLocks),
+        /// Counts a part of the live data, from this key on; likewise.
+        #[prost(bytes, tag = "22")]
+        SizeFrom(::prost::bytes::Bytes),
     }
 }
 /// The name and password of a caller that asks for a token.
@@ -880,6 +883,17 @@ pub struct ForwardLocks {
     pub after: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "3")]
     pub limit: u32,
+}
+/// The size of a part of a range's live data.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardSize {
+    #[prost(uint64, tag = "1")]
+    pub keys: u64,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// All that the replica stores.
+    #[prost(uint64, tag = "3")]
+    pub stored_bytes: u64,
 }
 /// A lock of a list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -962,6 +976,9 @@ pub struct ForwardResponse {
     /// read point, which stands still while nothing is written.
     #[prost(uint64, tag = "17")]
     pub now_ms: u64,
+    /// size_from: the part that was counted. The next one begins at resume_key.
+    #[prost(message, optional, tag = "18")]
+    pub size: ::core::option::Option<ForwardSize>,
     /// Set if it failed; an outcome then says that a place may be left in a lock's queue.
     #[prost(message, optional, tag = "9")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,
@@ -1418,6 +1435,9 @@ pub struct FoundRequest {
     /// The map that the cluster begins with, and the place of range 0.
     #[prost(message, optional, tag = "5")]
     pub map: ::core::option::Option<super::super::v1::MapResponse>,
+    /// The version that the cluster begins at; 0 from an earlier release: range 0 tells it later.
+    #[prost(uint32, tag = "6")]
+    pub version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FoundResponse {

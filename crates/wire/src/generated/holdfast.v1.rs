@@ -4070,7 +4070,7 @@ pub struct Keyspace {
     /// The number of ranges.
     #[prost(uint32, tag = "3")]
     pub ranges: u32,
-    /// The number of replicas of each range.
+    /// The number of replicas of each range. It is at most the number of nodes.
     #[prost(uint32, tag = "4")]
     pub replication_factor: u32,
     #[prost(message, optional, tag = "5")]
@@ -4087,6 +4087,10 @@ pub struct Keyspace {
     /// Further limits, if there are any. Requires cluster version 4 or later.
     #[prost(message, optional, tag = "9")]
     pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// The replication factor that was set, which `replication_factor` reaches once the cluster has
+    /// enough nodes. 0 if it is not known, as with older server versions.
+    #[prost(uint32, tag = "10")]
+    pub replication_factor_requested: u32,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
 /// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
@@ -4396,6 +4400,28 @@ pub struct DropKeyspaceRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DropKeyspaceResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountKeysRequest {
+    /// The name of the keyspace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+/// The totals so far. They reflect every write that was acknowledged before the request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountKeysResponse {
+    /// The number of keys, including expired keys that have not been deleted yet.
+    #[prost(uint64, tag = "1")]
+    pub live_keys: u64,
+    /// The total size of the newest versions of these keys, as a quota counts it.
+    #[prost(uint64, tag = "2")]
+    pub live_bytes: u64,
+    /// The size of the stored data, including old versions, for one replica of each range.
+    #[prost(uint64, tag = "3")]
+    pub data_bytes: u64,
+    /// Whether all keys have been counted.
+    #[prost(bool, tag = "4")]
+    pub complete: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinalizeUpgradeRequest {
     /// Lost nodes, which are not required to respond.
@@ -5046,6 +5072,34 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "DropKeyspace"));
             self.inner.unary(req, path, codec).await
         }
+        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
+        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
+        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
+        /// the request stops the count.
+        pub async fn count_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CountKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::CountKeysResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/CountKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CountKeys"));
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Raises the cluster version to the newest version that any node supports. If a node does not
         /// support that version, the request is rejected and the error identifies the node. Afterwards,
         /// older server versions can no longer start in this cluster. Returns when the system range has
@@ -5337,6 +5391,20 @@ pub mod cluster_server {
             tonic::Response<super::DropKeyspaceResponse>,
             tonic::Status,
         >;
+        /// Server streaming response type for the CountKeys method.
+        type CountKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::CountKeysResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Counts the keys of a keyspace and their size, without blocking writes. Any node accepts the
+        /// request. The stream reports progress, and only its last message has `complete` set. It fails if
+        /// a range is unavailable, or is hosted by an older server version (`UNIMPLEMENTED`). Canceling
+        /// the request stops the count.
+        async fn count_keys(
+            &self,
+            request: tonic::Request<super::CountKeysRequest>,
+        ) -> std::result::Result<tonic::Response<Self::CountKeysStream>, tonic::Status>;
         /// Raises the cluster version to the newest version that any node supports. If a node does not
         /// support that version, the request is rejected and the error identifies the node. Afterwards,
         /// older server versions can no longer start in this cluster. Returns when the system range has
@@ -5683,6 +5751,52 @@ pub mod cluster_server {
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
                     crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/CountKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct CountKeysSvc<T: Cluster>(pub Arc<T>);
+                    impl<
+                        T: Cluster,
+                    > tonic::server::ServerStreamingService<super::CountKeysRequest>
+                    for CountKeysSvc<T> {
+                        type Response = super::CountKeysResponse;
+                        type ResponseStream = T::CountKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CountKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Cluster>::count_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CountKeysSvc(inner);
+                        let codec = crate::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec.of_requests(&crate::shape::HOLDFAST_V1_COUNTKEYSREQUEST))
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
                 }
                 "/holdfast.v1.Cluster/FinalizeUpgrade" => {
                     struct Method;
