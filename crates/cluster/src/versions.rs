@@ -41,6 +41,8 @@ pub(crate) const LIMITS: u32 = 4;
 pub(crate) const USER_RECORDS: u32 = 5;
 /// The first version in which range 0 shows that a record of differing replicas was deleted.
 pub(crate) const AGREEMENTS: u32 = 5;
+/// The first version whose nodes all reach it while they take part in a bootstrap.
+pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
 
 /// The remedy for a cluster whose version does not know of moves.
 pub(crate) const OLD_VERSION: &str =

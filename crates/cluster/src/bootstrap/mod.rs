@@ -3,6 +3,9 @@
 //! The founder probes every named node, stores its plan (`FOUNDING` on its disk), sends it to the
 //! others, joins the cluster itself, and finally writes range 0. After a crash at any point, the
 //! next start or a repeated call finishes the bootstrap: every step is idempotent or refuses.
+//!
+//! The plan names the newest version that all nodes support. A node reaches it before it creates
+//! its first replica, so a new cluster never looks like one in the middle of an upgrade.
 
 mod join;
 mod seeds;
@@ -29,11 +32,11 @@ use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::first_placement::{self, REPLICATION_FACTOR_DEFAULT, descriptors};
 use crate::shared::own_node::OwnNode;
-use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
-use crate::versions::{AnnouncedVersions, OLDEST};
+use crate::system_range::{OTHERS_MAX, POLL, SystemRange};
+use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, Versions};
 
 pub(crate) use seeds::Joiner;
 
@@ -59,6 +62,7 @@ pub struct Bootstrap {
     pool: Pool,
     description: v1::Node,
     seeds: Vec<String>,
+    versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     follower: Arc<Follower>,
@@ -77,6 +81,7 @@ impl Bootstrap {
             pool: deps.pool.clone(),
             description: deps.description.clone(),
             seeds: deps.seeds.clone(),
+            versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
             follower: shared.follower.clone(),
@@ -133,8 +138,19 @@ impl Bootstrap {
             };
             let done = deadline.limit(work).await.map_err(|_| unfinished("timed out"))?;
             done.map_err(|_| unfinished("the node stopped"))??;
+            self.await_readers(deadline).await;
             Ok(answer)
         })
+    }
+
+    /// Waits until the nodes have read range 0, so that they show the effect of the next request.
+    /// Slow nodes are waited for at most twice [`OTHERS_MAX`].
+    async fn await_readers(&self, deadline: Deadline) {
+        let own = deadline.min(Deadline::after(OTHERS_MAX));
+        while self.map.peek().revision.0 == 0 && !own.has_passed() {
+            holdfast_runtime::sleep(POLL).await;
+        }
+        self.follower.await_others(deadline).await;
     }
 
     /// Bootstraps a cluster of this node alone.
@@ -348,11 +364,27 @@ impl Bootstrap {
         if map.cluster != cluster || !map.nodes.contains_key(&NodeId(request.node_id)) {
             return Err("the cluster map does not match the given cluster id and node id".into());
         }
+        if let Some(problem) = self.versions.outdated(request.version) {
+            return Err(problem);
+        }
         if self.own.membership().is_none() {
             self.refuse_second_cluster(Some(cluster)).await.map_err(|e| e.to_string())?;
         }
         self.become_member(map, NodeId(request.node_id)).await?;
+        // Only now: the version of a node that belongs to another cluster must not change.
+        self.begin_at(request.version).await?;
         self.registry.create(request.replicas).await
+    }
+
+    /// Raises this node to the `version` that its cluster begins at, durably. Repeatable.
+    async fn begin_at(&self, version: u32) -> Result<(), String> {
+        let files = self.files.clone();
+        self.pool.run(move || files.raise(version)).await.map_err(|error| error.to_string())??;
+        if version >= REACHED_IN_BOOTSTRAP {
+            // No node has a replica, and so anything to read, before it has come here too.
+            self.versions.all_reached(version);
+        }
+        Ok(())
     }
 
     /// Serves [`FoundRequest`] of another node.
@@ -565,6 +597,7 @@ fn request_for(plan: &FoundingPlan, node: u64) -> FoundRequest {
         nodes: plan.nodes.clone(),
         replicas: descriptors(&plan.cluster_id, &plan.keyspaces, &plan.ranges, NodeId(node)),
         map: Some(map),
+        version: plan.version,
     }
 }
 

@@ -31,7 +31,7 @@ use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
 use crate::system_range::SystemRange;
 use crate::system_range::store::ACCESS_TIMEOUT;
-use crate::versions::{OLD_VERSION, VERSION};
+use crate::versions::{MOVES, OLD_VERSION, VERSION};
 
 /// Longest wait for a replica to say that it waits for the entry.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -244,10 +244,8 @@ impl Checker {
             Judgement::Different { replicas, model, remedy } => {
                 let differences = differences(&compared, &replicas, model);
                 let remedy = match remedy {
-                    Ok(_) if !self.system_range.peek().allows_moves() => {
-                        Err(OLD_VERSION.to_owned())
-                    }
-                    remedy => remedy.map_err(|doubt| doubt.to_string()),
+                    Ok(remedy) => self.check_moves().await.map(|()| remedy),
+                    Err(doubt) => Err(doubt.to_string()),
                 };
                 let all: BTreeSet<ReplicaId> = compared.contents.keys().copied().collect();
                 let agreeing = &all - &replicas;
@@ -276,6 +274,13 @@ impl Checker {
             true => (self.judge_contents(compared, true), revision),
             false => (judgement, revision),
         }
+    }
+
+    /// Checks that the cluster's version lets a replica be replaced.
+    async fn check_moves(&self) -> Result<(), String> {
+        let read = self.system_range.records_for_version(MOVES, Deadline::after(ACCESS_TIMEOUT));
+        let records = read.await.map_err(|error| error.to_string())?;
+        if records.allows_moves() { Ok(()) } else { Err(OLD_VERSION.to_owned()) }
     }
 
     fn judge_contents(&self, compared: &Compared<'_>, is_spent: bool) -> Judgement {

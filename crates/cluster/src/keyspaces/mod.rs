@@ -35,7 +35,7 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{LIMITS, OLD_VERSION, QUOTAS};
+use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
@@ -71,7 +71,7 @@ impl Keyspaces {
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
         self.can_see_changes()?;
-        self.check_limits(request.quota_bytes, request.limits)?;
+        self.check_limits(request.quota_bytes, request.limits, deadline).await?;
         let keyspace = self.decide_keyspace(&request, deadline).await?;
         loop {
             if self.map.peek().keyspaces.contains_key(&keyspace.name) {
@@ -105,8 +105,9 @@ impl Keyspaces {
         self.fitness.check_room()?;
         let store = self.system_range.store()?;
         let mut heard = NodeReports::default();
-        if self.system_range.peek().allows_moves() {
-            self.reporter.gather(&self.system_range.load(), &mut heard).await;
+        let known = self.system_range.records_for_version(MOVES, deadline).await?;
+        if known.allows_moves() {
+            self.reporter.gather(&known, &mut heard).await;
         }
         for attempt in 0..ATTEMPTS_MAX {
             let key = layout::keyspace_key(&request.name);
@@ -133,24 +134,23 @@ impl Keyspaces {
 
     /// Refuses a quota or other limits before the cluster version that has them: nodes of the
     /// earlier release would lose them when they rewrite the record.
-    fn check_limits(
+    async fn check_limits(
         &self,
         quota_bytes: u64,
         limits: Option<v1::KeyspaceLimits>,
+        deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let version = self.system_range.peek().cluster_version();
-        let has_limits = with_limits(None, limits).is_some();
-        let asked = [
-            (quota_bytes > 0, "a quota", QUOTAS),
-            (has_limits, "a key quota or rate limit", LIMITS),
-        ];
-        match asked.into_iter().find(|(is_asked, _, needed)| *is_asked && version < *needed) {
-            None => Ok(()),
-            Some((_, what, needed)) => Err(ApiError::FailedPrecondition(format!(
-                "{what} requires cluster version {needed}; finish the upgrade first (`holdfast \
-                 cluster upgrade --finalize`)"
-            ))),
+        let (what, needed) = match with_limits(None, limits) {
+            Some(_) => ("a key quota or rate limit", LIMITS),
+            None if quota_bytes > 0 => ("a quota", QUOTAS),
+            None => return Ok(()),
+        };
+        let records = self.system_range.records_for_version(needed, deadline).await?;
+        if records.cluster_version() < needed {
+            let text = format!("{what} requires cluster version {needed}; {OLD_VERSION}");
+            return Err(ApiError::FailedPrecondition(text));
         }
+        Ok(())
     }
 
     /// Returns how many of the replicas wanted for each range the current nodes could hold.
@@ -250,8 +250,11 @@ impl Keyspaces {
         request: &v1::AlterKeyspaceRequest,
         deadline: Deadline,
     ) -> Result<v1::Keyspace, ApiError> {
-        self.check_limits(request.quota_bytes.unwrap_or_default(), request.limits)?;
-        if request.replication_factor.is_some() && !self.system_range.peek().allows_moves() {
+        let quota_bytes = request.quota_bytes.unwrap_or_default();
+        self.check_limits(quota_bytes, request.limits, deadline).await?;
+        let needed = if request.replication_factor.is_some() { MOVES } else { OLDEST };
+        let records = self.system_range.records_for_version(needed, deadline).await?;
+        if records.cluster_version() < needed {
             let text = format!("the replication factor cannot be changed yet: {OLD_VERSION}");
             return Err(ApiError::FailedPrecondition(text));
         }
@@ -260,7 +263,7 @@ impl Keyspaces {
             let shown = record.keyspace.as_ref().map_or(0, |k| k.replication_factor);
             let factor = request.replication_factor.filter(|factor| [*factor, shown] != [2, 2]);
             if let Some(factor) = factor {
-                check_factor(factor, self.system_range.peek().replicas_wanted(record))?;
+                check_factor(factor, records.replicas_wanted(record))?;
             }
             let keyspace = record.keyspace.get_or_insert_default();
             keyspace.history = request.history.or(keyspace.history);

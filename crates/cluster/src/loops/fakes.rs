@@ -181,6 +181,11 @@ impl OtherNodes for Network {
 pub(super) struct NoReplicas;
 
 impl LocalReplicas for NoReplicas {
+    fn create(&self, replicas: Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>> {
+        assert!(replicas.is_empty(), "no replica is created");
+        ready(Ok(())).boxed()
+    }
+
     never_called! {
         hosted() -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
         not_running() -> BTreeMap<GroupId, String>;
@@ -188,7 +193,6 @@ impl LocalReplicas for NoReplicas {
         unreadable() -> BTreeMap<GroupId, String>;
         logged() -> Vec<GroupId>;
         begin_creation() -> Box<dyn Send + Sync>;
-        create(Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>>;
         destroy(GroupId) -> BoxFuture<'_, Result<(), String>>;
         highest_removed(RangeId) -> Option<ReplicaId>;
         note_removed(GroupId) -> BoxFuture<'_, Result<(), String>>;

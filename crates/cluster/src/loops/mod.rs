@@ -1,6 +1,7 @@
 //! The loops of [`System`] on fakes of its traits: without sockets and disks, in paused time.
 
 mod fakes;
+mod final_version;
 mod range_zero;
 mod upgrades;
 mod users;

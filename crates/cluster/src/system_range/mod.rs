@@ -73,6 +73,27 @@ impl SystemRange {
         self.copy.load()
     }
 
+    /// Returns a copy of range 0 by which to decide whether the cluster has reached `version`.
+    ///
+    /// This node's own copy can only prove that it has: it is empty after a start, a join or a
+    /// bootstrap, and lags after an upgrade. Otherwise range 0 is read, linearizably.
+    ///
+    /// # Errors
+    /// Those of reading range 0; the version is then unknown.
+    pub(crate) async fn records_for_version(
+        &self,
+        version: u32,
+        deadline: Deadline,
+    ) -> Result<Arc<Records>, ApiError> {
+        let own = self.load();
+        if own.cluster.is_some() && own.cluster_version() >= version {
+            return Ok(own);
+        }
+        let store = self.store()?;
+        read_cluster(&store, deadline).await?;
+        Ok(Arc::new(store.records(ReadLevel::Linearizable, deadline).await?))
+    }
+
     /// Returns a copy of range 0 with the last decision: this node's own, if it has that and the
     /// caller does not want to have `all` that was written.
     pub(crate) async fn current_records(

@@ -119,12 +119,7 @@ impl Users {
         change: UserChange<'_>,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let records = self.system_range.load();
-        if records.cluster.is_none() {
-            return Err(ApiError::NotReady(
-                "this node has not read the system range (range 0) yet".into(),
-            ));
-        }
+        let records = self.system_range.records_for_version(USERS, deadline).await?;
         let version = records.cluster_version();
         if version < USERS {
             return Err(ApiError::FailedPrecondition(format!(
