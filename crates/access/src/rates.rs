@@ -335,6 +335,7 @@ mod tests {
             name: "orders".into(),
             ranges: 1,
             replication_factor: 1,
+            replication_factor_requested: None,
             history: Default::default(),
             compaction: Default::default(),
             kind: Default::default(),

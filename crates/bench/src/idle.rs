@@ -254,6 +254,7 @@ mod tests {
             name: KEYSPACE.into(),
             ranges: RANGES_MORE,
             replication_factor: 3,
+            replication_factor_requested: None,
             history: History::default(),
             compaction: Compaction::default(),
             kind: KeyspaceKind::default(),

@@ -622,6 +622,7 @@ mod tests {
             name: "default".to_owned(),
             ranges: 4,
             replication_factor: 2,
+            replication_factor_requested: None,
             history: History::default(),
             compaction: Default::default(),
             kind: Default::default(),

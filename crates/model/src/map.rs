@@ -96,6 +96,8 @@ pub struct KeyspaceDescriptor {
     pub ranges: u32,
     /// Replicas per range (limited by the number of nodes).
     pub replication_factor: u32,
+    /// The replication factor that was set, which may need more nodes; `None` if it is not known.
+    pub replication_factor_requested: Option<u32>,
     /// Retention of old versions.
     pub history: History,
     /// Compaction strategy; cannot be changed.
@@ -331,6 +333,7 @@ mod tests {
                 name: "default".into(),
                 ranges: count,
                 replication_factor: 3,
+                replication_factor_requested: None,
                 history: History::default(),
                 compaction: Compaction::default(),
                 kind: KeyspaceKind::default(),

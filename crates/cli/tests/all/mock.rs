@@ -261,6 +261,7 @@ fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> Cluster
         name: "default".to_owned(),
         ranges,
         replication_factor: 1,
+        replication_factor_requested: None,
         history: History::default(),
         compaction: Default::default(),
         kind: Default::default(),

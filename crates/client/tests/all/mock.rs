@@ -316,6 +316,7 @@ fn whole_map(endpoints: &[String], leader: u64) -> ClusterMap {
         name: "default".to_owned(),
         ranges: RANGES,
         replication_factor: 3,
+        replication_factor_requested: None,
         history: History::default(),
         compaction: Default::default(),
         kind: Default::default(),

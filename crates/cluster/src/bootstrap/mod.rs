@@ -35,7 +35,7 @@ use crate::shared::own_node::OwnNode;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
-use crate::system_range::{OTHERS_MAX, POLL, SystemRange};
+use crate::system_range::{OTHERS_MAX, POLL, SystemRange, map_file};
 use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, Versions};
 
 pub(crate) use seeds::Joiner;
@@ -516,7 +516,7 @@ impl Bootstrap {
     async fn become_member(&self, map: ClusterMap, node: NodeId) -> Result<(), String> {
         let files = self.files.clone();
         let cluster = map.cluster;
-        let saved = v1::MapResponse::from(&map);
+        let saved = map_file::stored(&map);
         let joined = self.pool.run(move || {
             // The map first: a node that belongs to a cluster must know where the others are.
             if files.membership().is_none() {

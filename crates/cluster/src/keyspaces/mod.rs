@@ -126,7 +126,7 @@ impl Keyspaces {
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
             transaction.put(key, 0, &record);
             if self.system_range.commit(&records, transaction, deadline).await? {
-                return Ok(record.keyspace.unwrap_or_default());
+                return Ok(described(&records, record));
             }
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
@@ -183,6 +183,8 @@ impl Keyspaces {
                 given => given,
             },
             replication_factor: self.possible_replicas(factor),
+            // The record has its own field for it.
+            replication_factor_requested: 0,
             history: Some(request.history.unwrap_or_else(|| history.into())),
             compaction: request.compaction,
             kind: request.kind,
@@ -276,7 +278,7 @@ impl Keyspaces {
             Ok(())
         };
         let record = self.update_keyspace(&request.name, deadline, change).await?;
-        Ok(record.keyspace.unwrap_or_default())
+        Ok(described(&records, record))
     }
 
     async fn update_keyspace(
@@ -299,6 +301,12 @@ impl Keyspaces {
         }
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
+}
+
+/// Returns the keyspace of `record` for a response.
+fn described(records: &Records, record: KeyspaceRecord) -> v1::Keyspace {
+    let requested = if records.allows_moves() { records.replicas_wanted(&record) } else { 0 };
+    v1::Keyspace { replication_factor_requested: requested, ..record.keyspace.unwrap_or_default() }
 }
 
 /// Returns the limits in `old` with those that `change` names, 0 being none; `None` if nothing is

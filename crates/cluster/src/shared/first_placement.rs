@@ -154,6 +154,7 @@ pub(crate) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Initial
         name: name.into(),
         ranges,
         replication_factor: replication_factor.min(count),
+        replication_factor_requested: 0,
         history: Some(history.into()),
         compaction: v1::Compaction::Leveled.into(),
         kind: v1::KeyspaceKind::Native.into(),

@@ -268,7 +268,8 @@ impl Records {
             if keyspace.name != SYSTEM_KEYSPACE && self.allows_moves() {
                 // It grows with the number of nodes.
                 let most = u32::try_from(map.nodes.len()).unwrap_or(u32::MAX).max(1);
-                keyspace.replication_factor = self.replicas_wanted(record).clamp(1, most);
+                keyspace.replication_factor_requested = self.replicas_wanted(record);
+                keyspace.replication_factor = keyspace.replication_factor_requested.clamp(1, most);
             }
             let keyspace = KeyspaceDescriptor::try_from(keyspace).map_err(unreadable)?;
             map.keyspaces.insert(keyspace.name.clone(), keyspace);
@@ -325,6 +326,7 @@ pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
         name: SYSTEM_KEYSPACE.into(),
         ranges: 1,
         replication_factor,
+        replication_factor_requested: 0,
         history: Some(holdfast_model::History::default().into()),
         compaction: v1::Compaction::Leveled.into(),
         kind: v1::KeyspaceKind::Native.into(),

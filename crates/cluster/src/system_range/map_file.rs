@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_gateway::MapCache;
+use holdfast_model::ClusterMap;
 use holdfast_runtime::{Pool, Stop};
 use holdfast_wire::v1::MapResponse;
 
@@ -11,6 +12,15 @@ use crate::deps::{NodeFiles, SystemDeps};
 
 /// Shortest time between two writes of the copy on disk, and so its greatest lag.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a map as its file holds it: without what is only shown to clients.
+pub(crate) fn stored(map: &ClusterMap) -> MapResponse {
+    let mut stored = MapResponse::from(map);
+    for keyspace in &mut stored.keyspaces {
+        keyspace.replication_factor_requested = 0;
+    }
+    stored
+}
 
 /// The loop that saves the map.
 pub(crate) struct MapSaver {
@@ -31,7 +41,7 @@ impl MapSaver {
             let map = changes.borrow_and_update().clone();
             let files = self.files.clone();
             let has_users = map.has_users;
-            let saved = self.pool.run(move || files.save_map(&MapResponse::from(&*map)));
+            let saved = self.pool.run(move || files.save_map(&stored(&map)));
             match saved.await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!(

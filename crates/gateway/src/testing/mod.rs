@@ -206,6 +206,7 @@ fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
         name: name.into(),
         ranges,
         replication_factor: 1,
+        replication_factor_requested: None,
         history: Default::default(),
         compaction: Default::default(),
         kind,

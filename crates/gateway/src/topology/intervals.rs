@@ -89,6 +89,7 @@ mod tests {
             name: "default".into(),
             ranges: 4,
             replication_factor: 1,
+            replication_factor_requested: None,
             history: Default::default(),
             compaction: Default::default(),
             kind: Default::default(),
