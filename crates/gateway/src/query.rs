@@ -97,6 +97,8 @@ pub(crate) enum Query {
         key: Bytes,
         limit: usize,
     },
+    /// The size of a part of the live data, from a key on.
+    Size(Bytes),
     /// A transaction that only reads.
     Etcd(kv::command::EtcdTxn),
     /// Whether the caller has a role in the keyspace.
@@ -119,6 +121,8 @@ impl Query {
             | Self::Locks { .. }
             | Self::Versions { .. }
             | Self::Etcd(_) => Effort::Walk,
+            // Counts share one thread, and leave the others to the reads of clients.
+            Self::Size(_) => Effort::Everything,
             _ => Effort::Lookup,
         }
     }
@@ -154,6 +158,7 @@ pub(crate) enum Reply {
     Lock(kv::LockState),
     Locks(Vec<(Bytes, kv::LockState)>),
     Versions(kv::Versions),
+    Size(kv::SizePage),
     /// A refusal, of any query, becomes an error before the answer leaves the replica's node.
     Etcd(Result<kv::EtcdOutcome, kv::Refusal>),
     /// The caller has the role.

@@ -93,6 +93,17 @@ impl v1::cluster_server::Cluster for Service {
         self.administer(request, Gateway::drop_keyspace).await
     }
 
+    type CountKeysStream = BoxStream<'static, Result<v1::CountKeysResponse, Status>>;
+
+    async fn count_keys(
+        &self,
+        request: Request<v1::CountKeysRequest>,
+    ) -> Result<Response<Self::CountKeysStream>, Status> {
+        let call = self.call(&request, false).map_err(|error| error.status())?;
+        let totals = self.gateway.count_keys(&call, request.into_inner());
+        Ok(Response::new(totals.map(|totals| totals.map_err(|error| error.status())).boxed()))
+    }
+
     async fn finalize_upgrade(
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,

@@ -59,7 +59,7 @@ pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;
 pub use reader::{
     At, ChangesPage, CountPage, HistoryHash, LeaseInfo, Page, Reader, ScanRequest, SessionStats,
-    Versions,
+    SizePage, Versions,
 };
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};

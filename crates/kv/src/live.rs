@@ -34,6 +34,14 @@ pub struct LiveData {
     pub bytes: u64,
 }
 
+impl LiveData {
+    /// Adds a key with a record of `record_bytes`.
+    pub(crate) fn add(&mut self, key: &[u8], record_bytes: usize) {
+        self.keys += 1;
+        self.bytes += (key.len() + record_bytes) as u64;
+    }
+}
+
 /// A change of the live data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
@@ -191,10 +199,9 @@ impl LiveCount {
         let mut read = 0;
         let more = scan.visit_lengths(|key, record_bytes| {
             if config.owns(key) {
-                found.keys += 1;
-                found.bytes += (key.len() + record_bytes) as u64;
+                found.add(key, record_bytes);
             }
-            read += key.len() + if record_bytes > LONG_BYTES { 0 } else { record_bytes };
+            read += read_bytes(key, record_bytes);
             read < bytes_max
         })?;
         Ok(!more)
@@ -203,6 +210,11 @@ impl LiveCount {
 
 /// Longest record that is read together with its key; others are in files of their own.
 const LONG_BYTES: usize = 32 << 10;
+
+/// Returns the bytes that are read to count a key with a record of `record_bytes`.
+pub(crate) fn read_bytes(key: &[u8], record_bytes: usize) -> usize {
+    key.len() + if record_bytes > LONG_BYTES { 0 } else { record_bytes }
+}
 
 /// The first byte of a stand-in for a record; no record begins with it.
 const STAND_IN: u8 = 0;

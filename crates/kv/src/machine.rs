@@ -326,6 +326,8 @@ impl StateMachine {
             self.shared.published.store(Arc::new(published));
         }
         self.publish_counters();
+        // Before the write: a reader that sees these entries must not see an older count.
+        self.shared.live.set(changes.tally.known());
         self.engine.write(changes.batch, changes.point, gate)?;
         if let Some(config) = changes.config {
             self.tell_span(config, changes.point.index);
@@ -337,7 +339,6 @@ impl StateMachine {
         (self.progress.lag_ms, self.progress.tally) = (changes.lag_ms, changes.tally);
         self.progress.advance(positions.into_iter(), memberships, changes.point);
         self.progress.forget_before(self.engine.durable_point());
-        self.shared.live.set(self.progress.tally.known());
         self.raise_floors_if_due(changes.point.clock_ms)?;
         Ok(ApplyResult {
             outcomes,

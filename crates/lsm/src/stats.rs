@@ -96,6 +96,11 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Returns the bytes that the engine holds in memory and on disk.
+    pub fn held_bytes(&self) -> u64 {
+        self.memtable_bytes + self.level_bytes.iter().sum::<u64>() + self.blob_bytes
+    }
+
     pub(crate) fn of(tree: &Tree) -> Self {
         let state = tree.state.load();
         let version = &state.version;

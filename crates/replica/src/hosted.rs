@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
-use holdfast_lsm::{Engine, Stats};
+use holdfast_lsm::Engine;
 use holdfast_model::{NodeId, RangeDescriptor};
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
@@ -109,7 +109,7 @@ impl Hosted {
 
     /// Returns the bytes the replica holds in memory and on disk. Cost: a sum over its tables.
     pub fn data_bytes(&self) -> u64 {
-        held_bytes(&self.engine.stats())
+        self.engine.stats().held_bytes()
     }
 
     /// Returns the data that counts towards the quota of the keyspace.
@@ -120,7 +120,7 @@ impl Hosted {
     pub fn counted(&self) -> LiveData {
         self.replica.reader().live().unwrap_or_else(|| {
             let stats = self.engine.stats();
-            let bytes = held_bytes(&stats).saturating_sub(stats.deletion_bytes);
+            let bytes = stats.held_bytes().saturating_sub(stats.deletion_bytes);
             LiveData { keys: 0, bytes }
         })
     }
@@ -163,11 +163,6 @@ impl Hosted {
     }
 }
 
-/// Returns the bytes that an engine holds in memory and on disk.
-fn held_bytes(stats: &Stats) -> u64 {
-    stats.memtable_bytes + stats.level_bytes.iter().sum::<u64>() + stats.blob_bytes
-}
-
 /// Returns the name of a role in status answers and metrics.
 pub fn role_name(role: Role) -> &'static str {
     match role {
@@ -181,12 +176,12 @@ pub fn role_name(role: Role) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use holdfast_lsm::Stats;
 
     #[test]
     fn the_size_of_a_replica_includes_the_files_of_long_values() {
         let mut stats = Stats { memtable_bytes: 1, blob_bytes: 100, ..Stats::default() };
         stats.level_bytes[0] = 10;
-        assert_eq!(held_bytes(&stats), 111);
+        assert_eq!(stats.held_bytes(), 111);
     }
 }

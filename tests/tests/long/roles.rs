@@ -49,6 +49,7 @@ fn users_of(method: &str) -> For {
         ("holdfast.v1.Auth", "Login" | "Whoami") => For::Anybody,
         ("etcdserverpb.Auth" | "holdfast.v1.Auth", _) => For::Administrators,
         ("holdfast.v1.Cluster", "Map" | "Moves" | "Status" | "WatchMap") => For::Users,
+        ("holdfast.v1.Cluster", "CountKeys") => For::UsersOfKeyspace,
         ("holdfast.v1.Cluster", _) => For::Administrators,
         ("holdfast.v1.Session", _) => For::UsersOfKeyspace,
         ("etcdserverpb.Cluster", "MemberList") => For::UsersOfKeyspace,

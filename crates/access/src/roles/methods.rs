@@ -37,7 +37,7 @@ pub enum Needs {
 }
 
 /// All methods by name, with what they need, and for which keys.
-pub const METHODS: [(&str, Needs, &str); 107] = [
+pub const METHODS: [(&str, Needs, &str); 108] = [
     ("etcdserverpb.Auth/AuthDisable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthEnable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthStatus", ADMIN, "the keyspace"),
@@ -103,6 +103,7 @@ pub const METHODS: [(&str, Needs, &str); 107] = [
     ("holdfast.v1.Auth/Whoami", Nothing, ""),
     ("holdfast.v1.Cluster/AlterKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/Check", ADMIN, "the keyspace of the range, as long as it lasts"),
+    ("holdfast.v1.Cluster/CountKeys", ANY, "some, as long as it lasts"),
     ("holdfast.v1.Cluster/CreateKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/DrainNode", Cluster, ""),
     ("holdfast.v1.Cluster/DropKeyspace", ADMIN, "the keyspace"),

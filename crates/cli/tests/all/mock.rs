@@ -570,6 +570,13 @@ impl cluster_server::Cluster for Node {
         Ok(Response::new(v1::DropKeyspaceResponse::default()))
     }
 
+    type CountKeysStream = tokio_stream::Empty<Result<v1::CountKeysResponse, Status>>;
+
+    /// Does not know the request, like a node of an earlier release.
+    async fn count_keys(&self, _: Request<v1::CountKeysRequest>) -> Answer<Self::CountKeysStream> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn finalize_upgrade(
         &self,
         _: Request<v1::FinalizeUpgradeRequest>,

@@ -708,6 +708,12 @@ impl cluster_server::Cluster for Node {
         unexpected()
     }
 
+    type CountKeysStream = tokio_stream::Empty<Result<v1::CountKeysResponse, Status>>;
+
+    async fn count_keys(&self, _: Request<v1::CountKeysRequest>) -> Answer<Self::CountKeysStream> {
+        unexpected()
+    }
+
     async fn finalize_upgrade(
         &self,
         _: Request<v1::FinalizeUpgradeRequest>,

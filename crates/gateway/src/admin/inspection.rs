@@ -203,7 +203,7 @@ impl AdminService {
 }
 
 /// Ends a stream after its first error.
-fn until_error<T>(
+pub(super) fn until_error<T>(
     items: impl Stream<Item = Result<T, ApiError>>,
 ) -> impl Stream<Item = Result<T, ApiError>> {
     let ending = items.flat_map(|item| {

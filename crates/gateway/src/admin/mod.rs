@@ -1,6 +1,7 @@
 //! Requests about the cluster: checks permissions, names and numbers, then calls `cluster`.
 
 mod changes;
+mod counting;
 mod inspection;
 mod users;
 pub(crate) mod validation;
@@ -18,6 +19,7 @@ use crate::permissions::Authorizer;
 use crate::topology::Topology;
 
 pub(crate) use changes::Scope;
+pub(crate) use counting::{COUNTS_MAX, KeyCounter};
 pub(crate) use users::steps_of;
 
 /// Serves administration and the status of the cluster.

@@ -156,6 +156,21 @@ impl Gateway {
         self.shared.auditor.recorded_items(call, audited, parts)
     }
 
+    /// Counts the keys of a keyspace and their size: first the progress, last the complete totals.
+    /// The deadline of `call` limits each step, not the whole count. Cost: reads all keys, on one
+    /// thread of each node that is involved.
+    ///
+    /// # Errors
+    /// Those of a linearizable read. [`ApiError::Unimplemented`]: a range is on a node of an
+    /// earlier release. [`ApiError::Overloaded`]: too many counts are in progress.
+    pub fn count_keys(
+        &self,
+        call: &Call,
+        request: v1::CountKeysRequest,
+    ) -> Items<v1::CountKeysResponse> {
+        self.services.counter.count(call, request.keyspace)
+    }
+
     /// Issues a token for a user of the cluster, if its password is right.
     ///
     /// # Errors

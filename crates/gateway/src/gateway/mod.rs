@@ -25,8 +25,9 @@ use holdfast_runtime::request::{Panicked, contain};
 use holdfast_wire::peer::v1::{
     ForwardRequest, ForwardResponse, ForwardWatchRequest, ForwardWatchResponse, KeyspacePort,
 };
+use tokio::sync::Semaphore;
 
-use crate::admin::AdminService;
+use crate::admin::{AdminService, COUNTS_MAX, KeyCounter};
 use crate::admission::Admission;
 use crate::api::{ApiError, Call, Header, Observer, Operation, ReadLevel};
 use crate::arrivals::Arrivals;
@@ -71,6 +72,8 @@ pub(crate) struct Shared {
     timer: Arc<RequestTimer>,
     hot_keys: Arc<HotKeyCounter>,
     arrivals: Arrivals,
+    /// The places of the counts of keys that are in progress.
+    counts: Arc<Semaphore>,
 }
 
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
@@ -82,6 +85,7 @@ pub(crate) struct Services {
     pub coordination: CoordinationService,
     etcd: EtcdService,
     admin: Arc<AdminService>,
+    counter: Arc<KeyCounter>,
 }
 
 impl Gateway {
@@ -322,6 +326,7 @@ impl Shared {
             timer: Arc::new(RequestTimer::new(&parts)),
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: Arrivals::new(parts.arriving_bytes_max),
+            counts: Arc::new(Semaphore::new(COUNTS_MAX)),
             topology,
             disk,
             authorizer,
@@ -398,6 +403,13 @@ impl Services {
             entropy: parts.entropy.clone(),
             clock: parts.clock.clone(),
         });
-        Self { router, admission, kv, watches, coordination, etcd, admin }
+        let counter = Arc::new(KeyCounter {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: shared.topology.clone(),
+            authorizer: shared.authorizer.clone(),
+            places: shared.counts.clone(),
+        });
+        Self { router, admission, kv, watches, coordination, etcd, admin, counter }
     }
 }

@@ -344,6 +344,7 @@ fn look(reader: &kv::Reader, at: kv::At, query: &Query) -> kv::Result<Reply> {
         Query::Versions { key, limit } => {
             reader.versions(key, *limit, SCAN_PAGE_BYTES_MAX, at).map(Reply::Versions)
         }
+        Query::Size(start) => reader.size(start, at).map(Reply::Size),
         Query::Etcd(txn) => reader.etcd(txn, at).map(Reply::Etcd),
         Query::Role(_) => Ok(Reply::Role),
         // The engine knows no passwords.

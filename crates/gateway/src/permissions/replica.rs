@@ -133,6 +133,8 @@ impl Authorizer {
                 caller.sees_locks(EtcdKeys::Interval(start, end))
             }
             Query::Versions { key, .. } => caller.reads_one(key),
+            // The reply names a key, so only nodes ask for it.
+            Query::Size(_) => Err(ApiError::PermissionDenied),
             Query::Etcd(txn) => etcd_accesses(txn, &mut |access| caller.may(&access)),
             Query::Lease { keys: false, .. } => caller.is_somebody(Verb::Read),
             Query::Lease { id, keys: true } => {

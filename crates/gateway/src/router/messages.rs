@@ -49,6 +49,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
             key: key.clone(),
             limit: u32::try_from(*limit).unwrap_or(u32::MAX),
         }),
+        Query::Size(start) => Asked::SizeFrom(start.clone()),
         Query::Etcd(txn) => Asked::Etcd(txn.encode_to_vec().into()),
         Query::Role(RequiredRole::User) => Asked::Rank(peer::ForwardRank::User.into()),
         Query::Role(RequiredRole::Administrator) => {
@@ -115,6 +116,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
             at_most("number of versions to list", VERSIONS_LISTED_MAX, limit as usize)?;
             Query::Versions { key, limit: limit as usize }
         }
+        Some(Asked::SizeFrom(start)) => Query::Size(start),
         Some(Asked::Etcd(bytes)) => Query::Etcd(etcd_from(bytes)?),
         Some(Asked::Rank(role)) => match peer::ForwardRank::try_from(role) {
             Ok(peer::ForwardRank::User) => Query::Role(RequiredRole::User),
@@ -176,6 +178,11 @@ pub(super) fn served_message(served: ReadAnswer) -> ForwardResponse {
             answer.versions = found.events.into_iter().map(convert::event).collect();
             answer.versions_complete = found.is_complete;
         }
+        Reply::Size(kv::SizePage { live, stored_bytes, resume }) => {
+            let kv::LiveData { keys, bytes } = live;
+            answer.size = Some(peer::ForwardSize { keys, bytes, stored_bytes });
+            answer.resume_key = resume;
+        }
         Reply::Etcd(Ok(etcd)) => answer.etcd = Some(outcome::etcd_message(etcd)),
         Reply::Etcd(Err(refusal)) => answer.error = Some(refused(&refusal).info()),
         Reply::Role => {}
@@ -233,6 +240,12 @@ pub(super) fn served(mut answer: ForwardResponse, query: &Query) -> Result<ReadA
             let events = answer.versions.into_iter().map(convert::event_from);
             let events = events.collect::<Option<_>>().ok_or_else(|| short("a version"))?;
             Reply::Versions(kv::Versions { events, is_complete: answer.versions_complete })
+        }
+        Query::Size(_) => {
+            let size = answer.size.ok_or_else(|| short("the size"))?;
+            let peer::ForwardSize { keys, bytes, stored_bytes } = size;
+            let live = kv::LiveData { keys, bytes };
+            Reply::Size(kv::SizePage { live, stored_bytes, resume: answer.resume_key })
         }
         Query::Etcd(_) => {
             let etcd = answer.etcd.ok_or_else(|| short("the transaction"))?;
@@ -341,7 +354,7 @@ mod tests {
         let roles = [RequiredRole::User, RequiredRole::Administrator].map(Query::Role);
         let locks = Query::Locks { prefix: "a".into(), after: "ab".into(), limit: 4 };
         let versions = Query::Versions { key: "k".into(), limit: 5 };
-        let others = [query, Query::Etcd(txn), leases, locks, versions];
+        let others = [query, Query::Etcd(txn), leases, locks, versions, Query::Size("k".into())];
         for query in others.into_iter().chain(logins).chain(roles) {
             let (back, asked) = read_from(read_message(&spec, &query)).unwrap();
             assert_eq!(format!("{back:?} {asked:?}"), format!("{spec:?} {query:?}"));

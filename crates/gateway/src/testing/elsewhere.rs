@@ -31,6 +31,8 @@ pub(crate) struct Elsewhere {
     /// The current time of all ranges, milliseconds. 0: like a node of an earlier release, it does
     /// not tell.
     pub now_ms: u64,
+    /// Whether every earlier read point is compacted.
+    pub keeps_no_history: bool,
     /// The leases of each range, by id.
     pub leases: BTreeMap<RangeId, Vec<LeaseId>>,
     /// The keys of every lease.
@@ -82,6 +84,19 @@ impl Elsewhere {
         ForwardResponse { found, now_ms: self.now_ms, ..ForwardResponse::default() }
     }
 
+    /// Counts the first key from `start` on.
+    fn size(&self, start: &Bytes) -> ForwardResponse {
+        let mut rest = self.entries.range(start.clone()..);
+        let (key, value) = rest.next().expect("a part begins at a key");
+        let bytes = (key.len() + value.len()) as u64;
+        ForwardResponse {
+            header: Some(v1::Header { clock_ms: self.clock_ms, ..v1::Header::default() }),
+            size: Some(peer::ForwardSize { keys: 1, bytes, stored_bytes: 100 }),
+            resume_key: rest.next().map(|(key, _)| key.clone()),
+            ..ForwardResponse::default()
+        }
+    }
+
     fn lease(&self) -> ForwardResponse {
         let keys = self.lease_keys.clone();
         let lease = peer::ForwardLeaseState { found: true, keys, ..<_>::default() };
@@ -116,6 +131,11 @@ impl ForwardSender for Elsewhere {
         let is_refused = !read.admitted && self.admits.is_some_and(|most| before >= most);
         let answer = match read.query {
             _ if is_refused => refusal(),
+            _ if self.keeps_no_history && read.at_clock_ms > 0 => {
+                let error = Some(ApiError::Compacted { oldest: 1 }.info());
+                ForwardResponse { error, ..ForwardResponse::default() }
+            }
+            Some(Asked::SizeFrom(start)) => self.size(&start),
             Some(Asked::Get(asked)) => self.get(&asked),
             Some(Asked::Scan(asked)) => self.scan(&asked),
             Some(Asked::Lease(_)) => self.lease(),

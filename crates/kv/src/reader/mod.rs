@@ -13,6 +13,7 @@ mod etcd;
 mod history;
 mod history_hash;
 mod pages;
+mod size;
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +28,7 @@ pub use coordination::LeaseInfo;
 pub use history::{ChangesPage, Versions};
 pub use history_hash::HistoryHash;
 pub use pages::{CountPage, Page, ScanRequest};
+pub use size::SizePage;
 
 use crate::apply::compactable;
 use crate::auth::AuthStore;

@@ -7,7 +7,7 @@ use holdfast_kv::command::{
     Command, Delete, DeleteRange, EtcdDelete, EtcdOperation, EtcdPut, EtcdTxn, Expire, Increment,
     LeaseGrant, LeaseRevoke, Operation, Put, Txn, TxnOperation,
 };
-use holdfast_kv::{LiveData, Outcome};
+use holdfast_kv::{At, LiveData, Outcome};
 use holdfast_lsm::Family;
 
 use crate::world::{World, install_snapshot};
@@ -141,6 +141,42 @@ fn entries_that_are_applied_during_a_count_are_part_of_it() {
     assert!(world.machine.count_live().is_none(), "it is counted");
     world.machine.forget_live();
     assert_eq!(world.reader().live(), None);
+}
+
+#[test]
+fn the_size_is_right_after_every_kind_of_change_without_a_count() {
+    let mut world = World::new();
+    for round in 0..4 {
+        change(&mut world, round, false);
+        let size = world.reader().size(&Bytes::new(), At::Current).expect("size");
+        assert_eq!((size.live, size.resume), (scanned(&world), None), "after round {round}");
+        assert_eq!(world.reader().live(), None, "apply still counts nothing");
+        world.flush();
+    }
+}
+
+#[test]
+fn the_parts_of_a_size_add_up_to_the_state_at_which_they_began() {
+    let mut world = World::new();
+    let key = |number: u64| Bytes::from(format!("{number:03}"));
+    for number in 0..300 {
+        world.one(Put { key: key(number), value: vec![7; 30 << 10].into(), ..Put::default() });
+    }
+    let expected = scanned(&world);
+    let at = At::Point(world.reader().point());
+    let (mut next, mut parts, mut found) = (Some(Bytes::new()), 0, LiveData::default());
+    while let Some(start) = next {
+        let part = world.reader().size(&start, at).expect("size");
+        found.keys += part.live.keys;
+        found.bytes += part.live.bytes;
+        next = part.resume;
+        parts += 1;
+        world.one(Delete { key: key(300 - parts), ..Delete::default() });
+    }
+    assert_eq!((found, parts), (expected, 3));
+    count(&mut world);
+    let counted = world.reader().size(&Bytes::new(), At::Current).expect("size");
+    assert_eq!((counted.live, counted.resume), (scanned(&world), None), "in one part");
 }
 
 /// Stores some short values and removes a third of the keys again.

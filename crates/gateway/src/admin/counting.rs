@@ -1,0 +1,228 @@
+//! Counts of the keys of a keyspace on demand, over all its ranges and from any node.
+//!
+//! Each range is read in parts, linearizably and at the revision of its first part. Nothing is kept
+//! between counts, so writes pay nothing for them.
+//!
+//! Invariants:
+//! * Callers get only totals. The keys at which parts begin never leave the nodes, so that whoever
+//!   may know of a keyspace may count it.
+//! * A count is complete only if every range was read to its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryFutureExt, stream};
+use holdfast_kv::SizePage;
+use holdfast_model::limits::NAME_BYTES_MAX;
+use holdfast_model::{DEFAULT_KEYSPACE, RangeId};
+use holdfast_runtime::Deadline;
+use holdfast_wire::v1;
+use tokio::sync::Semaphore;
+
+use super::inspection::until_error;
+use crate::admission::Admission;
+use crate::api::{ApiError, Call, Items, Point};
+use crate::auth::{Access, Identity};
+use crate::limits::at_most;
+use crate::permissions::Authorizer;
+use crate::query::{Query, ReadSpec, Reply, of_later_release};
+use crate::router::Router;
+use crate::topology::{Locator, Topology};
+
+/// Maximum number of counts that a node serves at the same time.
+pub(crate) const COUNTS_MAX: usize = 16;
+/// Time that a caller should wait after it was refused because of [`COUNTS_MAX`].
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Ranges that one count reads at the same time.
+const RANGES_AT_ONCE: usize = 4;
+
+/// Serves [`crate::api::Gateway::count_keys`].
+pub(crate) struct KeyCounter {
+    pub admission: Arc<Admission>,
+    pub router: Arc<Router>,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    /// One permit for each of [`COUNTS_MAX`].
+    pub places: Arc<Semaphore>,
+}
+
+/// The reads of one count.
+struct Count {
+    router: Arc<Router>,
+    keyspace: String,
+    /// Time limit of each part.
+    part_timeout: Duration,
+}
+
+/// The place at which the count of a range continues.
+#[derive(Default)]
+struct Cursor {
+    start: Bytes,
+    at: Option<Point>,
+}
+
+impl KeyCounter {
+    /// Streams the totals after each part. Every part may take as long as `call` has left now.
+    pub(crate) fn count(
+        self: &Arc<Self>,
+        call: &Call,
+        keyspace: String,
+    ) -> Items<v1::CountKeysResponse> {
+        let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE.to_owned() } else { keyspace };
+        let part_timeout = call.deadline.remaining();
+        let count = Arc::new(Count { router: self.router.clone(), keyspace, part_timeout });
+        let counter = self.clone();
+        let who = call.identity.clone();
+        let begun = async move {
+            at_most("keyspace name size in bytes", NAME_BYTES_MAX, count.keyspace.len())?;
+            counter.allow(&who, &count.keyspace)?;
+            counter.admission.enter(&count.call(), &count.keyspace).await?;
+            let ranges = counter.topology.ranges_of_prefix(&count.keyspace, &[])?;
+            let place = counter.places.clone().try_acquire_owned();
+            let place = place.map_err(|_| ApiError::Overloaded {
+                what: format!("this node is already serving {COUNTS_MAX} key counts"),
+                retry_after: RETRY_AFTER,
+            })?;
+            Ok::<_, ApiError>(until_error(count.clone().totals(ranges).map(move |totals| {
+                let _taken_until_the_end = &place;
+                counter.allow(&who, &count.keyspace).and(totals)
+            })))
+        };
+        begun.try_flatten_stream().boxed()
+    }
+
+    /// Allows a count to those whose map shows the keyspace.
+    fn allow(&self, who: &Identity, keyspace: &str) -> Result<(), ApiError> {
+        self.authorizer.permit(who, Access::Observe)?;
+        if self.authorizer.sees(who, keyspace) { Ok(()) } else { Err(ApiError::PermissionDenied) }
+    }
+}
+
+impl Count {
+    /// Returns the call for one step. The node reads in its own name: the caller needs no right to
+    /// the keys, and a count must not use up the keyspace's rate.
+    fn call(&self) -> Call {
+        let deadline = Deadline::after(self.part_timeout);
+        Call { identity: Identity::system(), deadline, direct: false }
+    }
+
+    fn totals(self: Arc<Self>, ranges: Vec<RangeId>) -> Items<v1::CountKeysResponse> {
+        let mut ranges_left = ranges.len();
+        let mut totals = v1::CountKeysResponse::default();
+        let parts = stream::iter(ranges).map(move |range| self.clone().parts(range).boxed());
+        let add = move |part: Result<SizePage, ApiError>| {
+            let part = part?;
+            totals.live_keys += part.live.keys;
+            totals.live_bytes += part.live.bytes;
+            if part.resume.is_none() {
+                totals.data_bytes += part.stored_bytes;
+                ranges_left -= 1;
+            }
+            totals.complete = ranges_left == 0;
+            Ok(totals)
+        };
+        parts.flatten_unordered(RANGES_AT_ONCE).map(add).boxed()
+    }
+
+    fn parts(self: Arc<Self>, range: RangeId) -> impl Stream<Item = Result<SizePage, ApiError>> {
+        stream::try_unfold(Some(Cursor::default()), move |cursor| {
+            let count = self.clone();
+            async move {
+                let Some(cursor) = cursor else { return Ok(None) };
+                let (part, at) = count.part(range, cursor).await?;
+                let next = part.resume.clone().map(|start| Cursor { start, at: Some(at) });
+                Ok(Some((part, next)))
+            }
+        })
+    }
+
+    /// Reads one part, and returns it with the point at which it was read.
+    async fn part(&self, range: RangeId, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
+        let call = self.call();
+        let place = Locator::Range { keyspace: &self.keyspace, range };
+        let query = Query::Size(cursor.start);
+        let spec = ReadSpec { at: cursor.at, ..ReadSpec::default() };
+        let mut served = self.router.read(&call, place, &spec, &query).await;
+        if matches!(served, Err(ApiError::Compacted { .. })) {
+            // A short history would let no count finish. Each key is still counted at most once.
+            served = self.router.read(&call, place, &ReadSpec::default(), &query).await;
+        }
+        let served = served.map_err(|error| of_later_release("counting keys", error))?;
+        let at = served.point();
+        match served.reply {
+            Reply::Size(part) => Ok((part, at)),
+            other => Err(ApiError::unexpected("size", &other)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering::Relaxed;
+
+    use super::*;
+    use crate::api::Gateway;
+    use crate::testing::{Elsewhere, call, gateway_beside};
+
+    /// Returns a node whose ranges have three keys each, of which it counts one per part.
+    fn elsewhere() -> Elsewhere {
+        let entries = ["a", "b", "c"].map(|key| (key.into(), "value".into())).into();
+        Elsewhere { entries, ..Elsewhere::default() }
+    }
+
+    fn count(gateway: &Gateway) -> Items<v1::CountKeysResponse> {
+        gateway.count_keys(&call(), v1::CountKeysRequest::default())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_count_outlasts_the_time_limit_of_a_part_and_only_its_end_is_complete() {
+        let slow = Arc::new(Elsewhere { delay: Duration::from_millis(600), ..elsewhere() });
+        let gateway = gateway_beside(slow.clone(), 8);
+        let mut all: Vec<_> = count(&gateway).map(Result::unwrap).collect().await;
+        let whole = v1::CountKeysResponse {
+            live_keys: 24,
+            live_bytes: 144,
+            data_bytes: 800,
+            complete: true,
+        };
+        assert_eq!(all.pop(), Some(whole));
+        assert!(all.iter().all(|totals| !totals.complete), "{all:?}");
+        assert_eq!(slow.reads.load(Relaxed), 24);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_count_continues_at_a_newer_revision_if_its_own_is_compacted() {
+        let compacting = Elsewhere { clock_ms: 7, keeps_no_history: true, ..elsewhere() };
+        let compacting = Arc::new(compacting);
+        let gateway = gateway_beside(compacting.clone(), 1);
+        let last = count(&gateway).map(Result::unwrap).collect::<Vec<_>>().await.pop().unwrap();
+        assert_eq!((last.live_keys, last.complete), (3, true));
+        assert_eq!(
+            compacting.reads.load(Relaxed),
+            5,
+            "each later part tries the older point first"
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_count_with_a_failed_part_ends_with_the_error_and_is_never_complete() {
+        let gateway = gateway_beside(Arc::new(Elsewhere { admits: Some(10), ..elsewhere() }), 8);
+        let mut all: Vec<_> = count(&gateway).collect().await;
+        assert!(all.pop().unwrap().is_err());
+        assert!(all.iter().all(|totals| totals.as_ref().is_ok_and(|totals| !totals.complete)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn counts_are_limited_in_number_and_a_canceled_one_frees_its_place() {
+        let gateway = gateway_beside(Arc::new(elsewhere()), 1);
+        let mut running: Vec<_> = (0..COUNTS_MAX).map(|_| count(&gateway)).collect();
+        for one in &mut running {
+            one.next().await.unwrap().unwrap();
+        }
+        let refused = count(&gateway).next().await.unwrap();
+        assert!(matches!(refused, Err(ApiError::Overloaded { .. })), "{refused:?}");
+        running.pop();
+        count(&gateway).next().await.unwrap().unwrap();
+    }
+}

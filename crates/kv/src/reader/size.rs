@@ -1,0 +1,57 @@
+//! The size of a range's live data, read in parts so that no read holds the engine's state long.
+
+use bytes::Bytes;
+use holdfast_lsm::Family;
+
+use super::pages::successor;
+use super::{At, Reader};
+use crate::live::read_bytes;
+use crate::working::interval;
+use crate::{LiveData, Result};
+
+/// Bytes that one part reads before it ends.
+const PART_BYTES_MAX: usize = 4 << 20;
+
+/// The size of a part of the live data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SizePage {
+    /// The keys of this part, expired or not, as a quota counts them.
+    pub live: LiveData,
+    /// Bytes that the whole replica holds in memory and on disk.
+    pub stored_bytes: u64,
+    /// The `start` of the next part; none after the last one.
+    pub resume: Option<Bytes>,
+}
+
+impl Reader {
+    /// Measures the live data from the key `start` on, which is empty for the first part.
+    ///
+    /// Cost: reads about 4 MiB, and no long value. A range that is counted for a quota is not read:
+    /// its first part is its whole current count.
+    ///
+    /// # Errors
+    /// As [`Reader::scan`].
+    pub fn size(&self, start: &Bytes, at: At) -> Result<SizePage> {
+        let stored_bytes = self.engine.stats().held_bytes();
+        self.look(at, |view| {
+            if let Some(live) = self.live().filter(|_| start.is_empty()) {
+                return Ok(SizePage { live, stored_bytes, resume: None });
+            }
+            let mut page = SizePage { live: LiveData::default(), stored_bytes, resume: None };
+            let mut read = 0;
+            let keys = interval(start, &Bytes::new());
+            let scan = self.engine.scan(Family::Data, keys, view.point, false)?;
+            scan.while_wanted(self.is_wanted.clone()).visit_lengths(|key, record_bytes| {
+                if view.config.owns(key) {
+                    page.live.add(key, record_bytes);
+                }
+                read += read_bytes(key, record_bytes);
+                if read >= PART_BYTES_MAX {
+                    page.resume = Some(successor(key));
+                }
+                page.resume.is_none()
+            })?;
+            Ok(page)
+        })
+    }
+}
