@@ -1,11 +1,10 @@
 //! `holdfast cluster upgrade`: the version of the cluster, and the versions that its nodes support.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin as admin;
-use holdfast_admin::health::health;
+use holdfast_admin::health::{Answers, health};
 use holdfast_model::NodeId;
 use holdfast_wire::v1::{FinalizeUpgradeRequest, StatusResponse};
 use serde_json::json;
@@ -22,8 +21,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// First cluster version in which nodes can join and replicas move.
 pub const VERSION_THAT_MOVES: u32 = 3;
 
-/// Statuses by node.
-type Answers = BTreeMap<NodeId, Result<StatusResponse>>;
+/// Returns the status of the member `node`, if it is the one that answered at its address. An empty
+/// node there, such as one with a replaced disk, says nothing about the cluster's version.
+fn member(answers: &Answers, node: NodeId) -> Option<&StatusResponse> {
+    let status = answers.get(&node)?.as_ref().ok()?;
+    (status.node_id == node.0 && status.state != "empty").then_some(status)
+}
+
+/// Returns the members that answered.
+fn members(answers: &Answers) -> impl Iterator<Item = (NodeId, &StatusResponse)> {
+    answers.keys().filter_map(|node| Some((*node, member(answers, *node)?)))
+}
 
 /// Returns the cluster version that a node uses, and the newest that it supports. Older
 /// releases report neither.
@@ -33,8 +41,7 @@ fn versions(status: &StatusResponse) -> (u32, u32) {
 
 /// Returns the lowest version that an answering node uses, and the newest that one supports.
 fn extent(answers: &Answers) -> Option<(u32, u32)> {
-    // An empty node, such as one with a replaced disk, does not know the cluster's version yet.
-    let told = || answers.values().flatten().filter(|status| status.state != "empty").map(versions);
+    let told = || members(answers).map(|(_, status)| versions(status));
     Some((told().map(|(current, _)| current).min()?, told().map(|(_, newest)| newest).max()?))
 }
 
@@ -69,8 +76,9 @@ pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     }
     let mut table = Table::new(["node", "server", "cluster version", "supports up to"]);
     let mut nodes = Vec::new();
-    for (node, answer) in &health.answers {
-        let told = answer.as_ref().ok().map(|status| (status.version.clone(), versions(status)));
+    for node in health.answers.keys() {
+        let status = member(&health.answers, *node);
+        let told = status.map(|status| (status.version.clone(), versions(status)));
         let (program, at, speaks) = match &told {
             Some((program, (at, speaks))) => (program.as_str(), at.to_string(), speaks.to_string()),
             None => ("unreachable", "-".to_owned(), "-".to_owned()),
@@ -100,15 +108,26 @@ pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     Ok(Exit::Done)
 }
 
+/// Returns the member that is asked to finalize an upgrade to `newest`, preferably one that is not
+/// given up as lost. Nodes of older releases do not know the request.
+fn finalizer(answers: &Answers, newest: u32, without: &[u64]) -> Option<NodeId> {
+    let able = members(answers).filter(|(_, status)| versions(status).1 == newest);
+    let best =
+        able.min_by_key(|(node, status)| (without.contains(&node.0), status.state != "serving"));
+    best.map(|(node, _)| node)
+}
+
+/// Returns a node that is not known to have reached `version`, except for those in `without`.
+fn straggler(answers: &Answers, version: u32, without: &[u64]) -> Option<NodeId> {
+    let has_followed =
+        |node| member(answers, node).is_some_and(|status| versions(status).0 >= version);
+    answers.keys().copied().find(|node| !without.contains(&node.0) && !has_followed(*node))
+}
+
 async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(LIMIT);
-    // Nodes of older releases do not know the call.
-    let speaks = |answer: &&Result<StatusResponse>| {
-        answer.as_ref().is_ok_and(|status| versions(status).1 == newest)
-    };
-    let knows = answers.iter().find(|(_, answer)| speaks(answer)).map(|(node, _)| *node);
     let map = admin::map(&cli.endpoints, limit).await?;
-    let asked = knows.and_then(|node| map.nodes.get(&node));
+    let asked = finalizer(answers, newest, without).and_then(|node| map.nodes.get(&node));
     let Some(asked) = asked.filter(|_| newest > 1) else {
         return Err(refused("no node supports a version above 1: there is nothing to finalize"));
     };
@@ -122,16 +141,15 @@ async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) ->
     let end = Instant::now() + limit;
     loop {
         let health = health(&cli.endpoints, limit).await;
-        let has_followed = |answer: &Result<StatusResponse>| {
-            answer.as_ref().is_ok_and(|status| versions(status).0 >= version)
+        // Without a map no node is asked, which does not mean that all have followed.
+        let behind = match straggler(&health.answers, version, without) {
+            Some(node) => format!("node {} has not switched to it yet", node.0),
+            None if health.answers.is_empty() => "its nodes are unreachable".to_owned(),
+            None => break,
         };
-        let mut waited_for = health.answers.iter().filter(|(node, _)| !without.contains(&node.0));
-        let Some((node, _)) = waited_for.find(|(_, answer)| !has_followed(answer)) else { break };
         if Instant::now() >= end {
-            return Err(exit::unfinished(format!(
-                "the cluster is at version {version}, but node {} has not switched to it yet",
-                node.0
-            )));
+            let text = format!("the cluster is at version {version}, but {behind}");
+            return Err(exit::unfinished(text));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -143,20 +161,51 @@ async fn finalize(cli: &Cli, answers: &Answers, newest: u32, without: &[u64]) ->
 mod tests {
     use super::*;
 
+    /// Returns the answers at the addresses of the nodes from 1 on.
+    fn answers<const N: usize>(answers: [Result<StatusResponse>; N]) -> Answers {
+        (1..).map(NodeId).zip(answers).collect()
+    }
+
+    fn status(node_id: u64, cluster_version: u32, newest_version: u32) -> StatusResponse {
+        let state = if node_id == 0 { "empty" } else { "serving" }.into();
+        StatusResponse { node_id, state, cluster_version, newest_version, ..<_>::default() }
+    }
+
     #[test]
     fn an_upgrade_is_unfinished_while_a_node_speaks_more_than_the_cluster_is_at() {
-        let told = |cluster_version, newest_version| {
-            Ok(StatusResponse { cluster_version, newest_version, ..StatusResponse::default() })
+        let line = |versions: [(u32, u32); 3]| {
+            let all = (1..).zip(versions);
+            unfinished(&all.map(|(id, (at, to))| (NodeId(id), Ok(status(id, at, to)))).collect())
         };
-        let line = |answers: [Result<StatusResponse>; 3]| {
-            unfinished(&(1..).map(NodeId).zip(answers).collect())
-        };
-        assert_eq!(line([told(0, 0), told(0, 0), told(0, 0)]), None);
-        assert_eq!(line([told(2, 2), told(2, 2), Err(anyhow::anyhow!("away"))]), None);
-        let mixed = line([told(0, 0), told(1, 2), told(1, 2)]).unwrap();
+        assert_eq!(line([(0, 0); 3]), None);
+        assert_eq!(line([(2, 2); 3]), None);
+        let mixed = line([(0, 0), (1, 2), (1, 2)]).unwrap();
         assert!(mixed.contains("at version 1, nodes support up to 2"), "{mixed}");
-        assert!(line([told(1, 2), told(1, 2), told(1, 2)]).is_some());
-        let empty = told(1, 2).map(|status| StatusResponse { state: "empty".into(), ..status });
-        assert_eq!(line([told(2, 2), told(2, 2), empty]), None);
+        assert!(line([(1, 2); 3]).is_some());
+    }
+
+    #[test]
+    fn only_members_tell_the_version_of_the_cluster() {
+        let away = Err(anyhow::anyhow!("away"));
+        let all = answers([Ok(status(0, 1, 5)), Ok(status(9, 1, 5)), away, Ok(status(4, 4, 4))]);
+        assert_eq!(extent(&all), Some((4, 4)));
+        assert_eq!(unfinished(&all), None);
+        assert!(allows_moves(&all));
+        assert_eq!(members(&all).map(|(node, _)| node.0).collect::<Vec<_>>(), [4]);
+    }
+
+    #[test]
+    fn an_upgrade_is_finalized_by_a_member_that_is_not_given_up() {
+        let all = answers([Ok(status(0, 1, 5)), Ok(status(2, 4, 5)), Ok(status(3, 4, 5))]);
+        assert_eq!(finalizer(&all, 5, &[]), Some(NodeId(2)));
+        assert_eq!(finalizer(&all, 5, &[1]), Some(NodeId(2)));
+        assert_eq!(finalizer(&all, 5, &[1, 2]), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn another_node_at_the_address_of_a_member_does_not_follow_an_upgrade_for_it() {
+        let all = answers([Ok(status(1, 5, 5)), Ok(status(9, 5, 5))]);
+        assert_eq!(straggler(&all, 5, &[]), Some(NodeId(2)));
+        assert_eq!(straggler(&all, 5, &[2]), None);
     }
 }
