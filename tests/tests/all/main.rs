@@ -13,6 +13,7 @@ mod etcd;
 mod hot_keys;
 mod http;
 mod keys;
+mod keyspaces;
 mod locks;
 mod refused_uploads;
 mod rest;

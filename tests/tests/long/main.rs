@@ -20,6 +20,7 @@ mod founding;
 mod health;
 mod journal;
 mod json;
+mod keyspaces;
 mod late_maps;
 mod local;
 mod logs;

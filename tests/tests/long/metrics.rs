@@ -335,7 +335,7 @@ async fn move_replicas(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     cluster.cli().run("keyspace create moving --ranges 4")?.expect_code(0)?;
     let end = Instant::now() + PATIENCE;
     for replicas in [1, 3].into_iter().cycle() {
-        let alter = format!("keyspace alter moving --replication-factor {replicas}");
+        let alter = format!("keyspace alter moving --replication-factor {replicas} --yes");
         cluster.cli().run(&alter)?.expect_code(0)?;
         let next = Instant::now() + Duration::from_secs(3);
         while Instant::now() < next && !moved.has(&EXPECTED) {

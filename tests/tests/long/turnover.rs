@@ -43,7 +43,7 @@ async fn work(cluster: &Cluster) -> Result<Load> {
 
 /// Changes the number of replicas of the load's ranges, and waits until they have them.
 async fn alter(cluster: &Cluster, load: &Load, replicas: u32) -> Result<()> {
-    let alter = format!("keyspace alter load --replication-factor {replicas}");
+    let alter = format!("keyspace alter load --replication-factor {replicas} --yes");
     cluster.cli().run(&alter)?.expect_code(0)?;
     cluster.settled(0).await?;
     load.acknowledges(50).await

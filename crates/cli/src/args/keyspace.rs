@@ -73,7 +73,7 @@ pub enum Keyspace {
     },
     /// List all keyspaces.
     List,
-    /// Show the settings and size of a keyspace.
+    /// Show the settings of a keyspace, and count its keys and their size.
     Show {
         /// Name of the keyspace.
         name: String,
@@ -100,6 +100,11 @@ pub enum Keyspace {
         /// background.
         #[arg(long, value_name = "N")]
         replication_factor: Option<u32>,
+        /// Confirm a lower replication factor that leaves ranges without fault tolerance, such
+        /// as 1. Otherwise the command asks on a terminal; in a script it warns, and refuses the
+        /// change unless all replicas are healthy.
+        #[arg(long)]
+        yes: bool,
     },
     /// Delete a keyspace and all its data.
     Drop {

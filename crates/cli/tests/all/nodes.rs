@@ -65,6 +65,16 @@ fn more_replicas_than_nodes_are_allowed_and_not_a_setting_that_was_lost() {
 }
 
 #[test]
+fn a_keyspace_on_older_nodes_is_shown_without_a_count_and_with_the_reason() {
+    let mock = Mock::start();
+    let shown = mock.holdfast(&["-o", "json", "keyspace", "show", "default"]).output().unwrap();
+    assert!(shown.status.success(), "{shown:?}");
+    let document: serde_json::Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert!(document["live_keys"].is_null() && document["data_bytes"] == 0, "{document}");
+    assert!(texts(&shown).1.contains("some nodes run an older version"), "{shown:?}");
+}
+
+#[test]
 fn hot_keys_are_listed_with_their_share_and_what_helps_them() {
     let mock = Mock::start();
     let hot = mock.holdfast(&["cluster", "hot"]).output().unwrap();

@@ -1,14 +1,18 @@
 //! Commands on keyspaces.
 
-use std::collections::BTreeSet;
+mod lowering;
+mod size;
+
 use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_admin as admin;
 use holdfast_admin::health::health;
 use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges};
-use holdfast_model::{Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits};
-use holdfast_wire::v1;
+use holdfast_model::{
+    Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId, RangeDescriptor,
+    ReplicaRole,
+};
 use serde_json::json;
 
 use crate::args::{self, Cli, Keyspace, LimitArgs};
@@ -75,11 +79,27 @@ fn limits_text(limits: KeyspaceLimits) -> String {
     if given.is_empty() { "none".into() } else { given }
 }
 
+/// Formats the number of replicas, with the factor that was set if the nodes do not allow it.
+fn replicas_text(keyspace: &KeyspaceDescriptor) -> String {
+    let possible = keyspace.replication_factor;
+    match keyspace.replication_factor_requested {
+        Some(requested) if requested != possible => format!("{possible} ({requested} requested)"),
+        _ => possible.to_string(),
+    }
+}
+
+/// Returns the nodes whose replicas of a range vote.
+fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
+    let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
+    voters.map(|replica| replica.node)
+}
+
 pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
     let limits = keyspace.limits;
     json!({
         "id": keyspace.id.0, "name": keyspace.name, "ranges": keyspace.ranges,
         "replication_factor": keyspace.replication_factor,
+        "replication_factor_requested": keyspace.replication_factor_requested,
         "history": history_text(keyspace.history),
         "compaction": compaction_text(keyspace.compaction), "kind": kind_text(keyspace.kind),
         "quota_bytes": keyspace.quota_bytes, "quota_keys": limits.keys,
@@ -120,7 +140,7 @@ fn cells(keyspace: &KeyspaceDescriptor) -> [String; 7] {
         keyspace.name.clone(),
         keyspace.id.0.to_string(),
         keyspace.ranges.to_string(),
-        keyspace.replication_factor.to_string(),
+        replicas_text(keyspace),
         history_text(keyspace.history),
         size_text(keyspace.quota_bytes),
         limits_text(keyspace.limits),
@@ -130,62 +150,27 @@ fn cells(keyspace: &KeyspaceDescriptor) -> [String; 7] {
 /// The names of these cells.
 const CELLS: [&str; 7] = ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits"];
 
-/// The sizes of a keyspace's ranges, as their leaders report them.
-#[derive(Debug, Default)]
-struct Held {
-    ranges: BTreeSet<u64>,
-    data_bytes: u64,
-    /// Of the newest versions alone; `None` if a range is not counted.
-    live: Option<[u64; 2]>,
-}
-
-impl Held {
-    /// Sums up the reports on the ranges of `keyspace`.
-    fn of<'a>(keyspace: &str, replicas: impl Iterator<Item = &'a v1::ReplicaStatus>) -> Self {
-        let mut held = Self { live: Some([0, 0]), ..Self::default() };
-        for one in replicas.filter(|one| one.role == "leader" && one.keyspace == keyspace) {
-            if held.ranges.insert(one.range_id) {
-                held.data_bytes += one.data_bytes;
-                let live = held.live.filter(|_| one.is_counted);
-                held.live =
-                    live.map(|[bytes, keys]| [bytes + one.live_bytes, keys + one.live_keys]);
-            }
-        }
-        held
-    }
-}
-
-/// Shows a keyspace with the data size that its leaders report.
+/// Shows a keyspace with its size.
 async fn show(cli: &Cli, name: &str) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, cli.timeout()).await?;
     let keyspace = keyspace_of(&map, name)?;
-    let health = health(&cli.endpoints, cli.patience.unwrap_or(STATUS_LIMIT)).await;
-    let statuses = health.answers.values().flatten();
-    let replicas = statuses.flat_map(|status| &status.replicas);
-    let held = Held::of(&keyspace.name, replicas);
-    let is_whole = held.ranges.len() == map.ranges_of(name).map_or(0, |ranges| ranges.len());
+    let size = size::measure(cli, &map, &keyspace.name).await;
     let more = ["live MiB", "keys", "data MiB", "kind", "compaction"];
     let mut table = Table::of(&CELLS.into_iter().chain(more).collect::<Vec<_>>());
-    let kind = kind_text(keyspace.kind);
-    let compaction = compaction_text(keyspace.compaction);
-    let of_live = |show: fn([u64; 2]) -> u64| held.live.map_or("-".into(), |l| show(l).to_string());
+    let cell = |figure: Option<u64>| figure.map_or("-".into(), |figure| figure.to_string());
     let more = [
-        of_live(|[bytes, _]| bytes >> 20),
-        of_live(|[_, keys]| keys),
-        (held.data_bytes >> 20).to_string(),
-        kind.to_owned(),
-        compaction.to_owned(),
+        cell(size.live_bytes.map(|bytes| bytes >> 20)),
+        cell(size.live_keys),
+        cell(size.data_bytes.map(|bytes| bytes >> 20)),
+        kind_text(keyspace.kind).to_owned(),
+        compaction_text(keyspace.compaction).to_owned(),
     ];
     table.row(cells(keyspace).into_iter().chain(more).collect());
     let mut document = keyspace_json(keyspace);
-    document["data_bytes"] = held.data_bytes.into();
-    document["live_bytes"] = held.live.map(|[bytes, _]| bytes).into();
-    document["live_keys"] = held.live.map(|[_, keys]| keys).into();
-    let shown = print(cli, &table, || document)?;
-    if !is_whole {
-        output::note("some leaders are unreachable, so the keyspace holds more data than shown");
-    }
-    Ok(shown)
+    document["data_bytes"] = size.data_bytes.into();
+    document["live_bytes"] = size.live_bytes.into();
+    document["live_keys"] = size.live_keys.into();
+    print(cli, &table, || document)
 }
 
 /// The limits of a new keyspace.
@@ -238,6 +223,29 @@ async fn note_replicas(cli: &Cli, wanted: u32, possible: u32) {
     }
 }
 
+/// Changes a keyspace, and reports the settings that did not take effect.
+async fn alter(
+    cli: &Cli,
+    name: &str,
+    altered: KeyspaceChanges,
+    limits: LimitArgs,
+    is_confirmed: bool,
+) -> Result<Exit> {
+    let quota = altered.quota_bytes;
+    let factor = altered.replication_factor;
+    let cluster = changes(cli, cli.timeout()).await?;
+    if let Some(factor) = factor.filter(|_| !is_confirmed) {
+        lowering::confirm(cli, name, factor).await?;
+    }
+    let keyspace = cluster.alter_keyspace_with(name, altered).await?;
+    note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
+    note_unless(has_limits(&keyspace, limits), "limit");
+    if let Some(wanted) = factor {
+        note_replicas(cli, wanted, keyspace.replication_factor).await;
+    }
+    say(cli, &format!("keyspace {name} altered"), &changed_json(&keyspace, "altered"))
+}
+
 /// Runs `holdfast keyspace …`.
 ///
 /// # Errors
@@ -265,6 +273,9 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             let keyspace = cluster.create_keyspace_with(name, options).await?;
             note_unless(keyspace.quota_bytes == *quota, "quota");
             note_unless(has_limits(&keyspace, *limits), "limit");
+            if keyspace.replication_factor_requested == Some(*replication_factor) {
+                note_replicas(cli, *replication_factor, keyspace.replication_factor).await;
+            }
             let document = changed_json(&keyspace, "created");
             say(cli, &format!("keyspace {name} created"), &document)
         }
@@ -277,22 +288,14 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             print(cli, &table, || map.keyspaces.values().map(keyspace_json).collect())
         }
         Keyspace::Show { name } => show(cli, name).await,
-        Keyspace::Alter { name, history, quota, limits, replication_factor } => {
+        Keyspace::Alter { name, history, quota, limits, replication_factor, yes } => {
             let altered = KeyspaceChanges {
                 history: *history,
                 quota_bytes: *quota,
                 replication_factor: *replication_factor,
                 limits: changed(*limits),
             };
-            let cluster = changes(cli, cli.timeout()).await?;
-            let keyspace = cluster.alter_keyspace_with(name, altered).await?;
-            note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
-            note_unless(has_limits(&keyspace, *limits), "limit");
-            if let Some(wanted) = replication_factor {
-                note_replicas(cli, *wanted, keyspace.replication_factor).await;
-            }
-            let document = changed_json(&keyspace, "altered");
-            say(cli, &format!("keyspace {name} altered"), &document)
+            alter(cli, name, altered, *limits, *yes).await
         }
         Keyspace::Drop { name, force, .. } => {
             let cluster = changes(cli, CREATE_LIMIT).await?;
@@ -308,7 +311,16 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_wire::v1;
+
     use super::*;
+
+    /// Returns a range with voters on the nodes from 1 to `replicas`.
+    pub(super) fn range(id: u64, replicas: u64) -> RangeDescriptor {
+        let replica = |node_id| v1::Replica { id: node_id, node_id, voter: true };
+        let replicas = (1..=replicas).map(replica).collect();
+        v1::Range { id, epoch: 1, replicas, ..<_>::default() }.try_into().unwrap()
+    }
 
     #[test]
     fn durations_are_written_as_they_are_read() {

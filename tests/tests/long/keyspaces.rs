@@ -1,0 +1,111 @@
+//! Changes and counts of keyspaces in a new cluster, with users, and while nodes are down.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use holdfast_tests::{Cli, Cluster, Options, eventually, scenario};
+use holdfast_wire::v1::AlterKeyspaceRequest;
+use serde_json::Value;
+
+/// Longest wait for a leader or a change on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+fn json(cli: &Cli, line: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&cli.run(&format!("-o json {line}"))?.expect_code(0)?.stdout)?)
+}
+
+/// Requires that node `i` is at its newest version and accepts changes that need it, at once.
+async fn is_final(cluster: &Cluster, i: usize) -> Result<()> {
+    let status = cluster.status(i).await?;
+    ensure!(status.cluster_version == status.newest_version, "node {i}: {status:?}");
+    let mut request = tonic::Request::new(AlterKeyspaceRequest {
+        name: "etcd".into(),
+        quota_bytes: Some(1 << 30),
+        replication_factor: Some(3),
+        ..<_>::default()
+    });
+    request.set_timeout(PATIENCE);
+    cluster.rpc(i).await?.cluster().alter_keyspace(request).await?;
+    Ok(())
+}
+
+#[test]
+fn every_node_of_a_new_cluster_is_at_the_final_version_at_once_and_after_a_restart() {
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        for i in 1..=3 {
+            cluster.node_mut(i).start()?;
+        }
+        for i in 1..=3 {
+            cluster.answers(i).await?;
+        }
+        cluster.found().await?;
+        for i in (1..=3).rev() {
+            is_final(cluster, i).await?;
+        }
+        cluster.healthy().await?;
+        cluster.node_mut(3).stop().await?;
+        cluster.node_mut(3).start()?;
+        cluster.answers(3).await?;
+        is_final(cluster, 3).await
+    });
+}
+
+#[test]
+fn with_nodes_down_a_factor_of_1_needs_yes_and_a_count_is_complete_or_missing() {
+    scenario(Options::nodes(3), async |cluster| {
+        let cli = cluster.cli_at(1);
+        cli.run("keyspace create spread --ranges 8 --replication-factor 1")?.expect_code(0)?;
+        cli.run("--timeout 30s mset a=1 b=2 c=3")?.expect_code(0)?;
+        cluster.node_mut(3).stop().await?;
+        let lower = "keyspace alter default --replication-factor 1";
+        let refused = cli.run(&format!("{lower} --history 1h"))?.expect_code(2)?;
+        for part in ["node 3 is down", "loses their data permanently", "--yes"] {
+            ensure!(refused.stderr.contains(part), "{refused:?}");
+        }
+        let kept = json(&cli, "--timeout 30s keyspace show default")?;
+        ensure!(kept["replication_factor"] == 3 && kept["history"] == "10m", "{kept}");
+        ensure!(kept["live_keys"] == 3, "two replicas are enough: {kept}");
+        let partial = cli.run("--timeout 1s -o json keyspace show spread")?.expect_code(0)?;
+        ensure!(partial.stderr.contains("cannot count the keys"), "{partial:?}");
+        let partial: Value = serde_json::from_slice(&partial.stdout)?;
+        let figures = ["live_keys", "live_bytes", "data_bytes"];
+        ensure!(figures.iter().all(|name| partial[name].is_null()), "{partial}");
+        let confirmed = cli.run(&format!("--timeout 30s {lower} --yes"))?.expect_code(0)?;
+        ensure!(!confirmed.stderr.contains("warning"), "{confirmed:?}");
+        eventually(PATIENCE, async || {
+            let shown = json(&cli, "keyspace show default")?;
+            ensure!(shown["replication_factor"] == 1, "{shown}");
+            Ok(())
+        })
+        .await
+    });
+}
+
+#[test]
+fn any_permission_in_a_keyspace_allows_to_count_it_even_beyond_its_rate() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        for line in [
+            "mset a=1 b=2 c=3",
+            "keyspace alter default --rate 1",
+            "auth role add locker",
+            "auth role grant locker lock default --prefix other/",
+            "auth user add anna --role locker",
+            "auth user add root",
+            "auth key add root",
+        ] {
+            cli.run(line)?.expect_code(0)?;
+        }
+        let key = cli.run("auth key add anna")?.expect_code(0)?.text();
+        cli.run("auth enable")?.expect_code(0)?;
+        let shown = json(&cli.with_token(key.trim()), "keyspace show default")?;
+        ensure!(shown["live_keys"] == 3, "{shown}");
+        let request = holdfast_wire::v1::CountKeysRequest { keyspace: "etcd".into() };
+        let mut request = tonic::Request::new(request);
+        request.metadata_mut().insert("authorization", key.trim().parse()?);
+        let mut hidden = cluster.rpc(1).await?.cluster().count_keys(request).await?.into_inner();
+        let refusal = hidden.message().await.err().map(|status| status.code());
+        ensure!(refusal == Some(tonic::Code::PermissionDenied), "{refusal:?}");
+        Ok(())
+    });
+}
