@@ -8,6 +8,7 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
 use crate::need::surplus;
+use crate::shortage::{explained, joining};
 use crate::{ClusterView, NodeState, Range, Reason};
 
 /// The reason why a node cannot leave. Its text names the remedy.
@@ -17,6 +18,8 @@ pub enum CannotLeave {
     Unknown(NodeId),
     /// No other node takes replicas.
     LastNode,
+    /// No node can take the replicas until this one has joined.
+    Joining(NodeId),
     /// A range could not go anywhere else.
     Range {
         /// The first such range.
@@ -32,6 +35,9 @@ impl fmt::Display for CannotLeave {
             Self::Unknown(NodeId(node)) => write!(f, "the cluster has no node {node}"),
             Self::LastNode => {
                 f.write_str("no other node can take over this node's replicas; add a node first")
+            }
+            Self::Joining(NodeId(node)) => {
+                write!(f, "node {node} has not finished joining; try again once it has")
             }
             Self::Range { range: RangeId(range), reason } => {
                 write!(f, "range {range} cannot be moved off the node: {reason}")
@@ -53,7 +59,7 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
     leaving.state = NodeState::Draining;
     let mut loads = Loads::new(&after);
     if !loads.nodes.iter().any(|load| load.takes_replicas) {
-        return Err(CannotLeave::LastNode);
+        return Err(joining(&after).map_or(CannotLeave::LastNode, CannotLeave::Joining));
     }
     for (id, range) in &after.ranges {
         let Some(replica) =
@@ -65,7 +71,10 @@ pub fn can_drain(view: &ClusterView, node: NodeId) -> Result<(), CannotLeave> {
             continue;
         }
         if let Err(reason) = find_place(&mut loads, *id, range, *replica) {
-            return Err(CannotLeave::Range { range: *id, reason });
+            return Err(match explained(&after, range, reason) {
+                Reason::NodeIsJoining(node) => CannotLeave::Joining(node),
+                reason => CannotLeave::Range { range: *id, reason },
+            });
         }
     }
     Ok(())

@@ -39,6 +39,7 @@ mod reason;
 mod records;
 mod review;
 mod rule;
+mod shortage;
 mod silence;
 mod step;
 mod view;

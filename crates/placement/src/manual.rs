@@ -8,6 +8,7 @@ use crate::balance::keeps_zones;
 use crate::choice::{candidates, least_loaded};
 use crate::loads::Loads;
 use crate::plan::{Decision, decision};
+use crate::shortage::explained;
 use crate::{Cause, ClusterView, PlannedMove, Range, Reason};
 
 /// The reason why a replica cannot be moved as requested. Its text names the remedy.
@@ -88,7 +89,8 @@ pub fn manual_move(
     let loads = Loads::new(view);
     let to = match to {
         Some(to) => check(&loads, id, range, replica, to)?,
-        None => best(&loads, id, range, replica)?,
+        None => best(&loads, id, range, replica)
+            .map_err(|reason| CannotMove::Range(id, explained(view, range, reason)))?,
     };
     let planned_move = PlannedMove {
         add: [(view.next_replica, to)].into(),
@@ -101,18 +103,12 @@ pub fn manual_move(
 }
 
 /// Returns the node that suits best in the place of `replica`.
-fn best(
-    loads: &Loads,
-    id: RangeId,
-    range: &Range,
-    replica: ReplicaId,
-) -> Result<NodeId, CannotMove> {
-    let found = candidates(loads, range, &range.nodes_without(&[replica]));
-    let found = found.map_err(|reason| CannotMove::Range(id, reason))?;
+fn best(loads: &Loads, id: RangeId, range: &Range, replica: ReplicaId) -> Result<NodeId, Reason> {
+    let found = candidates(loads, range, &range.nodes_without(&[replica]))?;
     let answering = found.into_iter().filter(|load| load.is_connected);
     let keeping = answering.filter(|load| keeps_zones(loads, range, replica, load));
     let best = least_loaded(loads, id, range, keeping);
-    best.ok_or(CannotMove::Range(id, Reason::NoOtherNode))
+    best.ok_or(Reason::NoOtherNode)
 }
 
 /// Returns `to` if it can take the place of `replica`.

@@ -8,6 +8,7 @@ use crate::choice::choose;
 use crate::loads::{Loads, SNAPSHOTS_MAX};
 use crate::need::Need;
 use crate::review::Review;
+use crate::shortage::explained;
 use crate::{Cause, ClusterView, NodeState, PlannedMove, Range, Reason, ReplicaRecord, silence};
 
 /// A change of the records of range 0. It is written only if the records that it changes or deletes
@@ -65,7 +66,7 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
     needs.sort_by_key(|(id, _, need)| (need.cause, *id));
     for (id, range, need) in needs {
         if let Err(reason) = planner.meet(id, range, &need) {
-            planner.plan.waiting.insert(id, reason);
+            planner.plan.waiting.insert(id, explained(view, range, reason));
         }
     }
     planner.balance(&calm);
@@ -118,6 +119,7 @@ impl<'a> Planner<'a> {
     fn revise(&mut self, id: RangeId, range: &Range, planned_move: &PlannedMove) {
         match self.review(id, range, planned_move) {
             Review::Keep(reason) => {
+                let reason = reason.map(|reason| explained(self.view, range, reason));
                 self.plan.waiting.extend(reason.map(|reason| (id, reason)));
             }
             Review::Withdraw(reason) => {

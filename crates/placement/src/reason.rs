@@ -50,6 +50,10 @@ pub enum Reason {
         /// The nodes that can hold one.
         nodes: usize,
     },
+    /// No node is free for the replica, since this one is down.
+    NodeIsDown(NodeId),
+    /// No node is free for the replica until this one has joined.
+    NodeIsJoining(NodeId),
     /// Only the node of the replica to replace could take a new one.
     NoOtherNode,
     /// Every node that could take a replica lacks room.
@@ -86,6 +90,20 @@ pub enum Reason {
     LessUrgent,
 }
 
+impl Reason {
+    /// Whether the remedy is to add a node.
+    pub fn asks_for_a_node(self) -> bool {
+        matches!(
+            self,
+            Self::ThirdNodeIsMissing
+                | Self::TooFewNodes { .. }
+                | Self::NodeIsDown(_)
+                | Self::NoOtherNode
+                | Self::NoRoomAnywhere
+        )
+    }
+}
+
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sentence: &str = match self {
@@ -101,21 +119,21 @@ impl fmt::Display for Reason {
             }
             Self::Disconnected(ReplicaId(id)) => &format!("replica {id} is not connected"),
             Self::CatchingUp(ReplicaId(id)) => &format!("replica {id} is still catching up"),
-            Self::Unproven(ReplicaId(id)) => {
-                &format!("replica {id} becomes a voter once it has been connected for a minute")
+            Self::Unproven(_) => {
+                "the new replicas become voters once their nodes have been connected for a minute"
             }
             Self::VotersAreSilent { answering, needed } => &format!(
                 "only {answering} of the remaining voters can be reached, but the move requires \
                  {needed}; bring the unreachable nodes back"
             ),
-            Self::TooFewNodes { replicas, nodes } => {
-                // An even number survives no more failures than the odd one below it.
-                let fewer = nodes.saturating_sub(1) | 1;
-                &format!(
-                    "{replicas} replicas require {replicas} nodes, but only {nodes} can hold one; \
-                     add a node, or lower the replication factor to {fewer}"
-                )
+            Self::TooFewNodes { replicas, nodes } => &format!(
+                "{replicas} replicas require {replicas} nodes, but only {nodes} can hold one; add \
+                 a node"
+            ),
+            Self::NodeIsDown(NodeId(node)) => {
+                &format!("no other node can take the replica; bring node {node} back or add a node")
             }
+            Self::NodeIsJoining(NodeId(node)) => &format!("node {node} has not finished joining"),
             Self::OthersReach(NodeId(node)) => &format!(
                 "node {node} is unreachable from this node but not from others; check the network"
             ),

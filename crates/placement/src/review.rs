@@ -66,7 +66,7 @@ impl Planner<'_> {
         }
         if rests(range, planned_move) {
             let third = self.third_node(id, range);
-            return third.map_or(Review::Keep(Some(Reason::ThirdNodeIsMissing)), Review::Extend);
+            return third.map_or_else(|reason| Review::Keep(Some(reason)), Review::Extend);
         }
         let age = self.age(planned_move);
         Review::Keep((age >= SLOW_AFTER).then_some(Reason::Slow(age)))
@@ -141,7 +141,7 @@ impl Planner<'_> {
         };
         // A voter that is to go cannot wait for a node.
         let is_fit = self.worst(range).is_none();
-        !planned_move.add.iter().any(is_better) || (is_fit && self.third_node(id, range).is_none())
+        !planned_move.add.iter().any(is_better) || (is_fit && self.third_node(id, range).is_err())
     }
 
     /// Whether the reason for the move still holds. A repair whose newcomer is a learner already is
@@ -186,11 +186,17 @@ impl Planner<'_> {
         planned_move.add.len() == 1 && self.loads.zones_of(&hosts) >= self.loads.zones_of(&before)
     }
 
-    /// Returns the node that lets a voter and its learner become three voters.
-    fn third_node(&self, id: RangeId, range: &Range) -> Option<NodeId> {
+    /// Returns the node that lets a voter and its learner become three voters, or why none does.
+    fn third_node(&self, id: RangeId, range: &Range) -> Result<NodeId, Reason> {
         let hosts: Vec<NodeId> = range.copy.members.values().copied().collect();
         let is_wanted = self.view.voters_wanted(id, range) > 1;
-        choose(&self.loads, id, range, &hosts).ok().filter(|_| is_wanted)
+        match choose(&self.loads, id, range, &hosts) {
+            _ if !is_wanted => Err(Reason::ThirdNodeIsMissing),
+            Err(Reason::TooFewNodes { .. } | Reason::NoOtherNode) => {
+                Err(Reason::ThirdNodeIsMissing)
+            }
+            chosen => chosen,
+        }
     }
 }
 

@@ -193,8 +193,10 @@ impl World {
         };
         let members = &self.committed.members;
         let is_whole = members.iter().all(is_good) && members.len() == phase.replicas;
-        let needs_nodes =
-            matches!(waits, Some(Reason::TooFewNodes { .. } | Reason::MostNodesAreSilent));
+        let needs_nodes = matches!(
+            waits,
+            Some(Reason::TooFewNodes { .. } | Reason::NodeIsDown(_) | Reason::MostNodesAreSilent)
+        );
         learners == 0 && (is_whole || needs_nodes)
     }
 

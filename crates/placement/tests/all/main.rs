@@ -1,6 +1,7 @@
 //! The promises of the planner on synthetic clusters, and each rule on the smallest example.
 #![allow(clippy::unwrap_used)]
 
+mod advice;
 mod changing;
 mod cluster;
 mod evidence;

@@ -367,7 +367,7 @@ fn a_drain_that_cannot_succeed_is_refused_with_the_remedy() {
     assert_eq!(
         refusal,
         "range 1 cannot be moved off the node: 3 replicas require 3 nodes, but only 2 can hold \
-         one; add a node, or lower the replication factor to 1"
+         one; add a node"
     );
     let mut full = one_range(4);
     full.node_mut(4).room_bytes = GIB;
