@@ -4442,6 +4442,19 @@ pub struct MovesResponse {
     pub moves: ::prost::alloc::vec::Vec<Move>,
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<NodeStanding>,
+    /// The manual and rebalancing moves that were cancelled in the last 10 minutes, unless their range
+    /// has moved since. Only the node that cancelled a move, as leader of the system range, lists it.
+    #[prost(message, repeated, tag = "3")]
+    pub cancelled: ::prost::alloc::vec::Vec<CancelledMove>,
+}
+/// A move that the cluster gave up. The replica stays where it was.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelledMove {
+    #[prost(message, optional, tag = "1")]
+    pub planned: ::core::option::Option<Move>,
+    /// The reason, in one sentence.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
 }
 /// A change to the replicas of a range that is in progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
