@@ -39,6 +39,10 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 /// Time for which steps fail before operators are told: many fail only while the leader changes.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
 
+/// Time for which a reason to wait is reported. A range that still waits renews it much sooner, so
+/// it only expires while a step is in progress.
+const REASON_LASTS: Duration = Duration::from_secs(3);
+
 /// Pause of a range that had nothing to do, if entries are written to it.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Its pause if nothing changes: up to the next round of a calm node.
@@ -50,8 +54,8 @@ type Writes = (Vec<Compare>, Vec<TxnStep>);
 /// The memory of a leader about its range. Nothing depends on it after a change of leaders.
 #[derive(Debug, Default)]
 pub(super) struct MoveMemory {
-    /// The reason why the range waits.
-    reason: Mutex<Option<Reason>>,
+    /// The reason why the range waited in its last turn, and the time at which that is outdated.
+    reason: Mutex<Option<(Reason, Deadline)>>,
     /// The problem of the last step, if it failed, and the time at which operators are told.
     problem: Mutex<Option<(String, Deadline)>>,
     /// Replicas to add whose nodes have confirmed that they exist.
@@ -91,7 +95,12 @@ impl MoveMemory {
 
     /// Returns the reason why the range waits.
     pub(super) fn reason(&self) -> Option<Reason> {
-        *self.reason.lock()
+        let known = *self.reason.lock();
+        known.filter(|(_, outdated_at)| !outdated_at.has_passed()).map(|(reason, _)| reason)
+    }
+
+    fn set_reason(&self, reason: Option<Reason>) {
+        *self.reason.lock() = reason.map(|reason| (reason, Deadline::after(REASON_LASTS)));
     }
 
     /// Notes the problem of the last step, if it failed. Returns the problem if it is another one.
@@ -167,7 +176,8 @@ impl<'a> LocalRange<'a> {
 
     /// Whether the range's last step had to wait, or has failed.
     pub(super) fn is_held_up(&self) -> bool {
-        self.memory.reason().is_some() || self.memory.problem.lock().is_some()
+        let has_waited = self.memory.reason.lock().is_some();
+        has_waited || self.memory.problem.lock().is_some()
     }
 
     /// Remembers why the range waits, or that it has nothing to do, and logs a problem that is new.
@@ -176,7 +186,7 @@ impl<'a> LocalRange<'a> {
             Ok(None | Some(MoveStep::Rest)) => self.memory.pause(self.copy.clone(), self.progress),
             _ => *self.memory.pause.lock() = None,
         }
-        *self.memory.reason.lock() = match stepped {
+        let reason = match stepped {
             // The first members of a range are not committed at once, and no move waits for that.
             Ok(Some(MoveStep::Wait(Reason::Uncommitted))) if self.copy.planned_move.is_none() => {
                 None
@@ -184,6 +194,7 @@ impl<'a> LocalRange<'a> {
             Ok(Some(MoveStep::Wait(reason))) => Some(*reason),
             _ => None,
         };
+        self.memory.set_reason(reason);
         if let Some(problem) = self.memory.note(stepped.as_ref().err().map(ToString::to_string)) {
             let range = self.hosted.group.range;
             tracing::info!(%range, problem, "replica move cannot continue yet");
@@ -537,6 +548,16 @@ mod tests {
         memory.note(None);
         memory.note(problem());
         assert_eq!(memory.lasting_problem(), None, "a step has succeeded meanwhile");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reason_to_wait_is_not_reported_throughout_a_long_step() {
+        let memory = MoveMemory::default();
+        memory.set_reason(Some(Reason::SourceIsBusy));
+        holdfast_runtime::sleep(REASON_LASTS / 2).await;
+        assert_eq!(memory.reason(), Some(Reason::SourceIsBusy));
+        holdfast_runtime::sleep(REASON_LASTS).await;
+        assert_eq!(memory.reason(), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! of the range takes its steps, and the [`ReplicaCleanup`] of each node destroys what was removed.
 //! `docs/internals/moves.md` follows one move from start to finish.
 
+mod cancelled;
 mod cleanup;
 mod commands;
 mod executor;

@@ -115,7 +115,7 @@ impl MovePlanner {
         while stop.or(self.rounds.rest(ROUND)).await.is_some() {
             if !self.is_planner() || !self.system_range.peek().allows_moves() {
                 tenure = Tenure::default();
-                self.waits.set_planned(BTreeMap::new());
+                self.waits.set_planned(BTreeMap::new(), 0);
                 self.transport.end_reports();
                 continue;
             }
@@ -135,7 +135,9 @@ impl MovePlanner {
         self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
         // Answers may take a while, and a plan on old members is void.
         let records = self.system_range.load();
-        let planned_for = tenure.plans_for(self.clock.monotonic());
+        let now = self.clock.monotonic();
+        self.waits.cancelled.lock().forget(&records, now);
+        let planned_for = tenure.plans_for(now);
         if planned_for < REPORTS_MAX && !has_all_reports(&records, &tenure.heard) {
             return;
         }
@@ -154,8 +156,8 @@ impl MovePlanner {
             tracing::debug!(%error, "decisions are not made now");
         }
         let is_settled = is_settled(&records, &heard, &plan);
+        self.waits.set_planned(plan.waiting, records.nodes.len());
         tenure.settled = is_settled.then_some((records, heard));
-        self.waits.set_planned(plan.waiting);
     }
 
     /// Writes what was decided on `records`: the nodes that have arrived, and as many of the
@@ -189,7 +191,11 @@ impl MovePlanner {
         for (node, _) in &arrived {
             tracing::info!(%node, "node joined the cluster");
         }
-        decisions.iter().take(made).for_each(log);
+        let now = self.clock.monotonic();
+        for decision in decisions.iter().take(made) {
+            log(decision);
+            self.waits.cancelled.lock().note(records, decision, now);
+        }
         Ok(())
     }
 }

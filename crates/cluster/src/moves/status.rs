@@ -34,9 +34,12 @@ impl MoveStatus {
         }
     }
 
-    /// Returns the planned moves, and the state of all nodes.
+    /// Returns the planned and the cancelled moves, and the state of all nodes.
     pub(crate) fn list(&self) -> v1::MovesResponse {
-        let mut answer = moves(&self.system_range.peek());
+        let records = self.system_range.load();
+        let mut answer = moves(&records);
+        let now = self.clock.monotonic();
+        answer.cancelled = self.waits.cancelled.lock().list(&records, now);
         let hosted = self.registry.hosted();
         for moved in &mut answer.moves {
             if let Some(hosted) = hosted.get(&RangeId(moved.range_id)) {
@@ -48,7 +51,7 @@ impl MoveStatus {
 
     /// Returns the ranges that have to wait, each with its reason.
     pub(crate) fn waiting(&self) -> Vec<v1::RangeWait> {
-        self.waits.told()
+        self.waits.told(self.system_range.peek().nodes.len())
     }
 }
 
@@ -84,6 +87,7 @@ fn moves(records: &Records) -> v1::MovesResponse {
             .map(|(range, planned_move)| describe_move(records, range, &planned_move))
             .collect(),
         nodes: records.nodes.iter().map(standing).collect(),
+        cancelled: Vec::new(),
     }
 }
 
@@ -228,7 +232,7 @@ mod tests {
             since: Duration::from_millis(5),
         };
         records.moves.insert(RangeId(4), versioned(convert::move_record(&planned_move)));
-        let v1::MovesResponse { moves, nodes } = moves(&records);
+        let v1::MovesResponse { moves, nodes, .. } = moves(&records);
         let [moved] = &moves[..] else { panic!("{moves:?}") };
         assert_eq!((moved.keyspace.as_str(), moved.cause.as_str()), ("orders", "drain"));
         assert_eq!((moved.add[0].node_id, moved.remove[0].node_id, moved.since_ms), (3, 2, 5));

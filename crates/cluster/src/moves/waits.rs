@@ -7,29 +7,40 @@ use holdfast_model::RangeId;
 use holdfast_placement::Reason;
 use holdfast_wire::v1::RangeWait;
 
+use super::cancelled::Cancelled;
 use super::figures::Joint;
 
 /// The reasons that this node knows. Each loop replaces its own.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     /// Reasons of the planner; empty on other nodes.
-    planned: Mutex<BTreeMap<RangeId, Reason>>,
+    planned: Mutex<Planned>,
     /// Reasons of the ranges led here whose move is planned.
     moving: Mutex<BTreeMap<RangeId, Reason>>,
     /// The problems of ranges led here whose steps fail again and again.
     failing: Mutex<BTreeMap<RangeId, String>>,
     /// The ranges led here whose members are changing.
     pub(super) joint: Mutex<Joint>,
+    /// The moves that were given up while this node was the planner.
+    pub(super) cancelled: Mutex<Cancelled>,
+}
+
+/// The reasons of one plan.
+#[derive(Clone, Debug, Default)]
+struct Planned {
+    reasons: BTreeMap<RangeId, Reason>,
+    /// The number of node records that it was made on. They are never deleted.
+    nodes: usize,
 }
 
 impl Waits {
-    pub(super) fn set_planned(&self, reasons: BTreeMap<RangeId, Reason>) {
-        *self.planned.lock() = reasons;
+    pub(super) fn set_planned(&self, reasons: BTreeMap<RangeId, Reason>, nodes: usize) {
+        *self.planned.lock() = Planned { reasons, nodes };
     }
 
     /// Returns the reasons of the planner; none on other nodes.
     pub(super) fn planned(&self) -> BTreeMap<RangeId, Reason> {
-        self.planned.lock().clone()
+        self.planned.lock().reasons.clone()
     }
 
     pub(super) fn set_moving(&self, reasons: BTreeMap<RangeId, Reason>) {
@@ -50,11 +61,16 @@ impl Waits {
         self.moving.lock().clone()
     }
 
-    /// Returns one reason for each range. That of its leader comes first, since it is closer.
-    pub(super) fn told(&self) -> Vec<RangeWait> {
-        let text = |(range, reason): (&RangeId, &Reason)| (*range, reason.to_string());
-        let mut reasons: BTreeMap<_, _> = self.planned.lock().iter().map(text).collect();
-        reasons.extend(self.moving.lock().iter().map(text));
+    /// Returns one reason for each range, now that range 0 has records of this many `nodes`. That
+    /// of its leader comes first, since it is closer. But only a plan that knows all nodes can ask
+    /// for another one.
+    pub(super) fn told(&self, nodes: usize) -> Vec<RangeWait> {
+        let Planned { reasons: mut planned, nodes: known } = self.planned.lock().clone();
+        planned.retain(|_, reason| known >= nodes || !reason.asks_for_a_node());
+        let moving = self.moving().into_iter().filter(|(_, reason)| !reason.asks_for_a_node());
+        let text = |(range, reason): (RangeId, Reason)| (range, reason.to_string());
+        let mut reasons: BTreeMap<_, _> = planned.into_iter().map(text).collect();
+        reasons.extend(moving.map(text));
         reasons.extend(self.failing.lock().clone());
         let told = |(range, reason): (RangeId, _)| RangeWait { range_id: range.0, reason };
         reasons.into_iter().map(told).collect()
@@ -69,13 +85,26 @@ mod tests {
     fn the_reason_of_a_ranges_leader_takes_the_place_of_the_planners() {
         let waits = Waits::default();
         let both = [(RangeId(4), Reason::Queued), (RangeId(5), Reason::Queued)];
-        waits.set_planned(both.into());
+        waits.set_planned(both.into(), 3);
         waits.set_moving([(RangeId(5), Reason::NoSuccessor)].into());
         waits.set_failing([(RangeId(6), "the disk is full".into())].into());
-        let told = waits.told().into_iter().map(|wait| (wait.range_id, wait.reason));
+        let told = waits.told(3).into_iter().map(|wait| (wait.range_id, wait.reason));
         let [queued, no_successor] = [Reason::Queued, Reason::NoSuccessor].map(|r| r.to_string());
         let expected = [(4, queued), (5, no_successor), (6, "the disk is full".into())];
         assert_eq!(told.collect::<Vec<_>>(), expected);
         assert_eq!(waits.moving(), [(RangeId(5), Reason::NoSuccessor)].into());
+    }
+
+    #[test]
+    fn a_node_is_asked_for_only_by_a_plan_that_knows_all_nodes() {
+        let waits = Waits::default();
+        let told = |nodes| waits.told(nodes).pop().map(|wait| wait.reason);
+        let of_range = |reason| BTreeMap::from([(RangeId(4), reason)]);
+        waits.set_moving(of_range(Reason::ThirdNodeIsMissing));
+        waits.set_planned(of_range(Reason::ThirdNodeIsMissing), 2);
+        assert_eq!(told(2), Some(Reason::ThirdNodeIsMissing.to_string()));
+        assert_eq!(told(3), None, "a node has come since the plan");
+        waits.set_planned(of_range(Reason::Queued), 3);
+        assert_eq!(told(3), Some(Reason::Queued.to_string()));
     }
 }
