@@ -14,7 +14,7 @@ use crate::args::{Cli, Cluster, Output};
 use crate::exit::{Exit, code_name, failure, refused};
 use crate::keyspace::keyspace_json;
 use crate::output::{self, Table};
-use crate::{hot, moves, nodes, session, status, upgrade};
+use crate::{hot, manual_move, moves, nodes, session, status, upgrade};
 
 /// Time limit of commands that create or drop replicas.
 pub const CREATE_LIMIT: Duration = Duration::from_secs(60);
@@ -119,7 +119,9 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Transfer { range, to } => transfer(cli, *range, *to).await,
         Cluster::Moves => moves::list(cli).await,
         Cluster::Hot { limit } => hot::run(cli, *limit, cli.patience.unwrap_or(STATUS_LIMIT)).await,
-        Cluster::Move { range, from, to } => moves::start(cli, *range, *from, *to).await,
+        Cluster::Move { range, from, to, wait } => {
+            manual_move::start(cli, *range, *from, *to, *wait).await
+        }
         Cluster::Drain { node, cancel: true, .. } => nodes::cancel_drain(cli, *node).await,
         Cluster::Drain { node, wait, .. } => nodes::drain(cli, *node, *wait).await,
         Cluster::Remove { node } => nodes::remove(cli, *node).await,

@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod args;
+mod arrival;
 mod auth;
 mod check;
 mod cluster;
@@ -17,8 +18,10 @@ mod hot;
 mod keyspace;
 mod local;
 mod lock;
+mod manual_move;
 mod moves;
 mod nodes;
+mod occupant;
 mod profile;
 mod reach;
 mod script;

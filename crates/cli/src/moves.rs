@@ -1,5 +1,4 @@
-//! Replicas on their way: `holdfast cluster moves`, `cluster move`, and what `cluster status` says
-//! about them.
+//! Replicas on their way: `holdfast cluster moves`, and what `cluster status` says about them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,16 +7,15 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use holdfast_admin as admin;
 use holdfast_admin::health::{Answers, Health, health, named};
-use holdfast_client::{Move, Moves, NodeId, NodeStanding, RangeId};
-use holdfast_wire::v1::SnapshotProgress;
+use holdfast_client::{Move, Moves, NodeId, NodeStanding};
+use holdfast_wire::v1::{SnapshotProgress, StatusResponse};
 use indicatif::HumanBytes;
 use serde_json::json;
 
 use crate::args::{Cli, Output};
-use crate::cluster::{changes, say};
 use crate::exit::Exit;
 use crate::output::{self, Table};
-use crate::session;
+use crate::{manual_move, session};
 
 /// The column heads of `cluster moves`.
 const HEADS: [&str; 9] = [
@@ -34,18 +32,34 @@ const HEADS: [&str; 9] = [
 
 /// Returns why ranges wait for other replicas. Of several reasons for a range that of its leader
 /// counts, since the leader is closer to the obstacle than the node that plans for all ranges.
+/// Those of a node that was cut off and only believes that it leads are outdated.
 pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
+    let mut latest: BTreeMap<u64, u64> = BTreeMap::new();
+    for (range, term) in answers.values().flatten().flat_map(terms_led) {
+        latest.entry(range).and_modify(|known| *known = term.max(*known)).or_insert(term);
+    }
     let mut reasons = BTreeMap::new();
     for status in answers.values().flatten() {
-        let led = status.replicas.iter().filter(|replica| replica.role == "leader");
-        let led: BTreeSet<u64> = led.map(|replica| replica.range_id).collect();
+        let led = terms_led(status);
+        let is_deposed = |range| led.get(&range).is_some_and(|term| latest[&range] > *term);
         for wait in &status.waits {
-            if led.contains(&wait.range_id) || !reasons.contains_key(&wait.range_id) {
-                reasons.insert(wait.range_id, wait.reason.clone());
+            let range = wait.range_id;
+            let counts = match led.contains_key(&range) {
+                true => !is_deposed(range),
+                false => !is_deposed(0) && !reasons.contains_key(&range),
+            };
+            if counts {
+                reasons.insert(range, wait.reason.clone());
             }
         }
     }
     reasons
+}
+
+/// Returns the terms of the ranges that a node believes it leads.
+fn terms_led(status: &StatusResponse) -> BTreeMap<u64, u64> {
+    let led = status.replicas.iter().filter(|replica| replica.role == "leader");
+    led.map(|replica| (replica.range_id, replica.term)).collect()
 }
 
 /// The progress of the snapshots that fill new replicas, by range.
@@ -115,7 +129,10 @@ pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
         Err(_) => return Vec::new(),
     };
     let moves = moves.ok().and_then(Result::ok).unwrap_or_default();
-    told(&moves, &reasons(&health.answers), now())
+    let mut notes = told(&moves, &reasons(&health.answers), now());
+    let cancelled = manual_move::cancelled(cli, &health.answers, limit).await;
+    notes.extend(cancelled.iter().filter_map(manual_move::line));
+    notes
 }
 
 fn told(moves: &Moves, reasons: &BTreeMap<u64, String>, now: Duration) -> Vec<String> {
@@ -148,7 +165,8 @@ fn standing(node: &NodeStanding, now: Duration) -> Option<String> {
     }
 }
 
-fn nodes(nodes: &[NodeId]) -> String {
+/// Lists the IDs of nodes.
+pub fn nodes(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "-".to_owned(),
         nodes => nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(","),
@@ -167,6 +185,7 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
     let led = replicas.filter(|replica| replica.role == "leader");
     let sizes: BTreeMap<u64, u64> = led.map(|r| (r.range_id, r.data_bytes)).collect();
     let snapshots = snapshots(cli, &moves, &health.answers, cli.timeout()).await;
+    let cancelled = manual_move::cancelled(cli, &health.answers, cli.timeout()).await;
     let mut table = Table::new(HEADS);
     let mut documents = Vec::new();
     let now = now();
@@ -204,7 +223,9 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
             })
         });
         let nodes: serde_json::Value = nodes.collect();
-        let document = json!({"moves": documents, "nodes": nodes, "waits": reasons});
+        let cancelled: Vec<_> = cancelled.iter().filter_map(manual_move::document).collect();
+        let document =
+            json!({"moves": documents, "nodes": nodes, "waits": reasons, "cancelled": cancelled});
         output::line(&document.to_string())?;
         return Ok(Exit::Done);
     }
@@ -212,27 +233,15 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
         true => output::line("no moves in progress")?,
         false => output::emit(table.render().as_bytes())?,
     }
-    lines(&reasons).iter().for_each(|line| output::note(line));
+    let cancelled = cancelled.iter().filter_map(manual_move::line);
+    lines(&reasons).into_iter().chain(cancelled).for_each(|line| output::note(&line));
     Ok(Exit::Done)
-}
-
-/// Asks for a replica to move.
-///
-/// # Errors
-/// The refusal of the cluster, with the remedy.
-pub async fn start(cli: &Cli, range: u64, from: u64, to: u64) -> Result<Exit> {
-    let to = (to != 0).then_some(NodeId(to));
-    let cluster = changes(cli, cli.timeout()).await?;
-    let planned = cluster.move_replica(RangeId(range), NodeId(from), to).await?;
-    let to: Vec<u64> = planned.to.iter().map(|node| node.0).collect();
-    let document = json!({"range": range, "from": from, "to": to});
-    let sentence = format!("moving range {range} from node {from} to node {}", nodes(&planned.to));
-    say(cli, &sentence, &document)
 }
 
 #[cfg(test)]
 mod tests {
-    use holdfast_wire::v1::{RangeWait, ReplicaStatus, StatusResponse};
+    use holdfast_client::RangeId;
+    use holdfast_wire::v1::{RangeWait, ReplicaStatus};
 
     use super::*;
 
@@ -260,6 +269,15 @@ mod tests {
             let expected = BTreeMap::from([(4, "near".to_owned()), (5, "far".to_owned())]);
             assert_eq!(reasons(&answers), expected);
         }
+    }
+
+    #[test]
+    fn the_reasons_of_a_deposed_leader_or_planner_are_left_out() {
+        let mut current = status(&[0, 4], &[]).unwrap();
+        current.replicas.iter_mut().for_each(|replica| replica.term = 2);
+        let cut_off = status(&[0, 4, 6], &[(4, "old"), (5, "old"), (6, "current")]);
+        let answers = Answers::from([(NodeId(1), Ok(current)), (NodeId(2), cut_off)]);
+        assert_eq!(reasons(&answers), BTreeMap::from([(6, "current".to_owned())]));
     }
 
     #[test]

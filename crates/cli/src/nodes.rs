@@ -14,8 +14,8 @@ use crate::args::Cli;
 use crate::cluster::{changes, say};
 use crate::exit::{Exit, refused, unfinished};
 use crate::moves::Snapshots;
-use crate::output;
-use crate::{moves, session};
+use crate::occupant::Occupant;
+use crate::{arrival, moves, output, session};
 
 /// Pause between two looks at a node that is being drained.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -33,9 +33,10 @@ const BAR: &str = "{wide_bar} {msg}";
 /// # Errors
 /// The refusal of the cluster, with the remedy; the time limit.
 pub async fn drain(cli: &Cli, node: u64, waits: bool) -> Result<Exit> {
-    changes(cli, cli.timeout()).await?.drain_node(NodeId(node)).await?;
+    let end = cli.patience.map(|limit| Instant::now() + limit);
+    arrival::start_drain(cli, NodeId(node), waits, end).await?;
     if waits {
-        return until_empty(cli, NodeId(node)).await;
+        return until_empty(cli, NodeId(node), end).await;
     }
     let document = json!({"node": node, "draining": true});
     let sentence = format!("node {node} is being drained: see `holdfast cluster status`");
@@ -60,12 +61,36 @@ pub async fn cancel_drain(cli: &Cli, node: u64) -> Result<Exit> {
 /// # Errors
 /// The refusal of the cluster: it is not drained.
 pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
-    changes(cli, cli.timeout()).await?.remove_node(NodeId(node)).await?;
-    let sentence = format!(
-        "node {node} is removed, and exits if it is still running. Unless a new node now uses its \
-         service and data directory, disable the service and then delete the directory"
-    );
-    say(cli, &sentence, &json!({"node": node, "removed": true}))
+    let cluster = changes(cli, cli.timeout()).await?;
+    // Afterwards the node has exited, and the map no longer has its address.
+    let limit = STATUS_LIMIT.min(cli.timeout());
+    let occupant = Occupant::of(&cli.endpoints, NodeId(node), limit).await;
+    cluster.remove_node(NodeId(node)).await?;
+    let sentence = format!("node {node} is removed. {}", aftercare(occupant));
+    let successor = match occupant {
+        Occupant::Member(successor) => Some(successor.0),
+        _ => None,
+    };
+    say(cli, &sentence, &json!({"node": node, "removed": true, "address_used_by": successor}))
+}
+
+/// Says what to do on the machine of a removed node. Nothing is to be stopped or deleted there
+/// without proof that it belongs to that node.
+fn aftercare(occupant: Occupant) -> String {
+    let user = match occupant {
+        Occupant::Itself => {
+            return "It exits now: disable its service, and then delete its data directory".into();
+        }
+        Occupant::Starting | Occupant::Unknown => {
+            return "It did not respond, so its machine may belong to another node by now. If it \
+                    is started with its old data, it is rejected and exits"
+                .into();
+        }
+        Occupant::Member(NodeId(node)) => &format!("Node {node}"),
+        Occupant::Empty => "A new node that has not joined yet",
+        Occupant::Foreign => "A node of another cluster",
+    };
+    format!("{user} now uses its address: keep the service and the data directory there")
 }
 
 /// Sets the time for which a silent node is not replaced; none ends the maintenance.
@@ -123,9 +148,8 @@ fn drained(moves: &Moves, node: NodeId, mark: &mut Mark) -> Drained {
     }
 }
 
-async fn until_empty(cli: &Cli, node: NodeId) -> Result<Exit> {
+async fn until_empty(cli: &Cli, node: NodeId, end: Option<Instant>) -> Result<Exit> {
     let cluster = session::client(cli)?.cluster();
-    let end = cli.patience.map(|limit| Instant::now() + limit);
     let mut progress = Progress::new(node);
     let (mut mark, mut left) = (Mark::default(), None);
     loop {
@@ -271,6 +295,17 @@ mod tests {
             assert!((1..MISSING_MIN).all(|_| !mark.note(false)), "a node has just started");
         }
         assert!(mark.note(false));
+    }
+
+    #[test]
+    fn only_a_node_that_responds_itself_is_to_be_stopped_and_deleted() {
+        use Occupant::{Empty, Foreign, Itself, Member, Starting, Unknown};
+        for occupant in [Itself, Member(NodeId(4)), Empty, Starting, Foreign, Unknown] {
+            let advice = aftercare(occupant);
+            let is_destructive = ["disable", "delete"].iter().any(|word| advice.contains(word));
+            assert_eq!(is_destructive, occupant == Itself, "{advice}");
+        }
+        assert!(aftercare(Member(NodeId(4))).starts_with("Node 4 now uses its address: keep"));
     }
 
     #[test]

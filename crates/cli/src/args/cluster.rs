@@ -53,7 +53,7 @@ pub enum Cluster {
         #[arg(long, default_value_t = 0)]
         to: u64,
     },
-    /// List the replica moves in progress and what they are waiting for.
+    /// List the replica moves in progress, what they are waiting for, and cancelled moves.
     Moves,
     /// Move a replica of a range to another node.
     Move {
@@ -65,6 +65,10 @@ pub enum Cluster {
         /// ID of the node to move the replica to; 0 lets the cluster choose.
         #[arg(long, value_name = "NODE", default_value_t = 0)]
         to: u64,
+        /// Wait until the replica has moved, and fail if the cluster cancels the move. There is no
+        /// time limit unless --timeout is given.
+        #[arg(long)]
+        wait: bool,
     },
     /// List the keys that receive the most requests, with a remedy for each.
     ///
@@ -82,7 +86,8 @@ pub enum Cluster {
     Drain {
         /// ID of the node.
         node: u64,
-        /// Wait until the node is empty. There is no time limit unless --timeout is given.
+        /// Wait until the node is empty. There is no time limit unless --timeout is given. If the
+        /// replicas need a node that is still joining, first wait up to 2 minutes for that node.
         #[arg(long)]
         wait: bool,
         /// Cancel the drain, so that the node accepts replicas again. Replicas that have already

@@ -101,7 +101,7 @@ pub struct Cli {
     #[arg(value_parser = Unquoted(EnumValueParser::<Output>::new()))]
     pub output: Output,
     /// Time limit, 5s by default and at most 60s. Commands that wait accept longer limits: by
-    /// default `cluster wait` waits for 60s, and `lock`, `elect` and `cluster drain --wait` wait
+    /// default `cluster wait` waits for 60s, and `lock`, `elect` and commands with `--wait` wait
     /// indefinitely.
     #[arg(long = "timeout", value_name = "LIMIT", global = true, env = "HOLDFAST_TIMEOUT")]
     #[arg(value_parser = Unquoted(time_limit))]
@@ -396,7 +396,9 @@ impl Command {
             self,
             Self::Lock { .. }
                 | Self::Elect { .. }
-                | Self::Cluster(Cluster::Drain { wait: true, .. })
+                | Self::Cluster(
+                    Cluster::Drain { wait: true, .. } | Cluster::Move { wait: true, .. }
+                )
         )
     }
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods)]
 #![allow(clippy::unwrap_used)] // tests may panic
 
+mod advice;
 mod cert;
 mod denied;
 mod endpoints;

@@ -41,6 +41,8 @@ struct Node {
     joining: Arc<AtomicUsize>,
     /// Whether node 2 keeps a replica although it is being drained.
     keeps: Arc<AtomicBool>,
+    /// Whether the move of range 1 was cancelled.
+    cancels: Arc<AtomicBool>,
     checks: Arc<AtomicUsize>,
     deletions: Arc<AtomicUsize>,
     batches: Batches,
@@ -58,6 +60,7 @@ pub struct Mock {
     renews: Arc<AtomicBool>,
     joining: Arc<AtomicUsize>,
     keeps: Arc<AtomicBool>,
+    cancels: Arc<AtomicBool>,
     batches: Batches,
     dies: Arc<AtomicBool>,
     tells_time: Arc<AtomicBool>,
@@ -134,6 +137,7 @@ impl Mock {
         let renews = Arc::new(AtomicBool::new(true));
         let joining = Arc::new(AtomicUsize::new(0));
         let keeps = Arc::new(AtomicBool::new(false));
+        let cancels = Arc::new(AtomicBool::new(false));
         let batches = Batches::default();
         let dies = Arc::new(AtomicBool::new(false));
         let tells_time = Arc::new(AtomicBool::new(true));
@@ -143,6 +147,7 @@ impl Mock {
             renews: renews.clone(),
             joining: joining.clone(),
             keeps: keeps.clone(),
+            cancels: cancels.clone(),
             checks: Arc::default(),
             deletions: Arc::default(),
             batches: batches.clone(),
@@ -166,7 +171,7 @@ impl Mock {
             runtime.shutdown_background();
         });
         let address = address.to_string();
-        Self { address, releases, renews, joining, keeps, batches, dies, tells_time, end }
+        Self { address, releases, renews, joining, keeps, cancels, batches, dies, tells_time, end }
     }
 
     /// Returns the command `holdfast ARGUMENTS…` with this node as its endpoint.
@@ -198,6 +203,11 @@ impl Mock {
     /// Leaves a replica on node 2, however long that is drained.
     pub fn keep_a_replica(&self) {
         self.keeps.store(true, Ordering::SeqCst);
+    }
+
+    /// Reports the move of range 1 as cancelled, because its target is full.
+    pub fn cancel_the_move(&self) {
+        self.cancels.store(true, Ordering::SeqCst);
     }
 
     /// Returns how many more times node 3 is shown as joining.
@@ -598,7 +608,12 @@ impl cluster_server::Cluster for Node {
         let third = if is_joining.is_ok() { "joining" } else { "active" };
         let left = self.keeps.load(Ordering::SeqCst).into();
         let nodes = vec![node(1, "active", 1), node(2, "draining", left), node(3, third, 1)];
-        Ok(Response::new(v1::MovesResponse { moves: vec![moved()], nodes }))
+        let reason = "node 3 lacks disk space for the range".to_owned();
+        let (moves, cancelled) = match self.cancels.load(Ordering::SeqCst) {
+            true => (Vec::new(), vec![v1::CancelledMove { planned: Some(moved()), reason }]),
+            false => (vec![moved()], Vec::new()),
+        };
+        Ok(Response::new(v1::MovesResponse { moves, nodes, cancelled }))
     }
 
     /// Range 1 gets 2,000 calls a second, most of them reads of one key.
@@ -647,7 +662,9 @@ impl cluster_server::Cluster for Node {
     ) -> Answer<v1::DrainNodeResponse> {
         self.change().await;
         match request.get_ref().node_id {
-            2 => Ok(Response::new(v1::DrainNodeResponse {})),
+            2 if self.joining.load(Ordering::SeqCst) == 0 => {
+                Ok(Response::new(v1::DrainNodeResponse {}))
+            }
             _ => Err(Status::failed_precondition("add a node first")),
         }
     }

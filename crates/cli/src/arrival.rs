@@ -1,0 +1,133 @@
+//! The start of a drain that needs a node which has not finished joining.
+//!
+//! The cluster refuses a drain until another node can take the replicas. Accepting it earlier would
+//! shrink range 0 to the nodes that are left, so the command line repeats the request instead.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use holdfast_client::{Cluster, Error, NodeId, NodeStanding};
+
+use crate::args::Cli;
+use crate::cluster::{STATUS_LIMIT, changes};
+use crate::exit::late;
+use crate::occupant::Occupant;
+use crate::output;
+
+/// Pause between two requests for the drain.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Refusals in a row without a node on its way, after which the refusal is final. A node may have
+/// finished joining just after the request, or may not have opened its port yet.
+const REFUSALS_MIN: u32 = 4;
+/// Longest wait for a node to join if `--timeout` is not set.
+const JOIN_LIMIT: Duration = Duration::from_secs(120);
+
+/// A node that is on its way into the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Arrival {
+    /// It has this ID.
+    Joining(NodeId),
+    /// It has no ID yet, and responds at the address of this node.
+    InPlaceOf(NodeId),
+}
+
+impl fmt::Display for Arrival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Joining(NodeId(node)) => write!(f, "node {node}"),
+            Self::InPlaceOf(NodeId(node)) => {
+                write!(f, "the node at the address of node {node}")
+            }
+        }
+    }
+}
+
+/// Starts the drain of `node`. If `waits`, a node that is joining is waited for, until `end`.
+///
+/// # Errors
+/// The refusal of the cluster, with the remedy; the time limit.
+pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Instant>) -> Result<()> {
+    let cluster = changes(cli, cli.timeout()).await?;
+    let end = end.unwrap_or_else(|| Instant::now() + JOIN_LIMIT);
+    let (mut refusals, mut shown) = (0, None);
+    loop {
+        let refusal = match cluster.drain_node(node).await {
+            Err(Error::FailedPrecondition(refusal)) => refusal,
+            started => return Ok(started?),
+        };
+        let is_late = Instant::now() >= end;
+        match look(cli, &cluster, node).await {
+            Some(arrival) if !waits => {
+                let text = format!("{arrival} has not joined yet; add --wait to wait for it");
+                return Err(Error::FailedPrecondition(text).into());
+            }
+            Some(arrival) if is_late => {
+                return Err(late(format!(
+                    "{arrival} has not joined in time, so the drain has not started; check the log \
+                     of that node ({refusal})"
+                )));
+            }
+            Some(arrival) => {
+                refusals = 0;
+                if shown.replace(arrival) != Some(arrival) {
+                    output::note(&format!("waiting for {arrival} to join"));
+                }
+            }
+            None => refusals += 1,
+        }
+        if !waits || is_late || refusals >= REFUSALS_MIN {
+            return Err(Error::FailedPrecondition(refusal).into());
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Looks for a node that may soon take the replicas of `node`.
+async fn look(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
+    let nodes = cluster.moves().await.ok()?.nodes;
+    let occupant = Occupant::of(&cli.endpoints, node, STATUS_LIMIT.min(cli.timeout())).await;
+    arrival(&nodes, node, occupant)
+}
+
+fn arrival(nodes: &[NodeStanding], node: NodeId, occupant: Occupant) -> Option<Arrival> {
+    // No other node makes the drain of one possible that is not a member.
+    nodes.iter().find(|known| known.node == node && known.state != "removed")?;
+    let joining = nodes.iter().rev().find(|other| other.node != node && other.state == "joining");
+    match (joining, occupant) {
+        (_, Occupant::Member(new)) if nodes.iter().all(|known| known.node != new) => {
+            Some(Arrival::Joining(new))
+        }
+        (Some(joining), _) => Some(Arrival::Joining(joining.node)),
+        (None, Occupant::Empty | Occupant::Starting) => Some(Arrival::InPlaceOf(node)),
+        (None, _) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_is_on_its_way_from_its_start_until_it_is_active() {
+        let (old, new) = (NodeId(3), NodeId(4));
+        let found = |states: &[&str], occupant| {
+            let standing = |(id, state): (u64, &&str)| NodeStanding {
+                node: NodeId(id),
+                state: (*state).into(),
+                ..NodeStanding::default()
+            };
+            arrival(&(3..).zip(states).map(standing).collect::<Vec<_>>(), old, occupant)
+        };
+        let joining = Some(Arrival::Joining(new));
+        assert_eq!(found(&["active"], Occupant::Unknown), None);
+        assert_eq!(found(&["active"], Occupant::Starting), Some(Arrival::InPlaceOf(old)));
+        assert_eq!(found(&["active"], Occupant::Empty), Some(Arrival::InPlaceOf(old)));
+        assert_eq!(found(&["active"], Occupant::Member(new)), joining, "the list is older");
+        assert_eq!(found(&["active", "joining"], Occupant::Member(new)), joining);
+        assert_eq!(found(&["active", "joining"], Occupant::Itself), joining, "another machine");
+        assert_eq!(found(&["active", "active"], Occupant::Member(new)), None);
+        assert_eq!(found(&["removed", "joining"], Occupant::Unknown), None);
+        assert_eq!(found(&["joining"], Occupant::Itself), None, "it does not wait for itself");
+    }
+}
