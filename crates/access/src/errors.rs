@@ -123,8 +123,8 @@ pub enum ApiError {
         /// Wait at least this long.
         retry_after: Duration,
     },
-    /// The disk is (almost) full; reads and deletes still work.
-    #[error("the disk of the range's leader is almost full; only deletes are accepted")]
+    /// An etcd keyspace has a NOSPACE alarm, which names no disk; reads and deletes still work.
+    #[error("the keyspace has a NOSPACE alarm; only deletes are accepted until it is disarmed")]
     DiskFull,
     /// The disks of these nodes are (almost) full, and the request needs one of them.
     #[error("{} almost full; only deletes are accepted", disks_of(.0))]

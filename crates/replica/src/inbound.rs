@@ -378,7 +378,8 @@ impl Inner {
             tracing::error!(
                 range = %self.options.range,
                 %error,
-                "cannot write a snapshot to disk; if this persists, replace the disk"
+                "cannot write a snapshot to disk; if this persists, drain this node and replace \
+                 its disk"
             );
         }
     }

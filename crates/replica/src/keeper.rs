@@ -60,7 +60,11 @@ pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
     inner.health.ended.notified().await;
     if inner.is_only_voter() {
         let range = inner.options.range;
-        tracing::error!(%range, "the range has no other replica; restore its data from a backup");
+        tracing::error!(
+            %range,
+            "the range has no other replica; keep this data directory, and restore the range's \
+             keys from a backup"
+        );
     }
     inner.progress.hub.stop();
     inner.end_raft().await;

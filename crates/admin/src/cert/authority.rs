@@ -108,7 +108,14 @@ impl Authority {
             refused(format!("{path} {problem}"))
         };
         let key_unusable = |problem: &str| refused(format!("{} {problem}", key_path.display()));
-        let trusted = files::read(&path).map_err(|problem| unusable(&problem))?;
+        // A new CA would overwrite the only copy of the key, while every node has the certificate.
+        let trusted = files::read(&path).map_err(|problem| match key_path.exists() {
+            true => {
+                let remedy = "restore it from the directory of a node or user";
+                refused(format!("{} {}", path.display(), files::with_remedy(&problem, remedy)))
+            }
+            false => unusable(&problem),
+        })?;
         let odd: Option<Vec<_>> = trusted.iter().map(|(_, der)| Unsupported::of_ca(der)).collect();
         if let Some(problem) = odd.as_ref().and_then(|all| all.first()) {
             return Err(unusable(&problem.to_string()));

@@ -68,8 +68,8 @@ fn begun(plan: &FoundingPlan, cluster: ClusterId) -> Refusal {
         "the bootstrap of this cluster was started on this node but has not finished; run \
          `holdfast cluster init` again"
     } else {
-        "the bootstrap of another cluster was started on this node; to let the node join, start it \
-         with an empty data directory"
+        "the bootstrap of another cluster was started on this node; check cluster.seeds, or, to \
+         join anyway, move the node's files elsewhere and start it with an empty data directory"
     };
     Refusal { reason: reason.into(), is_final: true }
 }

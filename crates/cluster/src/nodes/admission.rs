@@ -183,8 +183,8 @@ fn admit(records: &Records, request: &JoinRequest, now: Duration) -> Result<Admi
             NodeState::Removed => Err(Refused::for_good(removed(*id))),
             // It has spoken under its id, so that was durable, and what it promised since is lost.
             NodeState::Active | NodeState::Draining => Err(Refused::for_good(format!(
-                "this data directory belonged to {} and has lost its data; start the node with an \
-                 empty data directory",
+                "this data directory belonged to {} and has lost its data; move its contents \
+                 elsewhere and keep them, then start the node with the empty data directory",
                 NodeId(*id)
             ))),
         };
