@@ -34,6 +34,7 @@ mod pauses;
 mod released;
 mod released_fcd813d4;
 mod removals;
+mod replacement;
 mod restarts;
 mod roles;
 mod semaphores;

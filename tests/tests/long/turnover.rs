@@ -24,7 +24,8 @@ async fn leave(cluster: &mut Cluster, i: usize) -> Result<()> {
     let node_id = cluster.status(i).await?.node_id;
     cluster.cli().run(&format!("cluster drain {node_id} --wait"))?.expect_code(0)?;
     // There is no second attempt: the node can be removed as soon as the wait has ended.
-    cluster.cli().run(&format!("cluster remove {node_id}"))?.expect_code(0)?;
+    let said = cluster.cli().run(&format!("cluster remove {node_id}"))?.expect_code(0)?.text();
+    ensure!(said.contains("disable its service"), "{said}");
     cluster.ends_removed(i).await?;
     let mut node = cluster.take_out(i);
     node.start()?;
@@ -109,7 +110,7 @@ async fn move_by_hand(cluster: &Cluster) -> Result<()> {
     let from = range.replicas.first().context("a range without replicas")?.node_id;
     let mut nodes = cluster.moves().await?.nodes.into_iter().map(|node| node.node_id);
     let to = nodes.find(|node| !is_on(&range, *node)).context("no node is free")?;
-    let line = format!("cluster move {} --from {from} --to {to}", range.id);
+    let line = format!("cluster move {} --from {from} --to {to} --wait", range.id);
     // It is refused while that node still has to destroy an earlier replica of the range.
     let ordered = eventually(LIMIT, async || {
         sleep(LOOK).await;
