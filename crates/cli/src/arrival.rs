@@ -13,7 +13,7 @@ use crate::args::Cli;
 use crate::cluster::{STATUS_LIMIT, changes};
 use crate::exit::late;
 use crate::occupant::Occupant;
-use crate::output;
+use crate::{moves, output};
 
 /// Pause between two requests for the drain.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -52,11 +52,17 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
     let end = end.unwrap_or_else(|| Instant::now() + JOIN_LIMIT);
     let (mut refusals, mut shown) = (0, None);
     loop {
-        let refusal = match cluster.drain_node(node).await {
+        let started = cluster.drain_node(node).await;
+        let is_late = Instant::now() >= end;
+        let refusal = match started {
             Err(Error::FailedPrecondition(refusal)) => refusal,
+            // The old node may have led range 0 a moment ago. A drain can be requested twice.
+            Err(error) if waits && !is_late && (error.is_retryable() || error.is_unknown()) => {
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
             started => return Ok(started?),
         };
-        let is_late = Instant::now() >= end;
         match look(cli, &cluster, node).await {
             Some(arrival) if !waits => {
                 let text = format!("{arrival} has not joined yet; add --wait to wait for it");
@@ -85,7 +91,7 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
 
 /// Looks for a node that may soon take the replicas of `node`.
 async fn look(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
-    let nodes = cluster.moves().await.ok()?.nodes;
+    let nodes = moves::current(cli, cluster).await.ok()?.nodes;
     let occupant = Occupant::of(&cli.endpoints, node, STATUS_LIMIT.min(cli.timeout())).await;
     arrival(&nodes, node, occupant)
 }

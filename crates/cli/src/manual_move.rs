@@ -50,7 +50,7 @@ async fn until_moved(cli: &Cli, planned: &Move, from: NodeId) -> Result<()> {
     let (mut missing, mut shown) = (0, BTreeSet::new());
     while end.is_none_or(|end| Instant::now() < end) {
         tokio::time::sleep(PAUSE).await;
-        let current = match cluster.moves().await {
+        let current = match moves::current(cli, &cluster).await {
             Ok(current) => current.moves,
             Err(error) if error.is_retryable() => continue,
             Err(error) => return Err(error.into()),

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use holdfast_admin as admin;
 use holdfast_admin::health::{Answers, Health, health, named};
-use holdfast_client::{Move, Moves, NodeId, NodeStanding};
+use holdfast_client::{Cluster, Error, Move, Moves, NodeId, NodeStanding};
 use holdfast_wire::v1::{SnapshotProgress, StatusResponse};
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -54,6 +54,27 @@ pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
         }
     }
     reasons
+}
+
+/// Returns the moves and the standing of all nodes.
+///
+/// The SDK may ask a new node at the address of an old one. That node knows no nodes until it has
+/// joined, not even itself, so the endpoints are asked then.
+///
+/// # Errors
+/// No member of the cluster responds, or the one that does runs an earlier release.
+pub async fn current(cli: &Cli, cluster: &Cluster) -> Result<Moves, Error> {
+    let moves = cluster.moves().await?;
+    if !moves.nodes.is_empty() {
+        return Ok(moves);
+    }
+    let limit = cli.timeout();
+    let of_member = admin::first_of(&cli.endpoints, |address| async move {
+        let response = admin::moves(address, limit).await?;
+        ensure!(!response.nodes.is_empty(), "{address} has not joined a cluster yet");
+        Ok(response)
+    });
+    of_member.await.map(Moves::from).map_err(|error| Error::Unavailable(format!("{error:#}")))
 }
 
 /// Returns the terms of the ranges that a node believes it leads.
@@ -125,7 +146,7 @@ fn now() -> Duration {
 pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
     // Nodes of earlier releases do not know the call, and do not move anything.
     let moves = match session::client(cli) {
-        Ok(client) => tokio::time::timeout(limit, client.cluster().moves()).await,
+        Ok(client) => tokio::time::timeout(limit, current(cli, &client.cluster())).await,
         Err(_) => return Vec::new(),
     };
     let moves = moves.ok().and_then(Result::ok).unwrap_or_default();
@@ -178,7 +199,7 @@ pub fn nodes(nodes: &[NodeId]) -> String {
 /// # Errors
 /// No node answers, or the one that does runs an earlier release.
 pub async fn list(cli: &Cli) -> Result<Exit> {
-    let moves = session::client(cli)?.cluster().moves().await?;
+    let moves = current(cli, &session::client(cli)?.cluster()).await?;
     let health = health(&cli.endpoints, cli.timeout()).await;
     let mut reasons = reasons(&health.answers);
     let replicas = health.answers.values().flatten().flat_map(|status| &status.replicas);

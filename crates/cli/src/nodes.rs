@@ -153,7 +153,7 @@ async fn until_empty(cli: &Cli, node: NodeId, end: Option<Instant>) -> Result<Ex
     let mut progress = Progress::new(node);
     let (mut mark, mut left) = (Mark::default(), None);
     loop {
-        match cluster.moves().await {
+        match moves::current(cli, &cluster).await {
             Ok(moves) => match drained(&moves, node, &mut mark) {
                 Drained::Completely => break,
                 Drained::Cancelled => {

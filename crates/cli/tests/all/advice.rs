@@ -64,3 +64,11 @@ fn a_cancelled_move_is_reported_with_its_reason() {
     let document: serde_json::Value = serde_json::from_str(&said).unwrap();
     assert_eq!(document["cancelled"][0]["to"][0], 3, "{document}");
 }
+
+#[test]
+fn a_node_that_has_not_joined_is_not_believed_that_nothing_moves() {
+    let mock = Mock::start();
+    mock.know_no_nodes();
+    let (code, said) = run(&mock, "cluster moves");
+    assert!(code == Some(3) && said.contains("has not joined a cluster yet"), "{said}");
+}

@@ -43,6 +43,8 @@ struct Node {
     keeps: Arc<AtomicBool>,
     /// Whether the move of range 1 was cancelled.
     cancels: Arc<AtomicBool>,
+    /// Whether it knows no nodes, like one that has not joined yet.
+    is_empty: Arc<AtomicBool>,
     checks: Arc<AtomicUsize>,
     deletions: Arc<AtomicUsize>,
     batches: Batches,
@@ -61,6 +63,7 @@ pub struct Mock {
     joining: Arc<AtomicUsize>,
     keeps: Arc<AtomicBool>,
     cancels: Arc<AtomicBool>,
+    is_empty: Arc<AtomicBool>,
     batches: Batches,
     dies: Arc<AtomicBool>,
     tells_time: Arc<AtomicBool>,
@@ -138,6 +141,7 @@ impl Mock {
         let joining = Arc::new(AtomicUsize::new(0));
         let keeps = Arc::new(AtomicBool::new(false));
         let cancels = Arc::new(AtomicBool::new(false));
+        let is_empty = Arc::new(AtomicBool::new(false));
         let batches = Batches::default();
         let dies = Arc::new(AtomicBool::new(false));
         let tells_time = Arc::new(AtomicBool::new(true));
@@ -148,6 +152,7 @@ impl Mock {
             joining: joining.clone(),
             keeps: keeps.clone(),
             cancels: cancels.clone(),
+            is_empty: is_empty.clone(),
             checks: Arc::default(),
             deletions: Arc::default(),
             batches: batches.clone(),
@@ -171,7 +176,19 @@ impl Mock {
             runtime.shutdown_background();
         });
         let address = address.to_string();
-        Self { address, releases, renews, joining, keeps, cancels, batches, dies, tells_time, end }
+        Self {
+            address,
+            releases,
+            renews,
+            joining,
+            keeps,
+            cancels,
+            is_empty,
+            batches,
+            dies,
+            tells_time,
+            end,
+        }
     }
 
     /// Returns the command `holdfast ARGUMENTS…` with this node as its endpoint.
@@ -208,6 +225,11 @@ impl Mock {
     /// Reports the move of range 1 as cancelled, because its target is full.
     pub fn cancel_the_move(&self) {
         self.cancels.store(true, Ordering::SeqCst);
+    }
+
+    /// Lists no nodes and no moves from now on, like a node that has not joined yet.
+    pub fn know_no_nodes(&self) {
+        self.is_empty.store(true, Ordering::SeqCst);
     }
 
     /// Returns how many more times node 3 is shown as joining.
@@ -597,6 +619,9 @@ impl cluster_server::Cluster for Node {
 
     /// Node 1 gives range 1 to node 3, and node 2 is drained.
     async fn moves(&self, _: Request<v1::MovesRequest>) -> Answer<v1::MovesResponse> {
+        if self.is_empty.load(Ordering::SeqCst) {
+            return Ok(Response::new(v1::MovesResponse::default()));
+        }
         let node = |node_id, state: &str, replicas| v1::NodeStanding {
             node_id,
             state: state.to_owned(),
