@@ -4891,6 +4891,7 @@ pub mod cluster_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
+        /// The node responds from its own copy, which is out of date if the node is cut off.
         pub async fn map(
             &mut self,
             request: impl tonic::IntoRequest<super::MapRequest>,
@@ -4907,6 +4908,29 @@ pub mod cluster_client {
             let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Map");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Map"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a cluster map that reflects every change that was acknowledged before the request
+        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
+        pub async fn current_map(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/CurrentMap",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "CurrentMap"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams the complete cluster map, first immediately and then after every change. If the node is
@@ -5340,7 +5364,14 @@ pub mod cluster_server {
             request: tonic::Request<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
         /// Returns the cluster map: the nodes, keyspaces and ranges, and the location of each replica.
+        /// The node responds from its own copy, which is out of date if the node is cut off.
         async fn map(
+            &self,
+            request: tonic::Request<super::MapRequest>,
+        ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
+        /// Returns a cluster map that reflects every change that was acknowledged before the request
+        /// began. Fails if the node cannot reach a quorum of the system range (range 0).
+        async fn current_map(
             &self,
             request: tonic::Request<super::MapRequest>,
         ) -> std::result::Result<tonic::Response<super::MapResponse>, tonic::Status>;
@@ -5596,6 +5627,25 @@ pub mod cluster_server {
                             request: tonic::Request<Self::Request>,
                         ) -> crate::unary::Answer<'_, Self::Response> {
                             <T as Cluster>::map(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_MAPREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/CurrentMap" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::MapRequest;
+                        type Response = super::MapResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::current_map(service, request)
                         }
                     }
                     let settings = crate::unary::Settings {
