@@ -87,6 +87,10 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.shared.follower.look_for_range(range, call.deadline))
     }
 
+    fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()> {
+        Box::pin(self.0.shared.follower.catch_up(call.deadline))
+    }
+
     fn transfer_leader<'a>(
         &'a self,
         call: &'a Call,

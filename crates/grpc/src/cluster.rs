@@ -30,6 +30,14 @@ impl v1::cluster_server::Cluster for Service {
         self.done(Operation::Cluster, None, started, result)
     }
 
+    async fn current_map(
+        &self,
+        request: Request<v1::MapRequest>,
+    ) -> Result<Response<v1::MapResponse>, Status> {
+        let answer = self.administer(request, |gateway, call, _| gateway.current_map(call)).await?;
+        Ok(answer.map(|map| self.map_message(&map)))
+    }
+
     type WatchMapStream = BoxStream<'static, Result<v1::MapResponse, Status>>;
 
     async fn watch_map(

@@ -48,6 +48,7 @@ fn users_of(method: &str) -> For {
         ("etcdserverpb.Auth", "Authenticate") => For::Anybody,
         ("holdfast.v1.Auth", "Login" | "Whoami") => For::Anybody,
         ("etcdserverpb.Auth" | "holdfast.v1.Auth", _) => For::Administrators,
+        ("holdfast.v1.Cluster", "CurrentMap") => For::Users,
         ("holdfast.v1.Cluster", "Map" | "Moves" | "Status" | "WatchMap") => For::Users,
         ("holdfast.v1.Cluster", "CountKeys") => For::UsersOfKeyspace,
         ("holdfast.v1.Cluster", _) => For::Administrators,

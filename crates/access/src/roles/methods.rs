@@ -105,6 +105,7 @@ pub const METHODS: [(&str, Needs, &str); 108] = [
     ("holdfast.v1.Cluster/Check", ADMIN, "the keyspace of the range, as long as it lasts"),
     ("holdfast.v1.Cluster/CountKeys", ANY, "some, as long as it lasts"),
     ("holdfast.v1.Cluster/CreateKeyspace", ADMIN, "the keyspace"),
+    ("holdfast.v1.Cluster/CurrentMap", User, "as Map"),
     ("holdfast.v1.Cluster/DrainNode", Cluster, ""),
     ("holdfast.v1.Cluster/DropKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/FinalizeUpgrade", Cluster, ""),

@@ -536,6 +536,10 @@ impl cluster_server::Cluster for Node {
         Ok(Response::new((&*self.map).into()))
     }
 
+    async fn current_map(&self, _: Request<v1::MapRequest>) -> Answer<v1::MapResponse> {
+        Err(Status::unimplemented("like a node of version 0.1.0"))
+    }
+
     async fn watch_map(&self, _: Request<v1::MapRequest>) -> Answer<Maps> {
         let now = tokio_stream::once(Ok((&*self.map).into()));
         Ok(Response::new(Box::pin(now.chain(tokio_stream::pending()))))

@@ -654,6 +654,10 @@ impl cluster_server::Cluster for Node {
         refusal.map_or_else(|| Ok(Response::new(self.told_map())), Err)
     }
 
+    async fn current_map(&self, _: Request<v1::MapRequest>) -> Answer<v1::MapResponse> {
+        unexpected()
+    }
+
     async fn watch_map(&self, _: Request<v1::MapRequest>) -> Answer<Self::WatchMapStream> {
         self.map_streams.opened.fetch_add(1, Ordering::SeqCst);
         let now = stream::iter([Ok(self.told_map())]);

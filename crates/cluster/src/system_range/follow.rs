@@ -137,11 +137,30 @@ impl Follower {
         if store.get(key, deadline).await?.is_none() {
             return Ok(());
         }
+        self.reload_if(|map| !is_known(map), deadline).await
+    }
+
+    /// Refreshes the copy if range 0 is ahead of it. Cost and errors: as for
+    /// [`Follower::look_for_keyspace`].
+    pub(crate) async fn catch_up(&self, deadline: Deadline) -> Result<(), ApiError> {
+        let newest = self.system_range.store()?.newest_revision(deadline).await?;
+        if self.map.revision() >= newest {
+            return Ok(());
+        }
+        self.reload_if(|map| map.revision < newest, deadline).await
+    }
+
+    /// Reads all of range 0, unless another request has just made that unnecessary.
+    async fn reload_if(
+        &self,
+        is_behind: impl FnOnce(&ClusterMap) -> bool,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
         let turn = deadline.limit(self.catching_up.lock()).await;
         let _turn =
             turn.map_err(|_| ApiError::NotReady("the cluster map is still being loaded".into()))?;
-        // The previous holder of the lock may have published it.
-        if !is_known(&self.map.peek()) {
+        if is_behind(&self.map.peek()) {
+            let store = self.system_range.store()?;
             let records = store.records(ReadLevel::Linearizable, deadline).await?;
             self.publish(&records);
         }

@@ -110,6 +110,13 @@ impl SystemStore {
         Ok(self.kv.get(&Self::call(deadline), get).await?.value.entry)
     }
 
+    /// Returns the revision of the range, linearizably.
+    pub(crate) async fn newest_revision(&self, deadline: Deadline) -> Result<Revision, ApiError> {
+        let key = Bytes::from_static(CLUSTER);
+        let get = Get { keyspace: SYSTEM_KEYSPACE.into(), key, ..Get::default() };
+        Ok(self.kv.get(&Self::call(deadline), get).await?.header.revision)
+    }
+
     /// Returns the revision of a key, linearizably and without reading its value; 0 if it does not
     /// exist.
     pub(crate) async fn revision(&self, key: Bytes, deadline: Deadline) -> Result<u64, ApiError> {

@@ -27,6 +27,14 @@ impl AdminService {
         Ok(map)
     }
 
+    /// Serves [`crate::api::Gateway::current_map`].
+    pub(crate) async fn current_map(&self, call: &Call) -> Result<Arc<ClusterMap>, ApiError> {
+        // A caller that may not see the map must not cause a read of range 0.
+        self.map(call)?;
+        self.cluster.catch_up(call).await?;
+        self.map(call)
+    }
+
     /// Returns the map with the keyspaces that a caller may know of.
     fn map_for(&self, who: &Identity) -> Result<Arc<ClusterMap>, ApiError> {
         self.authorizer.permit(who, Access::Observe)?;

@@ -34,6 +34,9 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Does the same for a range.
     fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()>;
 
+    /// Brings this node's copy of the map up to date with range 0.
+    fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()>;
+
     /// Hands the leadership of a range to a node, or to any up-to-date voter.
     fn transfer_leader<'a>(
         &'a self,

@@ -88,6 +88,12 @@ impl Gateway {
         self.services.admin.map(call)
     }
 
+    /// The map with every change that was acknowledged before the call. Fails like
+    /// [`Gateway::map`], and like a linearizable read of range 0.
+    pub fn current_map<'a>(&'a self, call: &'a Call) -> Reply<'a, Arc<ClusterMap>> {
+        Box::pin(self.services.admin.current_map(call))
+    }
+
     /// Streams the map: first as it is, then again after every change.
     pub fn watch_map(&self, call: &Call) -> Items<Arc<ClusterMap>> {
         self.services.admin.watch_map(call)

@@ -113,6 +113,10 @@ impl ClusterAdmin for SystemRange {
         Box::pin(async { Ok(()) })
     }
 
+    fn catch_up<'a>(&'a self, _: &'a Call) -> Reply<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn users<'a>(&'a self, _: &'a Call) -> Reply<'a, AuthRecord> {
         Box::pin(async { Ok(users()) })
     }
