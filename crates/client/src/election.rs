@@ -153,7 +153,9 @@ impl Election {
 
     /// Returns the current leader and the revision of this state.
     async fn look(&self) -> Result<(Option<Leader>, Revision), Error> {
-        let answer = self.reader().get(self.keys()?.slot(0)).send().await?;
+        let keys = self.keys()?;
+        let answer = self.reader().get(keys.slot(0)).send().await;
+        let answer = answer.map_err(|error| keys.explain(error))?;
         Ok((answer.entry.map(Leader::from), answer.origin.point.revision))
     }
 
@@ -204,7 +206,7 @@ impl Leaders {
                 // Skips leaders that history no longer contains, and reads the current state.
                 Err(Error::Compacted { .. } | Error::FutureRevision { .. }) => self.watch = None,
                 Err(error) if error.is_retryable() => self.watch = None,
-                Err(error) => return Err(error),
+                Err(error) => return Err(self.election.keys()?.explain(error)),
             }
         }
     }

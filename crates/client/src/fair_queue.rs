@@ -16,6 +16,8 @@
 //! The parties must agree on the number of slots: one that finds another number in a
 //! place before its own leaves the queue. No other key records the number, so an empty
 //! queue leaves nothing behind.
+//!
+//! The server knows this layout, so that a permission for the name covers the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -82,6 +84,22 @@ impl QueueKeys {
         match shared_position(base.as_bytes()) {
             Some(_) => Ok(Self { base }),
             None => Err(invalid("must not begin with }")),
+        }
+    }
+
+    /// Adds the keys and the permission that they need to an error that denies access.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        match error {
+            // Other texts already give a reason.
+            Error::PermissionDenied(text) if text == "permission denied" => {
+                Error::PermissionDenied(format!(
+                    "the keys below {:?} require `all` on a prefix of the name, or \
+                     `read,write,watch` on these keys, which servers of version 0.1.0 always \
+                     require; see `holdfast auth role grant`",
+                    self.base
+                ))
+            }
+            other => other,
         }
     }
 
@@ -201,6 +219,10 @@ impl FairQueue {
     /// [`Error::Deadline`]: its turn did not come in time. [`Error::Unknown`]: a place or slot that
     /// was taken is released in the background. Otherwise as [`View::position_of`] and any call.
     pub(crate) async fn take(self, patience: Duration) -> Result<HeldSlot, Error> {
+        self.join_and_wait(patience).await.map_err(|error| self.keys.explain(error))
+    }
+
+    async fn join_and_wait(&self, patience: Duration) -> Result<HeldSlot, Error> {
         self.check()?;
         let deadline = Deadline::after(patience);
         let late = |last: &str| Error::Deadline { deadline: patience, last: last.to_owned() };
@@ -227,6 +249,10 @@ impl FairQueue {
     /// # Errors
     /// As [`FairQueue::take`].
     pub(crate) async fn try_take(self) -> Result<Result<HeldSlot, View>, Error> {
+        self.join_and_try().await.map_err(|error| self.keys.explain(error))
+    }
+
+    async fn join_and_try(&self) -> Result<Result<HeldSlot, View>, Error> {
         self.check()?;
         let total = self.client.deadline;
         let mut pauses = PAUSES;
@@ -265,7 +291,8 @@ impl FairQueue {
         let mut scan = self.client.scan(self.keys.base.clone()).start()?;
         let mut view = View::default();
         for _ in 0..=(PARTIES_MAX + SLOTS_MAX as usize) / SCAN_PAGE_KEYS_MAX {
-            let Some(page) = scan.next_page().await? else { break };
+            let page = scan.next_page().await.map_err(|error| self.keys.explain(error))?;
+            let Some(page) = page else { break };
             if let Some(point) = page.points.first() {
                 view.revision = point.revision;
             }

@@ -16,6 +16,7 @@ mod keys;
 mod keyspaces;
 mod locks;
 mod refused_uploads;
+mod queue_roles;
 mod rest;
 mod reverse_proxy;
 mod spread;

@@ -14,6 +14,7 @@
 mod change;
 mod credentials;
 mod methods;
+mod queues;
 mod rules;
 
 use std::sync::Arc;

@@ -12,6 +12,7 @@ use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1::{Permission, Role};
 
 use super::is_of_cluster;
+use super::queues::are_of_queue;
 use crate::auth::{Access, Identity, Keys, NODE_USER, Proof, Verb};
 use crate::errors::ApiError;
 use crate::interval::Interval;
@@ -214,7 +215,8 @@ impl User {
             Access::Administer => allowed.any(Allowed::is_of_cluster),
             Access::In { keyspace, verb, keys } => {
                 let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace };
-                allowed.any(|one| one.has(verb) && one.is_for(keyspace) && one.covers(keys))
+                let covers = |one: &Allowed| one.covers(keys) || one.covers_queue(keys, verb);
+                allowed.any(|one| one.has(verb) && one.is_for(keyspace) && covers(one))
             }
         }
     }
@@ -248,6 +250,11 @@ impl Allowed {
             Some(beginning) => keyspace.starts_with(beginning),
             None => keyspace == self.permission.keyspace,
         }
+    }
+
+    /// Whether it is for the name of the semaphore or election that these keys belong to.
+    fn covers_queue(&self, keys: Keys<'_>, verb: Verb) -> bool {
+        self.permission.lock && are_of_queue(keys, verb, &self.permission.prefix)
     }
 
     /// Whether it is for all of these keys. A single permission has to be for a whole interval.
@@ -316,6 +323,16 @@ mod tests {
 
     fn may(rules: &Rules, access: Access<'_>) -> bool {
         rules.judge(&Identity::named("anna"), access).is_ok()
+    }
+
+    #[test]
+    fn the_keys_of_a_semaphore_need_the_lock_action_and_their_own() {
+        let key = Bytes::from("semaphore/{a/x}/slots/0");
+        let access = Access::In { keyspace: "shop", verb: Verb::Write, keys: Keys::One(&key) };
+        for (write, lock) in [(true, true), (true, false), (false, true)] {
+            let rules = rules(vec![Permission { write, lock, ..permission("shop", "a/") }]);
+            assert_eq!(may(&rules, access), write && lock);
+        }
     }
 
     #[test]

@@ -1,0 +1,57 @@
+//! Semaphores and elections of a user whose role is limited to a prefix.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use holdfast_client::{Client, Error};
+use holdfast_tests::{Options, eventually, scenario};
+use tokio::time::timeout;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[test]
+fn a_role_with_a_prefix_shares_the_semaphores_and_elections_with_that_prefix() {
+    scenario(Options::single(), async |cluster| {
+        let cli = cluster.cli();
+        let mut keys = Vec::new();
+        // A node that has just started refuses this until it has read the users.
+        eventually(PATIENCE, async || cli.run("auth role add team")?.expect_code(0)).await?;
+        cli.run("auth role grant team all default --prefix a/")?.expect_code(0)?;
+        for (user, role) in [("root", "root"), ("anna", "team")] {
+            cli.run(&format!("auth user add {user} --role {role}"))?.expect_code(0)?;
+            let key = cli.run(&format!("auth key add {user}"))?.expect_code(0)?.text();
+            keys.push(key.trim().to_owned());
+        }
+        cli.run("auth enable")?.expect_code(0)?;
+        let connect = |key| Client::builder(cluster.endpoints()).deadline(PATIENCE).token(key);
+        let root = connect(&keys[0]).connect().await?;
+        let anna = connect(&keys[1]).connect().await?;
+
+        for name in ["a/x", "a/{tag}x"] {
+            let held = root.semaphore(name, 1).acquire().await?;
+            ensure!(anna.semaphore(name, 1).try_acquire().await?.is_err(), "two hold one permit");
+            let release = async {
+                while root.semaphore(name, 1).inspect().await?.waiters == 0 {}
+                held.release().await
+            };
+            let both = async { tokio::try_join!(anna.semaphore(name, 1).acquire(), release) };
+            timeout(PATIENCE, both).await??.0.release().await?;
+
+            let mut leaders = anna.election(name).observe();
+            ensure!(leaders.next().await?.is_none());
+            let leadership = anna.election(name).campaign("anna").await?;
+            let leader = timeout(PATIENCE, leaders.next()).await??.context("no leader")?;
+            ensure!(leader.fencing_token == leadership.fencing_token());
+        }
+
+        let denied =
+            cli.with_token(&keys[1]).run("lock b/x --permits 2 -- true")?.expect_code(2)?;
+        let text = denied.stderr;
+        ensure!(text.contains("semaphore/{b/x}/") && text.contains("auth role grant"), "{text}");
+        let denied = anna.election("b/x").leader().await;
+        let Err(Error::PermissionDenied(text)) = denied else { anyhow::bail!("{denied:?}") };
+        ensure!(text.contains("election/{b/x}/"), "{text}");
+        ensure!(anna.scan("election/").collect().await.is_err(), "all elections can be read");
+        Ok(())
+    });
+}
