@@ -14,7 +14,7 @@ use crate::client::Inner;
 use crate::error::Error;
 use crate::map::{Missing, Peer, Range};
 use crate::method::Method;
-use crate::transport::{self, Connection, Failure};
+use crate::transport::{self, Connection, Failure, Traffic};
 use crate::types::FollowerChoice;
 
 /// The recipient of a call.
@@ -291,6 +291,7 @@ impl Inner {
                         Err(_) => {}
                     }
                 }
+                let asked = self.route(asked, range.as_deref(), attempts, Traffic::Calls).await;
                 let patience = attempts.patience(messages.request_bytes(), self.config.direct);
                 let answer = asked.ask(path, &|| messages.request(), patience).await;
                 let failure = match answer.and_then(|answer| messages.receive(answer)) {
@@ -389,9 +390,9 @@ impl Inner {
                 break;
             }
             let refreshed = match (&missing, target) {
-                // One node may be behind its peers or cut off from them, so ask most of them.
+                // One node may be behind its peers or cut off from them, so its word is not enough.
                 (Missing::Keyspace, Target::Position(name, _)) => {
-                    match self.cache.ask_most(name, limit.deadline).await {
+                    match self.cache.look_for(name, limit.deadline).await {
                         Ok(()) if self.cache.routes().ranges(name).is_none() => {
                             return Err(self.missing(name));
                         }
@@ -419,7 +420,7 @@ impl Inner {
         }
     }
 
-    /// Chooses the node for the next attempt.
+    /// Chooses the node for the next attempt; [`Inner::route`] checks that it can be reached.
     pub(crate) fn choose(
         &self,
         range: Option<&Range>,
@@ -456,11 +457,12 @@ impl Inner {
         let in_turn = (0..count).filter_map(|i| range.replicas.get((turn + i) % count));
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
         let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
-        match found.or_else(|| in_turn.clone().find(|peer| !peer.connection.is_foreign())) {
-            Some(peer) => Some(peer.connection.clone()),
-            // Any node of the cluster forwards the request.
-            None => self.cache.rotation().into_iter().next(),
-        }
+        // Any node of the cluster forwards the request, and may reach replicas that we cannot.
+        let mut endpoints = self.cache.pool.seeds().iter();
+        let endpoint = || endpoints.find(|seed| !seed.is_suspect() && !attempts.avoids(seed));
+        let found = found.map(|peer| &peer.connection).or_else(endpoint);
+        let own = || in_turn.map(|peer| &peer.connection).find(|replica| !replica.is_foreign());
+        found.or_else(own).cloned().or_else(|| self.cache.rotation().into_iter().next())
     }
 
     /// Returns a random half to all of `pause`, so that clients that failed together spread out.

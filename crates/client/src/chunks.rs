@@ -19,7 +19,8 @@ use crate::call::{Limit, Target};
 use crate::client::Client;
 use crate::error::Error;
 use crate::map::{Peer, Range};
-use crate::transport::Connection;
+use crate::reachability::Urgency;
+use crate::transport::{Connection, Traffic};
 
 /// Maximum number of items in one request; a range remembers 1,024 unanswered ones per client.
 const REQUEST_ITEMS: usize = 250;
@@ -46,10 +47,15 @@ impl Chunk {
         self.items.len() + items <= REQUEST_ITEMS && self.bytes + bytes <= REQUEST_BYTES
     }
 
-    /// The leader of the range, if it is known and has not just failed.
+    fn known_leader(&self) -> Option<&Peer> {
+        self.range.as_ref()?.leader()
+    }
+
+    /// The leader of the range, if it is known, can be reached and has not just failed.
     fn leader(&self) -> Option<Peer> {
-        let leader = self.range.as_ref()?.leader()?;
-        (!leader.connection.is_suspect()).then(|| leader.clone())
+        let leader = self.known_leader()?;
+        (!leader.connection.is_suspect() && !leader.connection.is_doubtful())
+            .then(|| leader.clone())
     }
 }
 
@@ -110,8 +116,25 @@ impl Client {
             chunk.items.push(index);
             chunk.bytes += bytes;
         }
+        drop(routes);
         chunks.extend(by_range.into_values());
+        probe_leaders(&chunks, limit).await;
         Ok(chunks)
+    }
+}
+
+/// Gives the leaders that were not contacted yet a moment to respond, so that their ranges can
+/// share requests.
+async fn probe_leaders(chunks: &[Chunk], limit: Limit) {
+    let mut doubtful = BTreeMap::new();
+    for Peer { node, connection } in chunks.iter().filter_map(Chunk::known_leader) {
+        if connection.is_doubtful() {
+            connection.probe(Traffic::Calls, Urgency::WhenDue);
+            doubtful.insert(*node, connection);
+        }
+    }
+    for connection in doubtful.into_values() {
+        connection.reachability.wait_briefly(limit.deadline).await;
     }
 }
 

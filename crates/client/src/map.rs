@@ -4,12 +4,14 @@
 //! nodes (leader hints, terms) correct it at once; the map stream corrects it soon after.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use futures_util::StreamExt;
+use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, DEFAULT_KEYSPACE, NodeId, RangeDescriptor, RangeId, ReplicaRole,
@@ -24,11 +26,14 @@ use crate::error::{Error, error_of_failure};
 use crate::home::Home;
 use crate::method;
 use crate::pauses::Pauses;
+use crate::reachability::Urgency;
 use crate::session::RangeSessions;
-use crate::transport::{Connection, Token};
+use crate::transport::{Connection, Token, Traffic};
 
 /// Time limit of one node's answer to a request for the map; then the next node is asked.
 const MAP_PATIENCE: Duration = Duration::from_secs(1);
+/// Time for which the nodes are asked for their maps before the endpoints are asked as well.
+const MAJORITY_HEAD_START: Duration = Duration::from_millis(100);
 /// Maximum number of hidden ranges whose state is kept. They look like dropped ones, which never
 /// come back; the oldest ranges are forgotten first.
 const HIDDEN_MAX: usize = 65_536;
@@ -201,6 +206,7 @@ impl Pool {
             };
             seeds.push(by_address.entry(address.clone()).or_insert_with(make).clone());
         }
+        seeds.iter().for_each(|seed| seed.mark_as_endpoint());
         let turn = usize::try_from(environment.entropy.u64() & 0xffff).unwrap_or(0);
         let by_address = Mutex::new(by_address);
         let turn = AtomicUsize::new(turn);
@@ -310,6 +316,20 @@ impl MapCache {
         self.pool.rotation(&self.routes.load().nodes)
     }
 
+    /// Returns the connections that are worth asking for the map, the most promising first. Probes
+    /// those that are left out or passed over, so that they get their turn once they respond.
+    fn sources(&self) -> Vec<Arc<Connection>> {
+        let mut all = self.rotation();
+        for (turn, connection) in all.iter().enumerate() {
+            if connection.is_unreachable() || turn == 0 && connection.is_doubtful() {
+                connection.probe(Traffic::Calls, Urgency::WhenDue);
+            }
+        }
+        all.retain(|connection| !connection.is_unreachable());
+        all.sort_by_cached_key(|one| (one.is_foreign(), one.is_suspect(), one.is_doubtful()));
+        all
+    }
+
     /// Installs `map` unless it is older than the current one or belongs to another cluster.
     pub(crate) fn install(&self, map: ClusterMap) -> bool {
         let _one_at_a_time = self.installing.lock();
@@ -358,7 +378,7 @@ impl MapCache {
                 return Ok(());
             }
             let mut last = Error::Unavailable("no endpoint is configured".to_owned());
-            for connection in self.rotation() {
+            for connection in self.sources() {
                 let patience = deadline.remaining().min(MAP_PATIENCE);
                 if patience.is_zero() {
                     break;
@@ -390,7 +410,7 @@ impl MapCache {
             self.ask(&connection, patience).await.map(|map| (connection, map))
         };
         let mut asked: FuturesUnordered<_> =
-            self.rotation().into_iter().filter(pick).map(ask).collect();
+            self.sources().into_iter().filter(pick).map(ask).collect();
         while let Some(answer) = asked.next().await {
             match answer {
                 Ok((connection, map)) => {
@@ -403,16 +423,14 @@ impl MapCache {
         Err(last)
     }
 
-    /// Asks all nodes for their maps and installs the newest. Concurrent callers share a round, but
-    /// only one that begins after they called: the answers of an earlier round may be older than
-    /// what a caller has already seen.
-    ///
-    /// A node that is cut off may show a dropped keyspace of that name. So a map with `keyspace`
-    /// ends the round only once most have answered, or after half of the time that was left.
+    /// Installs a map that is recent enough to show whether `keyspace` exists: the newest of most
+    /// nodes, or one that a quorum has confirmed to an endpoint. Concurrent callers share a round,
+    /// but only one that begins after they called: the answers of an earlier round may be older
+    /// than what a caller has already seen.
     ///
     /// # Errors
-    /// The refusal of most nodes; [`Error::Unavailable`] if half of them or more gave no map.
-    pub(crate) async fn ask_most(&self, keyspace: &str, deadline: Deadline) -> Result<(), Error> {
+    /// The refusal of most nodes; [`Error::Unavailable`] if neither map was to be had.
+    pub(crate) async fn look_for(&self, keyspace: &str, deadline: Deadline) -> Result<(), Error> {
         let before = self.rounds.load(Ordering::Acquire);
         let mut answered_last = self.turn(deadline).await?;
         let routes = self.routes.load_full();
@@ -420,9 +438,76 @@ impl MapCache {
             return Ok(());
         }
         let round = self.rounds.fetch_add(1, Ordering::AcqRel) + 1;
+        let most = pin!(self.ask_most(&routes, keyspace, deadline));
+        let confirmed = pin!(async {
+            sleep(MAJORITY_HEAD_START.min(deadline.remaining() / 4)).await;
+            self.ask_for_current(deadline).await
+        });
+        let found =
+            match select(most, confirmed).await {
+                Either::Left((Err(error), confirmed)) if error.is_retryable() => {
+                    if confirmed.await { Ok(()) } else { Err(error) }
+                }
+                Either::Left((found, _)) => found,
+                Either::Right((true, _)) => Ok(()),
+                Either::Right((false, most)) => most.await,
+            };
+        match found {
+            Ok(()) => *answered_last = round,
+            // The map of an endpoint cannot disprove that the keyspace exists, but may show it.
+            Err(Error::Unavailable(_)) => {
+                let is_unasked = |connection: &Arc<Connection>| {
+                    !routes.nodes.iter().any(|peer| Arc::ptr_eq(&peer.connection, connection))
+                };
+                if let Err(error) = self.answering(deadline, is_unasked).await
+                    && !error.is_retryable()
+                {
+                    return Err(error);
+                }
+            }
+            Err(_) => {}
+        }
+        found
+    }
+
+    /// Asks the endpoints for a map that a quorum confirms; returns whether one was received. Nodes
+    /// of version 0.1.0 do not offer that.
+    async fn ask_for_current(&self, deadline: Deadline) -> bool {
         let patience = deadline.remaining().min(MAP_PATIENCE);
-        let mut asked: FuturesUnordered<_> =
-            routes.nodes.iter().map(|peer| self.ask(&peer.connection, patience)).collect();
+        let mut asked = FuturesUnordered::new();
+        for seed in self.pool.seeds() {
+            asked.push(self.ask_with(method::CLUSTER_CURRENT_MAP.path, seed, patience));
+        }
+        while let Some(answer) = asked.next().await {
+            if let Ok(map) = answer {
+                self.install(map);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Asks all nodes for their maps and installs the newest. Fails unless most have answered.
+    ///
+    /// A node that is cut off may show a dropped keyspace of that name. So a map with `keyspace`
+    /// ends the round only once most have answered, or after half of the time that was left.
+    async fn ask_most(
+        &self,
+        routes: &Routes,
+        keyspace: &str,
+        deadline: Deadline,
+    ) -> Result<(), Error> {
+        let patience = deadline.remaining().min(MAP_PATIENCE);
+        // Nodes that advertise the same address, such as a load balancer's, get only one vote.
+        let addresses: BTreeMap<&str, &Connection> = routes
+            .nodes
+            .iter()
+            .map(|peer| (peer.connection.address(), &*peer.connection))
+            .collect();
+        let mut asked = FuturesUnordered::new();
+        for connection in addresses.into_values() {
+            asked.push(self.ask(connection, patience));
+        }
         let is_most = |count: usize| count * 2 > routes.nodes.len();
         let (mut answered, mut refusals, mut newest) = (0, Vec::new(), None::<ClusterMap>);
         let mut until = None;
@@ -453,7 +538,6 @@ impl MapCache {
             let text = format!("only {answered} of {nodes} nodes returned the cluster map");
             return Err(refusal.unwrap_or(Error::Unavailable(text)));
         }
-        *answered_last = round;
         Ok(())
     }
 
@@ -464,7 +548,15 @@ impl MapCache {
     }
 
     async fn ask(&self, connection: &Connection, patience: Duration) -> Result<ClusterMap, Error> {
-        let path = method::CLUSTER_MAP.path;
+        self.ask_with(method::CLUSTER_MAP.path, connection, patience).await
+    }
+
+    async fn ask_with(
+        &self,
+        path: &'static str,
+        connection: &Connection,
+        patience: Duration,
+    ) -> Result<ClusterMap, Error> {
         let answer: v1::MapResponse = connection
             .unary(path, &v1::MapRequest {}, patience)
             .await
@@ -476,6 +568,7 @@ impl MapCache {
             ));
         }
         connection.check_cluster(map.cluster).map_err(Error::Unavailable)?;
+        connection.reachability.confirm();
         Ok(map)
     }
 
@@ -484,7 +577,7 @@ impl MapCache {
         let (mut pauses, mut wait) = (WATCH_PAUSES, WATCH_DELAY);
         let mut last: Option<Arc<Connection>> = None;
         while stop.or(sleep(wait)).await.is_some() {
-            let all = self.rotation();
+            let all = self.sources();
             // The node whose stream has just ended may be cut off from its peers.
             let is_last = |c: &Arc<Connection>| last.as_ref().is_some_and(|l| Arc::ptr_eq(l, c));
             let another = all.iter().find(|connection| !is_last(connection));

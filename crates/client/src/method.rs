@@ -51,6 +51,7 @@ methods! {
 
     CLUSTER_INIT = "/holdfast.v1.Cluster/Init": InitRequest -> InitResponse;
     CLUSTER_MAP = "/holdfast.v1.Cluster/Map": MapRequest -> MapResponse;
+    CLUSTER_CURRENT_MAP = "/holdfast.v1.Cluster/CurrentMap": MapRequest -> MapResponse;
     CLUSTER_STATUS = "/holdfast.v1.Cluster/Status": StatusRequest -> StatusResponse;
     CLUSTER_TRANSFER_LEADER = "/holdfast.v1.Cluster/TransferLeader":
         TransferLeaderRequest -> TransferLeaderResponse;

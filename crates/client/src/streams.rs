@@ -16,7 +16,7 @@ use crate::call::{Kind, Limit, Plan, Prefer, Target};
 use crate::client::Client;
 use crate::error::{Error, error_of_info, error_of_status};
 use crate::map::Range;
-use crate::transport::{Connection, Failure};
+use crate::transport::{Connection, Failure, Traffic};
 
 /// Time limit of a node's answer before another is asked; doubles with each time-out.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -110,6 +110,9 @@ impl Way {
         self.range = range.inspect_err(|_| self.rests = Deadline::after(ATTEMPT_MIN))?;
         let found = client.inner.choose(self.range.as_deref(), &self.attempts);
         let asked = found.ok_or_else(|| Error::Unavailable("no endpoint is configured".into()))?;
+        let range = self.range.as_deref();
+        self.attempts.limit = limit;
+        let asked = client.inner.route(asked, range, &self.attempts, Traffic::Streams).await;
         self.asked = Some(asked.clone());
         (self.has_served, self.proven) = (false, None);
         let patience = self.patience_to_open(limit, client.inner.config.direct);

@@ -34,6 +34,7 @@ use crate::environment::Environment;
 use crate::error::Error;
 use crate::home::{self, Home};
 use crate::method::CLUSTER_MAP;
+use crate::reachability::{Reachability, Urgency};
 
 /// Flow-control window of one answer or stream: the unread data it may have in flight.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -55,6 +56,8 @@ const SLEPT_MAX: Duration = Duration::from_secs(30);
 const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// After a failed connect, calls fail at once for this long instead of connecting again.
 const CONNECT_PAUSE: Duration = Duration::from_millis(50);
+/// Steps of a probe, each within the connect timeout: connecting, and two requests.
+const PROBE_STEPS: u32 = 3;
 /// A node that failed is avoided for this long if another one can serve.
 const SUSPECT_PERIOD: Duration = Duration::from_millis(500);
 /// An address at which a node of another cluster has answered is avoided for this long.
@@ -204,6 +207,13 @@ impl Line {
     }
 }
 
+/// The kinds of requests that have a connection of their own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Traffic {
+    Calls,
+    Streams,
+}
+
 /// The connections to one node.
 pub(crate) struct Connection {
     address: String,
@@ -219,6 +229,9 @@ pub(crate) struct Connection {
     suspect_until_ms: AtomicU64,
     /// The same for a node of another cluster.
     foreign_until_ms: AtomicU64,
+    /// Whether the user has given this address, which is then used without a probe.
+    is_endpoint: AtomicBool,
+    pub(crate) reachability: Reachability,
 }
 
 impl std::fmt::Debug for Connection {
@@ -246,11 +259,76 @@ impl Connection {
             streams: Line::new(STREAMS_WINDOW_BYTES),
             suspect_until_ms: AtomicU64::new(0),
             foreign_until_ms: AtomicU64::new(0),
+            is_endpoint: AtomicBool::new(false),
+            reachability: Reachability::default(),
         })
     }
 
     pub(crate) fn address(&self) -> &str {
         &self.address
+    }
+
+    /// Records that the user has given this address.
+    pub(crate) fn mark_as_endpoint(&self) {
+        self.is_endpoint.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_endpoint(&self) -> bool {
+        self.is_endpoint.load(Ordering::Relaxed)
+    }
+
+    /// Whether the address is only advertised, and not known to work.
+    pub(crate) fn is_doubtful(&self) -> bool {
+        !self.reachability.is_confirmed() && !self.is_endpoint()
+    }
+
+    /// Whether the address is only advertised, and known not to work.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        !self.is_endpoint() && self.reachability.has_failed()
+    }
+
+    /// Starts a probe in the background, unless the address is confirmed or needs none yet. The
+    /// connection that it opens then serves `traffic`.
+    pub(crate) fn probe(self: &Arc<Self>, traffic: Traffic, urgency: Urgency) {
+        let limit = self.connect_timeout.saturating_mul(PROBE_STEPS).min(LIFE_MAX);
+        if !self.reachability.begin(urgency, limit) {
+            return;
+        }
+        let connection = self.clone();
+        spawn(async move {
+            let is_reached = timeout(limit, connection.reaches_cluster(traffic)).await;
+            connection.reachability.finish(is_reached == Ok(true));
+        });
+    }
+
+    async fn reaches_cluster(&self, traffic: Traffic) -> bool {
+        let line = match traffic {
+            Traffic::Calls => &self.calls,
+            Traffic::Streams => &self.streams,
+        };
+        let verified = async {
+            self.connect(line, false).await?;
+            let open =
+                line.open.load_full().ok_or_else(|| "the connection was closed".to_owned())?;
+            // A connection that was accepted and never served would stay open forever.
+            self.verify(&open).await.inspect_err(|_| line.open.store(None))?;
+            Ok::<_, String>(open.is_verified.load(Ordering::Relaxed))
+        };
+        verified.await.unwrap_or_else(|why| {
+            tracing::debug!(why, "probe failed");
+            false
+        })
+    }
+
+    /// Makes the next request open a new connection, unless the current one is younger than
+    /// `age_min`. Requests in flight keep theirs.
+    pub(crate) fn reconnect(&self, age_min: Duration) {
+        let now = self.environment.clock.monotonic();
+        for line in [&self.calls, &self.streams] {
+            if line.open.load().as_ref().is_some_and(|open| open.made + age_min <= now) {
+                line.open.store(None);
+            }
+        }
     }
 
     /// Whether the node failed a moment ago. Reads the clock only if its last call failed.
@@ -277,6 +355,7 @@ impl Connection {
         };
         let until = self.environment.clock.monotonic() + FOREIGN_PERIOD;
         let before = self.foreign_until_ms.swap(crate::types::millis(until), Ordering::Relaxed);
+        self.reachability.doubt();
         self.calls.open.store(None);
         self.streams.open.store(None);
         let text = format!("{}: {}", self.address, cluster_id::mismatch(found, wanted));
@@ -287,6 +366,7 @@ impl Connection {
     }
 
     pub(crate) fn suspect(&self) {
+        self.reachability.doubt();
         let until = self.environment.clock.monotonic() + SUSPECT_PERIOD;
         self.suspect_until_ms.store(crate::types::millis(until), Ordering::Relaxed);
     }

@@ -48,7 +48,8 @@ impl Client {
     /// Connects to a cluster with the default options.
     ///
     /// Each endpoint is the `host:port` of a node's client port. One reachable endpoint is enough,
-    /// because the client discovers the other nodes from the cluster.
+    /// because the client discovers the other nodes from the cluster. While it cannot reach them,
+    /// as behind NAT or a load balancer, it sends its requests through the endpoints.
     ///
     /// # Errors
     /// See [`ClientBuilder::connect`].

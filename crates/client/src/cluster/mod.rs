@@ -2,8 +2,12 @@
 
 mod nodes;
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits,
     NodeId, RangeId,
@@ -25,6 +29,11 @@ pub use nodes::{Move, Moves, NodeStanding};
 const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
 /// Pause before a node that could not be reached is asked again.
 const NODE_PAUSE: Duration = Duration::from_millis(100);
+/// Requests to a load balancer in search of one node: per node of the cluster, and at most.
+const TRIES_PER_NODE: usize = 16;
+const TRIES_MAX: usize = 256;
+/// Pause between them. Its jitter keeps concurrent searches from taking turns in a fixed order.
+const TRY_PAUSE: Duration = Duration::from_millis(4);
 
 /// The settings of a new keyspace. Fields left at their default use the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -245,22 +254,67 @@ impl Cluster {
     /// Requests the status of every node in parallel, and returns one result per node. The deadline
     /// of these requests starts once the cluster map has been fetched.
     ///
+    /// A node that does not respond at its advertised address is looked for behind the endpoints.
+    ///
     /// # Errors
     /// See [`Cluster::map`].
     pub async fn statuses(&self) -> Result<Vec<(NodeId, Result<NodeStatus, Error>)>, Error> {
         let map = self.map().await?;
+        let tries = TRIES_PER_NODE * map.nodes.len();
         let ask = |(id, address): (NodeId, String)| async move {
-            let status = self.status_at(&address).await.and_then(|status| match status.node {
-                // It may have lost its data, and joined as a new node.
-                other if other.0 != 0 && other != id => {
-                    Err(Error::Unavailable(format!("{address} belongs to node {}", other.0)))
-                }
-                _ => Ok(status),
-            });
+            let advertised = pin!(self.status_of(id, &address));
+            let forwarded = pin!(self.status_behind_endpoints(id, tries));
+            let status = match select(advertised, forwarded).await {
+                Either::Left((Ok(status), _)) | Either::Right((Some(status), _)) => Ok(status),
+                Either::Left((Err(error), forwarded)) => forwarded.await.ok_or(error),
+                Either::Right((None, advertised)) => advertised.await,
+            };
             (id, status)
         };
         let nodes = map.nodes.values().map(|node| (node.id, node.client_address.clone()));
         Ok(futures_util::future::join_all(nodes.map(ask)).await)
+    }
+
+    /// Returns the status of the node `id`, which advertises `address`.
+    async fn status_of(&self, id: NodeId, address: &str) -> Result<NodeStatus, Error> {
+        self.status_at(address).await.and_then(|status| match status.node {
+            // It may have lost its data, and joined as a new node.
+            other if other.0 != 0 && other != id => {
+                Err(Error::Unavailable(format!("{address} belongs to node {}", other.0)))
+            }
+            _ => Ok(status),
+        })
+    }
+
+    /// After a pause, asks the endpoints for the status of the node `id`. One that is not the
+    /// address of a node may be a load balancer, and is asked up to `tries` times.
+    async fn status_behind_endpoints(&self, id: NodeId, tries: usize) -> Option<NodeStatus> {
+        let inner = &self.client.inner;
+        let deadline = self.client.limit().deadline;
+        sleep(NODE_PAUSE.min(deadline.remaining() / 4)).await;
+        let mut searches = FuturesUnordered::new();
+        for seed in inner.cache.pool.seeds() {
+            let tries = if inner.is_of_one_node(seed) { 1 } else { tries.min(TRIES_MAX) };
+            searches.push(async move {
+                for _ in 0..tries {
+                    let path = method::CLUSTER_STATUS.path;
+                    let asked = seed.unary(path, &v1::StatusRequest {}, deadline.remaining());
+                    let status: v1::StatusResponse = asked.await.ok()?;
+                    if status.node_id == id.0 {
+                        return Some(NodeStatus::from(status));
+                    }
+                    seed.reconnect(Duration::ZERO);
+                    sleep(inner.jitter(TRY_PAUSE)).await;
+                }
+                None
+            });
+        }
+        while let Some(found) = searches.next().await {
+            if found.is_some() {
+                return found;
+            }
+        }
+        None
     }
 
     /// Transfers the leadership of `range` to the node `to`, or to any up-to-date replica, and

@@ -4,6 +4,7 @@
 mod batches;
 mod clusters;
 mod coordination;
+mod detours;
 mod encryption;
 mod keyspaces;
 mod mock;

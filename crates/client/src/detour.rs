@@ -1,0 +1,113 @@
+//! The route of a request whose node cannot be reached at the address that it advertises.
+//!
+//! Behind NAT, a port forward or a load balancer, only the endpoints may work. Every node forwards
+//! requests, so any address that leads to the cluster will do, at the cost of one more hop.
+//!
+//! Invariants:
+//! * No request is sent to an advertised address before a probe has confirmed it. A request is
+//!   therefore never lost in an address that does not respond, nor sent twice to find a route.
+//! * An address is probed again as long as requests would go there, and used once it responds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use holdfast_runtime::{BoxFuture, Deadline};
+
+use crate::attempts::Attempts;
+use crate::client::Inner;
+use crate::map::Range;
+use crate::reachability::Urgency;
+use crate::transport::{Connection, Traffic};
+
+/// A connection is not replaced in search of a better node before it is this old.
+const RECONNECT_AGE_MIN: Duration = Duration::from_millis(250);
+
+impl Inner {
+    /// Returns the connection for the next attempt, for which [`Inner::choose`] has `chosen` one.
+    pub(crate) async fn route(
+        &self,
+        chosen: Arc<Connection>,
+        range: Option<&Range>,
+        attempts: &Attempts,
+        traffic: Traffic,
+    ) -> Arc<Connection> {
+        let routed = match chosen.is_doubtful() {
+            true => self.detour(chosen, range, attempts, traffic).await,
+            false => chosen,
+        };
+        // A load balancer may lead a new connection to a better node than the one that has failed.
+        if attempts.avoids(&routed) && !self.config.direct && !self.is_of_one_node(&routed) {
+            routed.reconnect(RECONNECT_AGE_MIN);
+        }
+        routed
+    }
+
+    /// Returns `chosen` if its probe succeeds soon, and otherwise the best other connection. In a
+    /// box, so that it does not enlarge the future of every request.
+    fn detour<'a>(
+        &'a self,
+        chosen: Arc<Connection>,
+        range: Option<&'a Range>,
+        attempts: &'a Attempts,
+        traffic: Traffic,
+    ) -> BoxFuture<'a, Arc<Connection>> {
+        Box::pin(async move {
+            let deadline = attempts.limit.deadline;
+            chosen.probe(traffic, Urgency::WhenDue);
+            if chosen.reachability.wait_briefly(deadline).await {
+                return chosen;
+            }
+            let mut others = self.replicas_and_endpoints(range);
+            others.iter().for_each(|other| other.probe(traffic, Urgency::WhenDue));
+            others.extend(self.cache.routes().nodes.iter().map(|peer| peer.connection.clone()));
+            let is_good = |other: &Arc<Connection>| {
+                other.reachability.is_confirmed() && !other.is_suspect() && !attempts.avoids(other)
+            };
+            if let Some(good) = others.iter().find(|other| is_good(other)) {
+                return good.clone();
+            }
+            let mut probed = FuturesUnordered::new();
+            for other in &others {
+                other.probe(traffic, Urgency::Now);
+                probed.push(async move {
+                    other.reachability.wait().await;
+                    other
+                });
+            }
+            let until = Deadline::after(deadline.remaining() / 2);
+            while let Ok(Some(other)) = until.limit(probed.next()).await {
+                if is_good(other) {
+                    return other.clone();
+                }
+            }
+            last_resort(&others, attempts).unwrap_or(chosen)
+        })
+    }
+
+    /// Returns the replicas of `range`, and then the endpoints. Each range begins with a different
+    /// endpoint, so that they share the load.
+    fn replicas_and_endpoints(&self, range: Option<&Range>) -> Vec<Arc<Connection>> {
+        let pool = &self.cache.pool;
+        let turn = range.and_then(|range| usize::try_from(range.id().0).ok());
+        let first = turn.unwrap_or_else(|| pool.next_turn()) % pool.seeds().len().max(1);
+        let endpoints = pool.seeds().iter().cycle().skip(first).take(pool.seeds().len());
+        let replicas = range.iter().flat_map(|range| &range.replicas).map(|peer| &peer.connection);
+        replicas.chain(endpoints).cloned().collect()
+    }
+
+    /// Whether exactly one node advertises the address of `connection`.
+    pub(crate) fn is_of_one_node(&self, connection: &Arc<Connection>) -> bool {
+        let routes = self.cache.routes();
+        routes.nodes.iter().filter(|peer| Arc::ptr_eq(&peer.connection, connection)).count() == 1
+    }
+}
+
+/// Returns the best of connections that have all failed: one that responds, or else an endpoint.
+fn last_resort(all: &[Arc<Connection>], attempts: &Attempts) -> Option<Arc<Connection>> {
+    let rank = |one: &&Arc<Connection>| {
+        (one.is_foreign(), !one.reachability.is_confirmed(), attempts.avoids(one), one.is_suspect())
+    };
+    all.iter().filter(|one| !one.is_doubtful()).min_by_key(rank).cloned()
+}
