@@ -4,14 +4,17 @@
 //! node instead of through the SDK, the definition of a healthy cluster.
 //! Must never know: other commands, how a server works inside.
 //! Invariants:
-//! * The token and the encrypted network of a process are each set at most once.
+//! * The token, the endpoints and the encrypted network of a process are each set at most once.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod cert;
 pub mod health;
 pub mod network;
 mod requests;
+mod search;
 
 pub use requests::{
-    Member, channel, connect, first_of, map, map_of, moves, show, status, with_token, within,
+    FetchedMap, Member, channel, connect, fetch_map, first_of, map, map_of, moves, show, status,
+    with_token, within,
 };
+pub use search::use_endpoints;

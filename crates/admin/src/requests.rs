@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor};
+use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
 use holdfast_terminal::exit::{Exit, code_name, failure, refused, unavailable};
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use holdfast_wire::{cluster_id, v1};
@@ -16,55 +16,78 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Status};
 
 use crate::network;
+use crate::search::{self, Reached};
 
 /// Time limit of connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after which the next endpoint is asked as well.
-const START: Duration = Duration::from_millis(100);
+/// Pause after which the next address is asked as well.
+pub(crate) const START: Duration = Duration::from_millis(100);
+/// Requests to a load balancer in search of one node: per node of the cluster, and at most.
+const TRIES_PER_NODE: usize = 16;
+const TRIES_MAX: usize = 256;
+/// Longest wait of a node for a quorum to confirm its map.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for a better map once the first unconfirmed one has arrived.
+const BETTER_MAP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A node at the address that it advertises, where a node of another cluster may listen instead.
+/// A node of a cluster. Its advertised address may be unreachable or lead to another node, so it is
+/// also looked for behind the endpoints; see [`crate::use_endpoints`].
 #[derive(Clone, Copy, Debug)]
 pub struct Member<'a> {
-    cluster: ClusterId,
-    /// The address of its client port.
+    map: &'a ClusterMap,
+    /// Its ID.
+    pub id: NodeId,
+    /// The advertised address of its client port.
     pub address: &'a str,
 }
 
 impl<'a> Member<'a> {
     /// Returns `node` of the cluster that `map` describes.
-    pub fn of(map: &ClusterMap, node: &'a NodeDescriptor) -> Self {
-        Self { cluster: map.cluster, address: &node.client_address }
+    pub fn of(map: &'a ClusterMap, node: &'a NodeDescriptor) -> Self {
+        Self { map, id: node.id, address: &node.client_address }
     }
 
-    /// Connects to it, unless the node at its address belongs to another cluster.
+    /// Connects to it. A load balancer may still send each request of the connection to another
+    /// node; see [`Member::tries`].
     pub async fn connect(self, timeout: Duration) -> Result<ClusterClient<Channel>> {
-        let mut client = connect(self.address, timeout).await?;
-        let anyone = Self { cluster: cluster_id::NO_CLUSTER, ..self };
-        let found = match client.map(anyone.to(within(timeout, v1::MapRequest {}))).await {
-            Ok(map) => ClusterId::from_bytes(&map.get_ref().cluster_id),
-            Err(status) if holdfast_wire::error_info(&status).is_none() => {
-                return Err(told(self.address, &status));
+        let why = match search::find(self, timeout).await {
+            Ok(Reached { client, status }) if status.node_id == self.id.0 => return Ok(client),
+            Ok(Reached { status, .. }) if status.node_id == 0 => {
+                format!("{}: the node there does not belong to a cluster", self.address)
             }
-            // A node that refuses this for another reason refuses the next request as well.
-            Err(status) => cluster_id::of_refusal(&status),
+            Ok(Reached { status, .. }) => {
+                format!("{} leads to node {}", self.address, status.node_id)
+            }
+            Err(error) => format!("{error:#}"),
         };
-        self.check(found)?;
-        Ok(client)
+        Err(search::unreachable(self.id, &why))
+    }
+
+    /// Connects to the one of `members` that responds first.
+    pub async fn connect_any(
+        members: impl IntoIterator<Item = Self>,
+        timeout: Duration,
+    ) -> Result<(Self, ClusterClient<Channel>)> {
+        let connect = |member: Self| async move { Ok((member, member.connect(timeout).await?)) };
+        let mut asked = staggered(members.into_iter().map(connect));
+        next_success(&mut asked).await
+    }
+
+    /// Returns how often a request is worth repeating while other nodes respond to it.
+    pub fn tries(self) -> usize {
+        (TRIES_PER_NODE * self.map.nodes.len()).clamp(1, TRIES_MAX)
     }
 
     /// Names its cluster in `request`, so that nodes of other clusters refuse it.
     pub fn to<T>(self, mut request: tonic::Request<T>) -> tonic::Request<T> {
-        request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(self.cluster));
+        request.metadata_mut().insert(cluster_id::KEY, cluster_id::value(self.map.cluster));
         request
     }
 
-    /// Returns its status.
+    /// Returns its status. If nothing leads to it, that may be the status of another node, which
+    /// now has its address.
     pub async fn status(self, timeout: Duration) -> Result<v1::StatusResponse> {
-        let mut client = connect(self.address, timeout).await?;
-        let answer = client.status(self.to(within(timeout, v1::StatusRequest::default()))).await;
-        let status = answer.map_err(|status| told(self.address, &status))?.into_inner();
-        self.check(ClusterId::from_bytes(&status.cluster_id))?;
-        Ok(status)
+        Ok(search::find(self, timeout).await?.status)
     }
 
     /// Returns the moves and the standing of all nodes, as it knows them.
@@ -78,22 +101,46 @@ impl<'a> Member<'a> {
     pub async fn hot_keys(self, timeout: Duration) -> Result<v1::HotKeysResponse> {
         let address = self.address;
         let mut client = self.connect(timeout).await?;
-        let answer = client.hot_keys(self.to(within(timeout, v1::HotKeysRequest::default()))).await;
-        let answer = answer.map_err(|status| match status.code() {
-            Code::Unimplemented => {
-                let text =
-                    format!("{address} runs an older version, which does not track hot keys");
-                failure("Unimplemented", Exit::Failed, text)
+        let entropy = network::environment().entropy;
+        for _ in 0..self.tries() {
+            let request = self.to(within(timeout, v1::HotKeysRequest::default()));
+            let answer = client.hot_keys(request).await.map_err(|status| match status.code() {
+                Code::Unimplemented => {
+                    let text =
+                        format!("{address} runs an older version, which does not track hot keys");
+                    failure("Unimplemented", Exit::Failed, text)
+                }
+                _ => told(address, &status),
+            });
+            let answer = answer?.into_inner();
+            if answer.node_id == self.id.0 {
+                return Ok(answer);
             }
-            _ => told(address, &status),
-        });
-        Ok(answer?.into_inner())
+            tokio::time::sleep(search::jitter(entropy.u64())).await;
+        }
+        Err(search::unreachable(self.id, "other nodes respond in its place"))
     }
 
-    fn check(self, found: Option<ClusterId>) -> Result<()> {
-        let Some(found) = found.filter(|found| *found != self.cluster) else { return Ok(()) };
-        let text = cluster_id::mismatch(found, self.cluster);
-        Err(unavailable(format!("{}: {text}", self.address)))
+    /// Connects to `address` and asks the node there for its status, unless it belongs to another
+    /// cluster.
+    pub(crate) async fn reach(self, address: &str, timeout: Duration) -> Result<Reached> {
+        let mut client = connect(address, timeout).await?;
+        let answer = client.status(self.to(within(timeout, v1::StatusRequest {}))).await;
+        let status = answer.map_err(|status| told(address, &status))?.into_inner();
+        // Nodes of version 0.1.0 ignore the cluster that a request names.
+        match ClusterId::from_bytes(&status.cluster_id) {
+            Some(found) if found != self.map.cluster => {
+                let text = cluster_id::mismatch(found, self.map.cluster);
+                Err(unavailable(format!("{address}: {text}")))
+            }
+            _ => Ok(Reached { client, status }),
+        }
+    }
+
+    /// Whether `node`, and no other node of its cluster, advertises `address`.
+    pub(crate) fn is_own_address(self, node: NodeId, address: &str) -> bool {
+        let there = self.map.nodes.values().filter(|other| other.client_address == address);
+        there.map(|other| other.id).eq([node])
     }
 }
 
@@ -183,7 +230,13 @@ pub async fn moves(address: &str, timeout: Duration) -> Result<v1::MovesResponse
 /// Returns the cluster map of the node at `address`.
 pub async fn map_of(address: &str, timeout: Duration) -> Result<ClusterMap> {
     let mut client = connect(address, timeout).await?;
-    let answer = client.map(within(timeout, v1::MapRequest {})).await;
+    map_in(address, client.map(within(timeout, v1::MapRequest {})).await)
+}
+
+fn map_in(
+    address: &str,
+    answer: Result<tonic::Response<v1::MapResponse>, Status>,
+) -> Result<ClusterMap> {
     let answer = answer.map_err(|status| {
         let text = format!("{address}: {}", status.message());
         anyhow::Error::new(status).context(text)
@@ -191,9 +244,50 @@ pub async fn map_of(address: &str, timeout: Duration) -> Result<ClusterMap> {
     Ok(ClusterMap::try_from(answer.into_inner())?)
 }
 
-/// Returns the map of the endpoint that answers first.
+/// A cluster map that was fetched from an endpoint.
+#[derive(Debug)]
+pub struct FetchedMap {
+    /// The map.
+    pub map: ClusterMap,
+    /// The endpoint, if its node could not confirm that the map is current. Nodes of version 0.1.0
+    /// are taken at their word.
+    pub unconfirmed_by: Option<String>,
+}
+
+/// Returns the map of [`fetch_map`], whether or not it is confirmed.
 pub async fn map(endpoints: &[String], timeout: Duration) -> Result<ClusterMap> {
-    first_of(endpoints, |address| map_of(address, timeout)).await
+    Ok(fetch_map(endpoints, timeout).await?.map)
+}
+
+/// Returns the first current map that an endpoint sends, or else the newest of their maps.
+pub async fn fetch_map(endpoints: &[String], timeout: Duration) -> Result<FetchedMap> {
+    let mut asked = staggered(endpoints.iter().map(|address| fetch_from(address, timeout)));
+    let mut newest = next_success(&mut asked).await?;
+    let end = tokio::time::Instant::now() + BETTER_MAP_TIMEOUT;
+    while newest.unconfirmed_by.is_some()
+        && let Ok(Ok(next)) = tokio::time::timeout_at(end, next_success(&mut asked)).await
+    {
+        let is_better = next.unconfirmed_by.is_none() || next.map.revision > newest.map.revision;
+        if is_better && next.map.cluster == newest.map.cluster {
+            newest = next;
+        }
+    }
+    Ok(newest)
+}
+
+async fn fetch_from(address: &str, timeout: Duration) -> Result<FetchedMap> {
+    let mut client = connect(address, timeout).await?;
+    let end = tokio::time::Instant::now() + timeout;
+    let request = within(CONFIRM_TIMEOUT.min(timeout / 2), v1::MapRequest {});
+    let is_old = match client.current_map(request).await {
+        Err(status) if status.code() != Code::Unauthenticated => {
+            matches!(status.code(), Code::Unimplemented | Code::PermissionDenied)
+        }
+        answer => return Ok(FetchedMap { map: map_in(address, answer)?, unconfirmed_by: None }),
+    };
+    let left = end.saturating_duration_since(tokio::time::Instant::now());
+    let map = map_in(address, client.map(within(left, v1::MapRequest {})).await)?;
+    Ok(FetchedMap { map, unconfirmed_by: (!is_old).then(|| address.to_owned()) })
 }
 
 /// Returns what `ask` gets from the endpoint that answers first. Each endpoint gets a short head
@@ -202,12 +296,25 @@ pub async fn first_of<'a, T, F>(endpoints: &'a [String], ask: impl Fn(&'a str) -
 where
     F: Future<Output = Result<T>>,
 {
-    let ask = &ask;
-    let in_turn = |(turn, address): (u32, &'a String)| async move {
+    let mut asked = staggered(endpoints.iter().map(|address| ask(address.as_str())));
+    next_success(&mut asked).await
+}
+
+/// Runs `requests` concurrently, each with a short head start over the next.
+fn staggered<F: Future>(
+    requests: impl Iterator<Item = F>,
+) -> FuturesUnordered<impl Future<Output = F::Output>> {
+    let in_turn = |(turn, request): (u32, F)| async move {
         tokio::time::sleep(START * turn).await;
-        ask(address.as_str()).await
+        request.await
     };
-    let mut asked: FuturesUnordered<_> = (0..).zip(endpoints).map(in_turn).collect();
+    (0..).zip(requests).map(in_turn).collect()
+}
+
+/// Returns the next result that is no error, or else the last error.
+async fn next_success<T>(
+    asked: &mut FuturesUnordered<impl Future<Output = Result<T>>>,
+) -> Result<T> {
     let mut last = refused("no endpoint was given");
     while let Some(answer) = asked.next().await {
         match answer {

@@ -1,16 +1,20 @@
 //! `holdfast check`: compares the replicas of ranges, one range after another.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_admin as admin;
-use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
+use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
 use holdfast_wire::v1;
+use holdfast_wire::v1::cluster_client::ClusterClient;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use tonic::Status;
+use tonic::transport::Channel;
 
 use crate::args::{Cli, Output};
-use crate::cluster::{failed, keyspace_of, name_of};
+use crate::cluster::{STATUS_LIMIT, failed, keyspace_of, name_of};
 use crate::exit::{Exit, refused};
 use crate::output;
 
@@ -76,9 +80,10 @@ pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
     let bar = bar(ranges.len());
     let mut summary = Summary::default();
     let mut documents = Vec::new();
+    let mut leaders = Leaders::default();
     for range in ranges {
         bar.set_message(format!("range {}", range.id.0));
-        let result = check(cli, range.id, &bar).await?;
+        let result = check(cli, &mut leaders, range.id, &bar).await?;
         summary.add(&result);
         let name = name_of(&map, range);
         if cli.output == Output::Json {
@@ -131,7 +136,12 @@ fn chosen<'a>(
 
 /// Has the leader of a range compare its replicas. If it fails and can be repeated, it is repeated
 /// for a while.
-async fn check(cli: &Cli, range: RangeId, bar: &ProgressBar) -> Result<v1::CheckResult> {
+async fn check(
+    cli: &Cli,
+    leaders: &mut Leaders,
+    range: RangeId,
+    bar: &ProgressBar,
+) -> Result<v1::CheckResult> {
     let mut obstacle = String::new();
     for attempt in 0..ATTEMPTS_MAX {
         if attempt > 0 {
@@ -143,13 +153,95 @@ async fn check(cli: &Cli, range: RangeId, bar: &ProgressBar) -> Result<v1::Check
             obstacle = "it has no known leader".to_owned();
             continue;
         };
-        match ask(cli, admin::Member::of(&map, node), range, bar).await {
+        let leader = admin::Member::of(&map, node);
+        match leaders.ask(cli, leader, range, bar).await {
             Ok(result) => return Ok(result),
             Err(Refusal::Final(error)) => return Err(error),
             Err(Refusal::Again(why)) => obstacle = why,
         }
+        if leaders.is_out_of_reach(node.id) {
+            break;
+        }
     }
     Ok(v1::CheckResult { obstacle, ..v1::CheckResult::default() })
+}
+
+/// The result of the last attempt to connect to each leader.
+#[derive(Default)]
+struct Leaders(BTreeMap<NodeId, Contact>);
+
+enum Contact {
+    Connected(ClusterClient<Channel>),
+    /// It may have stopped, and another node then takes over.
+    Failed,
+    /// It keeps failing although the node is running, for this reason. Waiting does not help.
+    OutOfReach(String),
+}
+
+impl Leaders {
+    fn is_out_of_reach(&self, node: NodeId) -> bool {
+        matches!(self.0.get(&node), Some(Contact::OutOfReach(_)))
+    }
+
+    async fn ask(
+        &mut self,
+        cli: &Cli,
+        leader: admin::Member<'_>,
+        range: RangeId,
+        bar: &ProgressBar,
+    ) -> Result<v1::CheckResult, Refusal> {
+        let mut client = self.connect(cli, leader).await.map_err(Refusal::Again)?;
+        let mut answer = ask(&mut client, leader, range, bar).await;
+        for _ in 1..leader.tries() {
+            // A load balancer has sent the request to another node.
+            if !answer.as_ref().is_err_and(|status| names_as_leader(status, leader.id)) {
+                break;
+            }
+            answer = ask(&mut client, leader, range, bar).await;
+        }
+        let result = answer?;
+        self.0.insert(leader.id, Contact::Connected(client));
+        Ok(result)
+    }
+
+    /// Returns a connection to `leader`, which the caller puts back if it works.
+    async fn connect(
+        &mut self,
+        cli: &Cli,
+        leader: admin::Member<'_>,
+    ) -> Result<ClusterClient<Channel>, String> {
+        let limit = cli.patience.unwrap_or(STATUS_LIMIT);
+        let why = match self.0.remove(&leader.id) {
+            Some(Contact::Connected(client)) => return Ok(client),
+            Some(Contact::OutOfReach(why)) => why,
+            before => {
+                let why = match leader.connect(limit).await {
+                    Ok(client) => return Ok(client),
+                    Err(error) => error.to_string(),
+                };
+                if before.is_none() || !is_running(cli, leader.id, limit).await {
+                    self.0.insert(leader.id, Contact::Failed);
+                    return Err(why);
+                }
+                why
+            }
+        };
+        self.0.insert(leader.id, Contact::OutOfReach(why.clone()));
+        Err(why)
+    }
+}
+
+/// Whether a node behind the endpoints is connected to `node`.
+async fn is_running(cli: &Cli, node: NodeId, limit: Duration) -> bool {
+    let status = admin::first_of(&cli.endpoints, |address| admin::status(address, limit)).await;
+    status.is_ok_and(|status| status.connected_node_ids.contains(&node.0))
+}
+
+/// Whether a node has refused a request because `leader` leads the range.
+fn names_as_leader(status: &Status, leader: NodeId) -> bool {
+    holdfast_wire::error_info(status).is_some_and(|info| {
+        info.code() == v1::ErrorCode::NotLeader && info.leader_node_id == leader.0
+    })
 }
 
 /// The reason why a node has not compared a range.
@@ -159,8 +251,8 @@ enum Refusal {
     Again(String),
 }
 
-impl From<tonic::Status> for Refusal {
-    fn from(status: tonic::Status) -> Self {
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Self {
         match holdfast_wire::error_info(&status) {
             Some(info) if !info.retryable => Self::Final(failed(&status)),
             None if status.code() == tonic::Code::Unimplemented => Self::Final(refused(
@@ -172,13 +264,11 @@ impl From<tonic::Status> for Refusal {
 }
 
 async fn ask(
-    cli: &Cli,
+    client: &mut ClusterClient<Channel>,
     leader: admin::Member<'_>,
     range: RangeId,
     bar: &ProgressBar,
-) -> Result<v1::CheckResult, Refusal> {
-    let connected = leader.connect(cli.timeout()).await;
-    let mut client = connected.map_err(|error| Refusal::Again(error.to_string()))?;
+) -> Result<v1::CheckResult, Status> {
     // There is no time limit: a large range takes as long as the nodes' byte rate allows.
     let request = admin::with_token(v1::CheckRequest { range_id: range.0 });
     let mut answers = client.check(leader.to(request)).await?.into_inner();
@@ -190,7 +280,7 @@ async fn ask(
         let total = answer.total_bytes >> 20;
         bar.set_message(format!("range {}: {read} of {total} MiB", range.0));
     }
-    Err(Refusal::Again(format!(
+    Err(Status::unavailable(format!(
         "{} closed the response stream before the check finished",
         leader.address
     )))

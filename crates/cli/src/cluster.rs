@@ -96,7 +96,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Status => status::show(cli).await,
         Cluster::Wait { ignore_quotas, .. } => status::wait(cli, *ignore_quotas).await,
         Cluster::Nodes => {
-            let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+            let map = map_to_show(cli).await?;
             let mut table = Table::new(["node", "clients", "peers", "http", "zone", "weight"]);
             for node in map.nodes.values() {
                 table.row(vec![
@@ -112,7 +112,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         }
         Cluster::Ranges => ranges(cli).await,
         Cluster::Map => {
-            let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+            let map = map_to_show(cli).await?;
             output::line(&map_json(&map).to_string())?;
             Ok(Exit::Done)
         }
@@ -163,8 +163,22 @@ pub fn name_of(map: &ClusterMap, range: &holdfast_model::RangeDescriptor) -> Str
     found.map_or_else(|| "sys".to_owned(), |keyspace| keyspace.name.clone())
 }
 
+/// Returns the map for a command that shows it, and warns if it may be out of date.
+pub async fn map_to_show(cli: &Cli) -> Result<ClusterMap> {
+    let fetched = admin::fetch_map(&cli.endpoints, cli.timeout()).await?;
+    if let Some(endpoint) = fetched.unconfirmed_by {
+        output::note(&format!(
+            "warning: the cluster map (revision {}) may be out of date, because the node at \
+             {endpoint} did not reach a quorum of the system range in time; add other nodes to \
+             --endpoints, or see `holdfast cluster status`",
+            fetched.map.revision.0
+        ));
+    }
+    Ok(fetched.map)
+}
+
 async fn ranges(cli: &Cli) -> Result<Exit> {
-    let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+    let map = map_to_show(cli).await?;
     let mut table = Table::new(["range", "keyspace", "span", "epoch", "leader", "replicas"]);
     for range in map.ranges.values() {
         let replicas: Vec<String> = range

@@ -190,6 +190,9 @@ fn is_of_connection(error: &anyhow::Error) -> bool {
 
 async fn run(cli: &Cli) -> Result<Exit> {
     admin::show(cli.token.as_deref().unwrap_or_default())?;
+    if has_endpoints(&cli.command) {
+        admin::use_endpoints(&cli.endpoints);
+    }
     match &cli.command {
         Command::Local(verb) => local::run(verb, cli.output).await,
         Command::Cluster(command) => cluster::run(cli, command).await,

@@ -1,10 +1,10 @@
 //! Nodes with an outdated copy of the cluster map: they must not deny the existence of keyspaces
-//! that they do not know.
+//! that they do not know, and commands must not show their map as current.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use holdfast_tests::{Cluster, Options, refusal, scenario};
+use holdfast_tests::{Cli, Cluster, Options, refusal, scenario};
 use holdfast_wire::v1;
 use tonic::Request;
 
@@ -41,6 +41,20 @@ async fn scan(cluster: &Cluster, keyspace: &str) -> Result<Vec<v1::Entry>, tonic
     Ok(entries)
 }
 
+fn commands_prefer_a_current_map_or_warn(cluster: &Cluster) -> Result<()> {
+    let alone_first = Cli::new(&[ALONE, 1, 2].map(|i| cluster.node(i).client.clone()));
+    for line in ["cluster ranges", "cluster map", "keyspace list"] {
+        let old = cluster.cli_at(ALONE).run(line)?.expect_code(0)?;
+        let is_warned = old.stderr.contains("may be out of date");
+        ensure!(is_warned && !old.text().contains(YOUNG), "{line}: {old:?}");
+        let current = alone_first.run(line)?.expect_code(0)?;
+        ensure!(current.text().contains(YOUNG), "{line}: {current:?}");
+    }
+    let whole = cluster.cli_at(1).run("cluster map")?.expect_code(0)?;
+    ensure!(whole.stderr.is_empty(), "{}", whole.stderr);
+    Ok(())
+}
+
 #[test]
 fn a_node_that_is_cut_off_does_not_deny_a_keyspace_that_was_created_meanwhile() {
     scenario(Options::nodes(3).linked(), async |cluster| {
@@ -51,6 +65,7 @@ fn a_node_that_is_cut_off_does_not_deny_a_keyspace_that_was_created_meanwhile() 
         let map = cluster.rpc(ALONE).await?.cluster().map(v1::MapRequest {}).await?.into_inner();
         let is_late = map.keyspaces.iter().all(|keyspace| keyspace.name != YOUNG);
         ensure!(is_late, "node {ALONE} has heard of it: this shows nothing");
+        commands_prefer_a_current_map_or_warn(cluster)?;
         let (_, info) = refusal(cluster.rpc(ALONE).await?.kv().put(put(YOUNG)).await)?;
         ensure!(info.code() != v1::ErrorCode::UnknownKeyspace, "a put was denied: {info:?}");
         let (_, info) = refusal(scan(cluster, YOUNG).await)?;

@@ -280,7 +280,7 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             say(cli, &format!("keyspace {name} created"), &document)
         }
         Keyspace::List => {
-            let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+            let map = crate::cluster::map_to_show(cli).await?;
             let mut table = Table::new(CELLS);
             for keyspace in map.keyspaces.values() {
                 table.row(cells(keyspace).into());

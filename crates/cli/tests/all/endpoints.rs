@@ -42,11 +42,13 @@ fn commands_do_not_reach_another_cluster_at_an_advertised_address() {
     let own = Mock::advertising(&other);
     assert!(run(&own.address, "lock x -- true").status.success());
     assert_eq!((own.releases(), other.releases()), (1, 0));
-    for line in ["cluster status", "cluster upgrade --finalize", "cluster hot"] {
+    // A change that reached the other cluster would get no response.
+    other.die_over_changes();
+    for line in ["cluster status", "cluster upgrade --finalize", "cluster hot", "check"] {
         let output = run(&own.address, line);
-        let text = told(&output) + &String::from_utf8_lossy(&output.stdout);
-        assert!(!output.status.success() && text.contains("belongs to cluster"), "{line}: {text}");
+        assert!(output.status.success(), "{line}: {output:?}");
     }
+    assert!(run(&other.address, "check").status.success(), "only its first check succeeds");
 }
 
 #[test]
