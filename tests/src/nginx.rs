@@ -16,6 +16,11 @@ use crate::wait::eventually;
 
 /// The directory of nginx in most distributions. It is often not in the `PATH` of ordinary users.
 const SYSTEM_DIRECTORY: &str = "/usr/sbin";
+/// The paths at which distributions install the module for TCP connections.
+const STREAM_MODULES: [&str; 2] = [
+    "/usr/lib/nginx/modules/ngx_stream_module.so",
+    "/usr/lib64/nginx/modules/ngx_stream_module.so",
+];
 /// Longest wait for nginx to listen.
 const START_MAX: Duration = Duration::from_secs(30);
 /// Number of addresses that [`Nginx::address`] offers.
@@ -43,6 +48,8 @@ pub struct Nginx {
     program: PathBuf,
     directory: PathBuf,
     addresses: Addresses,
+    /// The part of the configuration that precedes [`PREAMBLE`].
+    stream: String,
     process: Option<Child>,
 }
 
@@ -64,7 +71,7 @@ impl Nginx {
         let directory = run.join(addresses.number.to_string());
         fs::create_dir_all(&directory)?;
         guardian::watch_folder(&run);
-        Ok(Some(Self { program, directory, addresses, process: None }))
+        Ok(Some(Self { program, directory, addresses, stream: String::new(), process: None }))
     }
 
     /// Returns a loopback `HOST:PORT` for a `listen` directive. Each `index` has another port.
@@ -81,6 +88,17 @@ impl Nginx {
         &self.directory
     }
 
+    /// Adds a whole `stream` block to the configuration. If the module for that is not installed,
+    /// prints that this part of the test is skipped, and returns `false`.
+    pub fn add_stream_block(&mut self, block: &str) -> bool {
+        let Some(module) = STREAM_MODULES.iter().find(|at| Path::new(at).is_file()) else {
+            eprintln!("SKIPPED: a part of this test needs the stream module of nginx");
+            return false;
+        };
+        self.stream = format!("load_module {module};\n{block}\n");
+        true
+    }
+
     /// Starts nginx with `http` as the content of its `http` block, and waits until it listens.
     ///
     /// # Errors
@@ -88,7 +106,7 @@ impl Nginx {
     pub async fn start(&mut self, http: &str) -> Result<()> {
         ensure!(self.process.is_none(), "nginx is already running");
         let config = self.directory.join("nginx.conf");
-        fs::write(&config, format!("{PREAMBLE}{http}\n}}\n"))?;
+        fs::write(&config, format!("{}{PREAMBLE}{http}\n}}\n", self.stream))?;
         let mut command = Command::new(&self.program);
         command.arg("-p").arg(&self.directory).arg("-c").arg(config);
         command.stdin(Stdio::null()).stdout(Stdio::null());

@@ -10,6 +10,7 @@ mod configuration;
 mod console;
 mod elections;
 mod etcd;
+mod forwarding;
 mod hot_keys;
 mod http;
 mod keys;
