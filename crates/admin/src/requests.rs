@@ -125,7 +125,7 @@ impl<'a> Member<'a> {
     /// cluster.
     pub(crate) async fn reach(self, address: &str, timeout: Duration) -> Result<Reached> {
         let mut client = connect(address, timeout).await?;
-        let answer = client.status(self.to(within(timeout, v1::StatusRequest {}))).await;
+        let answer = client.status(self.to(within(timeout, v1::StatusRequest::default()))).await;
         let status = answer.map_err(|status| told(address, &status))?.into_inner();
         // Nodes of version 0.1.0 ignore the cluster that a request names.
         match ClusterId::from_bytes(&status.cluster_id) {

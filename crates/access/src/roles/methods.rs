@@ -37,7 +37,7 @@ pub enum Needs {
 }
 
 /// All methods by name, with what they need, and for which keys.
-pub const METHODS: [(&str, Needs, &str); 108] = [
+pub const METHODS: [(&str, Needs, &str); 109] = [
     ("etcdserverpb.Auth/AuthDisable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthEnable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthStatus", ADMIN, "the keyspace"),

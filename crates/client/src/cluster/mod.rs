@@ -298,7 +298,8 @@ impl Cluster {
             searches.push(async move {
                 for _ in 0..tries {
                     let path = method::CLUSTER_STATUS.path;
-                    let asked = seed.unary(path, &v1::StatusRequest {}, deadline.remaining());
+                    let asked =
+                        seed.unary(path, &v1::StatusRequest::default(), deadline.remaining());
                     let status: v1::StatusResponse = asked.await.ok()?;
                     if status.node_id == id.0 {
                         return Some(NodeStatus::from(status));
