@@ -1,5 +1,6 @@
 # Prometheus alert rules for Holdfast. They assume that the scrape job is named `holdfast`.
 # See docs/how-to/monitor.md for the setup, and docs/reference/metrics.md for the metrics.
+# The tests are in tests/alerts.yml.
 groups:
   - name: holdfast
     rules:
@@ -10,19 +11,55 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is unreachable; each range that it hosts has one replica fewer available."
 
+      - alert: HoldfastClusterDown
+        # The other critical alerts need at least one node that reports.
+        expr: max by (job) (up{job="holdfast"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus cannot reach any node of the cluster."
+
       - alert: HoldfastRangeWithoutLeader
-        # An election takes at most 2 s, so a majority of the replicas is unreachable.
-        expr: holdfast_ranges_without_leader > 0
+        # Leaders know best whether they can commit. The other nodes decide only if no leader
+        # reports, so a minority that is cut off does not raise this alert. Elections take at most 2 s.
+        expr: |
+          count by (job, keyspace) (
+            (max by (job, keyspace, range) (holdfast_range_available{role="leader"})
+             or max by (job, keyspace, range) (holdfast_range_available)) == 0
+          )
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $value }} replicas on {{ $labels.instance }} have no leader; their ranges reject writes."
+          summary: "{{ $value }} ranges of keyspace {{ $labels.keyspace }} have no leader that can commit; `holdfast cluster status` shows the reason."
+
+      - alert: HoldfastNodeNotReady
+        # Allows time for a restart.
+        expr: holdfast_ready == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is running but cannot serve requests; its /readyz shows the reason."
+
+      - alert: HoldfastPeerUnreachable
+        # Unlike HoldfastNodeDown, this persists when service discovery drops the target.
+        expr: count by (job, node) (holdfast_peer_unreachable == 1)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} nodes cannot reach node {{ $labels.node }}; `holdfast cluster status` shows which."
 
       - alert: HoldfastReplicaFailed
         expr: holdfast_replica_failed == 1
         labels: { severity: critical }
         annotations:
           summary: "Replica {{ $labels.replica }} of range {{ $labels.range }} on {{ $labels.instance }} has failed; `holdfast cluster status` shows the reason."
+
+      - alert: HoldfastBadSector
+        # Holdfast replaces the replica, so the alert would otherwise resolve before anyone saw it.
+        expr: max_over_time(holdfast_unreadable_replicas[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} could not read a sector within the last hour; check its disk."
 
       - alert: HoldfastReplicasDiffer
         # Resolves when a check finds the replicas equal, or the divergent replica is replaced.
@@ -96,6 +133,15 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} ranges led by {{ $labels.instance }} reject writes because a disk is full or a quota is reached."
+
+      - alert: HoldfastQuotaFillsUp
+        expr: |
+          max by (job, keyspace) (holdfast_keyspace_live_bytes / holdfast_keyspace_quota_bytes) > 0.9
+          or max by (job, keyspace) (holdfast_keyspace_live_keys / holdfast_keyspace_quota_keys) > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Keyspace {{ $labels.keyspace }} uses {{ $value | humanizePercentage }} of its quota; delete data, or raise the quota with `holdfast keyspace alter`."
 
       - alert: HoldfastDiskFillsUp
         expr: predict_linear(holdfast_disk_available_bytes[6h], 24 * 3600) < 0

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 // The same authority as in the tests of the crate that encrypts.
+mod alerts;
 #[allow(clippy::unwrap_used)]
 #[path = "../../../crates/runtime/tests/all/authority.rs"]
 mod authority;
