@@ -57,6 +57,11 @@ impl Upgrades {
         self.system_range.peek().cluster_version().max(self.versions.current())
     }
 
+    /// Returns the version that all nodes were seen to have reached since this node started.
+    pub fn common_version(&self) -> u32 {
+        self.versions.common()
+    }
+
     /// Raises the cluster to the newest version that any node supports; returns that version. The
     /// nodes in `without` need not answer.
     pub(crate) async fn finalize_upgrade(

@@ -8,6 +8,7 @@ use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::KeyspacePort;
+use holdfast_wire::v1::Availability;
 
 use crate::api::{ApiError, ClusterAdmin, Observer, Point, Usage};
 use crate::audit::Audit;
@@ -41,6 +42,16 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// The version of the cluster, as far as this node knows it; all nodes support it.
     fn version(&self) -> u32 {
         0
+    }
+
+    /// The version that all nodes are known to have reached. It limits what replicas must store.
+    fn common_version(&self) -> u32 {
+        0
+    }
+
+    /// The requests that `range` can serve, as far as this node knows.
+    fn availability(&self, _range: RangeId) -> Availability {
+        Availability::Unspecified
     }
 
     /// Whether the disk of this node has written nothing for a moment although data waits.

@@ -32,7 +32,7 @@ impl CoordinationService {
         let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
         self.authorizer.allow(call, Verb::Write, &request.keyspace, keys)?;
         let at = self.position_of_lease(&request)?;
-        let has_owner = self.topology.local.version() >= OWNERS_VERSION;
+        let has_owner = self.topology.local.common_version() >= OWNERS_VERSION;
         let owner = if has_owner { call.identity.name() } else { "" };
         for draw in 0..LEASE_DRAWS_MAX {
             let id = match request.id.0 {

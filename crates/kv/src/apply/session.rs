@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Applier, OrStop, Stop, settle};
 use crate::auth::AuthRefusal;
 use crate::command::{
-    Item, Operation, SessionClose, SessionKeepAlive, SessionOpen, SessionTag, User,
+    Item, LeaseGrant, Operation, SessionClose, SessionKeepAlive, SessionOpen, SessionTag, User,
 };
 use crate::records::{Answer, Remembered};
 use crate::sessions::{Verdict, idle_max_ms};
@@ -104,6 +104,12 @@ impl Applier<'_> {
 
     /// Returns the identity of an operation's payload: a hash of its bytes.
     fn payload(&mut self, operation: &Operation) -> u64 {
+        // Nodes add the owner, and not all do during an upgrade. The session identifies the user.
+        if let Operation::LeaseGrant(grant) = operation
+            && !grant.owner.is_empty()
+        {
+            return self.payload(&LeaseGrant::new(grant.id, grant.ttl_ms).into());
+        }
         self.work.arena.lend(operation.encoded_len(), |buffer| {
             operation.encode(buffer);
             xxh3_64(buffer)

@@ -1,7 +1,8 @@
 //! A mutation in a session is executed once, even if it is sent twice, late or after a crash.
 
 use holdfast_kv::command::{
-    Command, Expire, Increment, LockAcquire, SessionClose, SessionOpen, Txn, TxnOperation,
+    Command, Expire, Increment, LeaseGrant, LockAcquire, SessionClose, SessionOpen, Txn,
+    TxnOperation,
 };
 use holdfast_kv::{Operation, Outcome, Refusal};
 use holdfast_model::{ClientId, History, Span};
@@ -162,4 +163,17 @@ fn a_range_ends_sessions_as_releases_before_do_until_all_of_its_replicas_know_be
         world.one(SessionClose { client });
         assert_eq!(world.reader().session_stats().answers, left, "behaviour {apply_version}");
     }
+}
+
+#[test]
+fn a_grant_is_repeated_through_a_node_that_does_not_name_its_owner() {
+    let mut world = World::new();
+    open(&mut world, 1);
+    let mut grant = |owner: &'static str| {
+        let grant = LeaseGrant { owner: owner.into(), ..LeaseGrant::new(7, 1_000) };
+        world.command(Command::single(grant).in_session(ClientId(1), 1, 1))
+    };
+    let first = grant("anna");
+    assert!(matches!(first[..], [Outcome::Lease(_)]), "{first:?}");
+    assert_eq!(grant(""), first);
 }

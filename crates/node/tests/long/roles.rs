@@ -401,3 +401,29 @@ async fn maps_and_keyspaces_are_shown_to_who_may_use_them() {
     assert!(gateway.map(&call(Identity::ANONYMOUS)).unwrap_err().is_unauthenticated());
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_has_no_owner_unless_every_node_is_known_to_store_it() {
+    let (_turn, mut nodes) = three().await;
+    nodes.remove(2).stop().await;
+    // The node knows the version of the cluster, but no longer that the third has reached it.
+    let node = nodes.remove(0).restarted().await;
+    let (anna, gateway) = (call(Identity::named("anna")), node.node.gateway());
+    assert!(gateway.version() >= 5);
+    let (keyspace, id) = (ETCD_KEYSPACE.to_owned(), LeaseId(7));
+    let grant = LeaseGrant { keyspace, ttl_ms: 600_000, key: "".into(), id, session: None };
+    eventually("the lease is granted", || async {
+        let granted = gateway.grant(&call(anna.identity.clone()), grant.clone()).await;
+        matches!(granted, Ok(_) | Err(ApiError::AlreadyExists(_)))
+    })
+    .await;
+    let range = node.node.map().load().ranges_of(ETCD_KEYSPACE).unwrap()[0].id;
+    let replica = node.node.registry().replica(range).unwrap();
+    eventually("the grant is applied here", || async {
+        replica.reader().lease(id).unwrap().is_some()
+    })
+    .await;
+    assert_eq!(replica.reader().lease_owner(id).unwrap(), "");
+    node.stop().await;
+    nodes.remove(0).stop().await;
+}
