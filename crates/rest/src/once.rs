@@ -3,7 +3,8 @@
 //! The client of a session is derived from the key, so every node finds the same one. From cluster
 //! version 5 on it is also derived from the user, so that users do not take each other's keys.
 //! A write and its retry may lie on different sides of that upgrade. Around it, a node therefore
-//! first looks for a session of the other derivation.
+//! first looks for a session of the other derivation, and again after it has opened its own. Of two
+//! nodes that open different sessions at the same time, at least one sees the other and gives up.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,14 @@ pub(crate) async fn session(
         let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
         ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
     }
-    let client = choose_client(asked, name, &ranges).await.map_err(not_opened)?;
+    let (mut client, mut other) = clients(asked, name);
+    // A write is sent only after its session was opened in all its ranges.
+    let first = ranges.first().copied();
+    if has_session(asked, first, other).await.map_err(not_opened)?
+        && let Some(other) = &mut other
+    {
+        std::mem::swap(&mut client, other);
+    }
     let new = asked.names.admit(client, &ranges, asked.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.into_iter().map(|range| {
@@ -53,31 +61,39 @@ pub(crate) async fn session(
         }
     });
     try_join_all(opened).await.map_err(not_opened)?;
+    if has_session(asked, first, other).await.map_err(not_opened)? {
+        return Err(Problem::forgotten(
+            "two nodes received the Idempotency-Key while the upgrade of the cluster was \
+             finalized; check whether that write was applied, then use a new Idempotency-Key",
+        ));
+    }
     Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
 }
 
-/// Returns the client whose session holds the write called `name`, or is to hold it.
-async fn choose_client(
-    asked: &ApiRequest,
-    name: &[u8],
-    ranges: &BTreeSet<RangeId>,
-) -> Result<ClientId, ApiError> {
+/// Returns the client for the write called `name`, and the one that another node may have chosen.
+fn clients(asked: &ApiRequest, name: &[u8]) -> (ClientId, Option<ClientId>) {
     let shared = client_of(name);
-    let Some(user) = user_of(&asked.call.identity) else { return Ok(shared) };
+    let Some(user) = user_of(&asked.call.identity) else { return (shared, None) };
     let own = client_of_user(user, name);
-    let (usual, other) = match asked.gateway.version() >= PER_USER_VERSION {
-        true if asked.names.has_outlived_shared(asked.gateway.now()) => return Ok(own),
-        true => (own, shared),
+    match asked.gateway.version() >= PER_USER_VERSION {
+        true if asked.names.has_outlived_shared(asked.gateway.now()) => (own, None),
+        true => (own, Some(shared)),
         // Another node may have learned of the upgrade already.
-        false => (shared, own),
-    };
-    // A write is sent only after its session was opened in all its ranges.
-    let Some(&range) = ranges.first() else { return Ok(usual) };
-    let session =
-        SessionOf { keyspace: asked.keyspace.clone(), range, client: other, watermark: 0 };
+        false => (shared, Some(own)),
+    }
+}
+
+/// Whether the caller has a session of `client` in `range`.
+async fn has_session(
+    asked: &ApiRequest,
+    range: Option<RangeId>,
+    client: Option<ClientId>,
+) -> Result<bool, ApiError> {
+    let Some((range, client)) = range.zip(client) else { return Ok(false) };
+    let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
     match Session::keep_alive(&asked.gateway, &asked.call, session).await {
-        Ok(_) => Ok(other),
-        Err(ApiError::SessionExpired | ApiError::PermissionDenied) => Ok(usual),
+        Ok(_) => Ok(true),
+        Err(ApiError::SessionExpired | ApiError::PermissionDenied) => Ok(false),
         Err(error) => Err(error),
     }
 }

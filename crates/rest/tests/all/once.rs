@@ -169,3 +169,22 @@ async fn a_write_from_before_the_upgrade_is_not_repeated_after_it() {
     }
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_two_nodes_began_on_either_side_of_the_upgrade_is_not_repeated() {
+    let running = Running::start().await;
+    running.at_newest_version().await;
+    let add =
+        async || running.ask_as("anna", "POST /v1/increment/n", &[("idempotency-key", "7")]).await;
+    add().await.expect(200);
+    // A node that does not know of the upgrade yet has missed that session, and opens the other.
+    let digest = Sha256::digest(b"idempotency-key7");
+    let client = ClientId(u128::from_be_bytes(*digest.first_chunk().unwrap()));
+    let call = Call { identity: Identity::named("anna"), ..running.call() };
+    let range = running.gateway().range_of_key(&call, "", b"n").await.unwrap();
+    let session = SessionOf { keyspace: String::new(), range, client, watermark: 0 };
+    Session::open(running.gateway(), &call, session).await.unwrap();
+    assert_eq!(add().await.expect(409).json()["may_have_happened"], true);
+    assert_eq!(running.ask("GET /v1/keys/n", "").await.body, "1");
+    running.stop().await;
+}
