@@ -7,18 +7,23 @@
 //! * Callers get only totals. The keys at which parts begin never leave the nodes, so that whoever
 //!   may know of a keyspace may count it.
 //! * A count is complete only if every range was read to its end.
+//! * A count runs in its own task. Its parts queue for the disk, so a caller that stops reading
+//!   would otherwise block the reads behind them.
 
+use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::select;
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use holdfast_kv::SizePage;
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, RangeId};
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::v1;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::inspection::until_error;
 use crate::admission::Admission;
@@ -36,6 +41,8 @@ pub(crate) const COUNTS_MAX: usize = 16;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Ranges that one count reads at the same time.
 const RANGES_AT_ONCE: usize = 4;
+
+type Totals = Result<v1::CountKeysResponse, ApiError>;
 
 /// Serves [`crate::api::Gateway::count_keys`].
 pub(crate) struct KeyCounter {
@@ -63,7 +70,7 @@ struct Cursor {
 }
 
 impl KeyCounter {
-    /// Streams the totals after each part. Every part may take as long as `call` has left now.
+    /// Streams the totals as they grow. Every part may take as long as `call` has left now.
     pub(crate) fn count(
         self: &Arc<Self>,
         call: &Call,
@@ -84,10 +91,10 @@ impl KeyCounter {
                 what: format!("this node is already serving {COUNTS_MAX} key counts"),
                 retry_after: RETRY_AFTER,
             })?;
-            Ok::<_, ApiError>(until_error(count.clone().totals(ranges).map(move |totals| {
-                let _taken_until_the_end = &place;
-                counter.allow(&who, &count.keyspace).and(totals)
-            })))
+            let totals = run_in_task(until_error(count.clone().totals(ranges)), place);
+            let allowed =
+                totals.map(move |totals| counter.allow(&who, &count.keyspace).and(totals));
+            Ok::<_, ApiError>(until_error(allowed))
         };
         begun.try_flatten_stream().boxed()
     }
@@ -97,6 +104,25 @@ impl KeyCounter {
         self.authorizer.permit(who, Access::Observe)?;
         if self.authorizer.sees(who, keyspace) { Ok(()) } else { Err(ApiError::PermissionDenied) }
     }
+}
+
+/// Drives `totals` in a task that holds `place`, and streams the newest of them. Dropping the stream
+/// ends the task.
+fn run_in_task(
+    totals: impl Stream<Item = Totals> + Send + 'static,
+    place: OwnedSemaphorePermit,
+) -> impl Stream<Item = Totals> {
+    let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
+    spawn(async move {
+        let _taken_until_the_end = place;
+        let counted = totals.for_each(|totals| ready(drop(sender.send_replace(totals))));
+        select(pin!(sender.closed()), pin!(counted)).await;
+    });
+    stream::unfold(receiver, async |mut receiver| {
+        receiver.changed().await.ok()?;
+        let totals = receiver.borrow_and_update().clone();
+        Some((totals, receiver))
+    })
 }
 
 impl Count {
@@ -161,6 +187,8 @@ impl Count {
 mod tests {
     use std::sync::atomic::Ordering::Relaxed;
 
+    use futures_util::future::join_all;
+
     use super::*;
     use crate::api::Gateway;
     use crate::testing::{Elsewhere, call, gateway_beside};
@@ -215,14 +243,28 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn counts_are_limited_in_number_and_a_canceled_one_frees_its_place() {
-        let gateway = gateway_beside(Arc::new(elsewhere()), 1);
+        let slow = Arc::new(Elsewhere { delay: Duration::from_millis(100), ..elsewhere() });
+        let gateway = gateway_beside(slow, 1);
         let mut running: Vec<_> = (0..COUNTS_MAX).map(|_| count(&gateway)).collect();
-        for one in &mut running {
-            one.next().await.unwrap().unwrap();
-        }
+        let begun = join_all(running.iter_mut().map(StreamExt::next)).await;
+        assert!(begun.iter().all(|first| matches!(first, Some(Ok(_)))), "{begun:?}");
         let refused = count(&gateway).next().await.unwrap();
         assert!(matches!(refused, Err(ApiError::Overloaded { .. })), "{refused:?}");
         running.pop();
+        holdfast_runtime::sleep(Duration::from_millis(1)).await;
         count(&gateway).next().await.unwrap().unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_count_that_nobody_reads_finishes_and_frees_its_place() {
+        let slow = Arc::new(Elsewhere { delay: Duration::from_millis(100), ..elsewhere() });
+        let gateway = gateway_beside(slow.clone(), 8);
+        let mut unread: Vec<_> = (0..COUNTS_MAX).map(|_| count(&gateway)).collect();
+        join_all(unread.iter_mut().map(StreamExt::next)).await;
+        holdfast_runtime::sleep(Duration::from_secs(60)).await;
+        assert_eq!(slow.reads.load(Relaxed), 24 * COUNTS_MAX);
+        count(&gateway).next().await.unwrap().unwrap();
+        let last = unread.pop().unwrap().collect::<Vec<_>>().await.pop().unwrap().unwrap();
+        assert_eq!((last.live_keys, last.complete), (24, true));
     }
 }
