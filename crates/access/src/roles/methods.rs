@@ -37,7 +37,7 @@ pub enum Needs {
 }
 
 /// All methods by name, with what they need, and for which keys.
-pub const METHODS: [(&str, Needs, &str); 109] = [
+pub const METHODS: [(&str, Needs, &str); 110] = [
     ("etcdserverpb.Auth/AuthDisable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthEnable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthStatus", ADMIN, "the keyspace"),
@@ -96,6 +96,7 @@ pub const METHODS: [(&str, Needs, &str); 109] = [
     ("holdfast.peer.v1.Peer/ReadMap", Node, ""),
     ("holdfast.peer.v1.Peer/Report", Node, ""),
     ("holdfast.peer.v1.Peer/SendSnapshot", Node, ""),
+    ("holdfast.peer.v1.Peer/Status", Node, ""),
     ("holdfast.peer.v1.Peer/TransferLeadership", Node, ""),
     ("holdfast.v1.Auth/Change", Cluster, ""),
     ("holdfast.v1.Auth/List", Cluster, ""),

@@ -63,9 +63,9 @@ fn has_name(stored: &[u8], prefix: &[u8]) -> bool {
         return false;
     }
     let untagged = stored.strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}"));
-    // The name `t}/{x` would share the keys of `{t}/{x}`, which has another prefix.
-    stored.starts_with(prefix)
-        || untagged.is_some_and(|name| !name.contains(&b'}') && name.starts_with(prefix))
+    // The name `t}/{x` would share the keys of `{t}/{x}`, which has another prefix. The braces that
+    // the SDK adds are no part of a name, or the prefix `{` would cover all names.
+    untagged.filter(|name| !name.contains(&b'}')).unwrap_or(stored).starts_with(prefix)
 }
 
 #[cfg(test)]
@@ -98,6 +98,8 @@ mod tests {
             ("a/", "election/a/results/slots/0", false),
             ("a/", "queue/{a/x}/slots/0", false),
             ("{t}/", "election/{t}/slots/0", false),
+            ("{", "election/{orders/leader}/slots/0", false),
+            ("{t}", "election/{t}/slots/0", false),
             ("t", "election/{t}/x/slots/0", false),
             ("t", "election/{t}/{x}/slots/0", false),
         ] {
