@@ -54,7 +54,9 @@ fn ends(text: &mut Text, asked: Asked) -> Ends {
         return Ends::Lf;
     }
     let mut lines = head.split(|byte| *byte == b'\r').filter(|line| !is_blank(line));
-    if !lines.next().is_some_and(|first| first.contains(&b'\t')) {
+    let begins_with_record = lines.next().is_some_and(|first| first.contains(&b'\t'));
+    // Otherwise a CR before the first TAB may be a part of a key.
+    if !begins_with_record && !head.iter().take(KEY_BYTES_MAX + 1).any(|byte| *byte == b'\t') {
         return Ends::Cr;
     }
     // It is the only value for certain if an LF follows within the length of a record.
@@ -63,7 +65,7 @@ fn ends(text: &mut Text, asked: Asked) -> Ends {
     let mut others =
         lines.skip(1).map(|line| line.contains(&b'\t') || begins_json(line)).peekable();
     let are_records = others.peek().is_some() && others.all(|is_record| is_record);
-    let is_cr = are_records || text.head.ends_with(b"\r") || !text.is_whole;
+    let is_cr = !begins_with_record || are_records || text.head.ends_with(b"\r") || !text.is_whole;
     if is_cr && !text.head.contains(&b'\n') { Ends::Cr } else { Ends::Lf }
 }
 
@@ -278,7 +280,7 @@ impl<'a> Head<'a> {
     fn is_document(&self) -> bool {
         let Some(first) = self.all.iter().find(|line| !is_blank(line)) else { return false };
         let text = self.text.head.trim_ascii_start();
-        let is_tsv = first.trim_ascii().contains(&b'\t') && has_json_key(first.trim_ascii_start());
+        let is_tsv = has_json_key(first.trim_ascii_start());
         let is_record = parse(None, first).is_ok();
         match text.split_first() {
             Some((b'[', _)) if is_record => {
@@ -322,7 +324,8 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{gzip, read, trickle};
+    use crate::format::{Record, write};
+    use crate::testing::{assert_loads, gzip, load, read, trickle};
 
     #[test]
     fn other_text_formats_are_refused_with_the_cause_from_a_file_and_from_a_pipe() {
@@ -397,5 +400,23 @@ mod tests {
             assert_eq!(found.pairs()[0], "a=1,2");
             assert!(!found.rejections.is_empty());
         }
+    }
+
+    #[test]
+    fn a_dump_whose_first_key_is_a_json_array_stays_tsv() {
+        let key = r#"[{"key":"env","value":"prod"}]"#;
+        assert_loads(&format!("{key}\t\n"), Asked::default(), &[&format!("{key}=")]);
+        let record =
+            Record { key: "[".into(), value: key[1..].to_owned().into(), ..Record::default() };
+        let mut dump = Vec::new();
+        write(None, &record, &mut dump).unwrap();
+        assert_eq!(load(&dump, Asked::default()), Ok(vec![format!("[={}", &key[1..])]));
+    }
+
+    #[test]
+    fn a_cr_in_the_key_of_a_long_first_line_does_not_end_it() {
+        let value = "v".repeat(HEAD_BYTES + 1);
+        let found = load(format!("a\rb\t{value}\nc\t1\n").as_bytes(), Asked::default());
+        assert!(found == Ok(vec![format!("a\rb={value}"), "c=1".to_owned()]), "{:?}", found.err());
     }
 }

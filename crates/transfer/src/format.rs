@@ -321,7 +321,10 @@ fn is_plain(record: &Record) -> bool {
     let ends = record.expires_at_ms.is_some() || record.lease.is_some();
     // No column name is longer, including quotes and some white space.
     let is_header = key.len() <= 16 && is_header(format!("{key}\t{value}").as_bytes());
-    let is_taken = begins_json(key.as_bytes()) || is_quoted(key.as_bytes()) || is_header;
+    let is_array =
+        key.trim_start().starts_with('[') && [key, value].iter().any(|s| s.contains("\"key\""));
+    let is_taken =
+        begins_json(key.as_bytes()) || is_quoted(key.as_bytes()) || is_header || is_array;
     is_text && !ends && !is_taken && !is_ambiguous(key, value)
 }
 
