@@ -89,7 +89,11 @@ impl DataDir {
         // Before the lock file is created, so that none is left among somebody else's files.
         let was_used = disk.exists(&version).map_err(io)?;
         if !was_used {
-            check_empty(dir, &disk.list(dir).map_err(io)?)?;
+            let entries = disk.list(dir).map_err(io)?;
+            // Another process may have just created the file; the lock then decides.
+            if !disk.exists(&version).map_err(io)? {
+                check_empty(dir, &entries)?;
+            }
         }
         let lock = disk.lock(&dir.join("LOCK")).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => DataDirError::InUse(dir.to_owned()),
@@ -133,8 +137,7 @@ fn check_empty(dir: &Path, entries: &[PathBuf]) -> Result<(), DataDirError> {
     let names = entries.iter().filter(|path| !is_volume_entry(path));
     let mut names: Vec<_> = names.filter_map(|path| path.file_name()).collect();
     names.retain(|name| !OF_FIRST_START.iter().any(|own| name == own));
-    // Another process may have just created the VERSION file; the lock then decides.
-    if names.is_empty() || names.iter().any(|name| *name == VERSION) {
+    if names.is_empty() {
         return Ok(());
     }
     let listed = names.iter().take(ENTRIES_LISTED_MAX).map(|name| format!("{name:?}"));

@@ -90,3 +90,13 @@ async fn a_file_of_a_newer_format_ends_the_start_by_its_name_before_anything_is_
     running.ready().await;
     running.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_version_file_that_is_a_broken_link_does_not_make_a_directory_new() {
+    let stopped = Running::single().await.stopped().await;
+    let version = stopped.data_dir().join("VERSION");
+    std::fs::remove_file(&version).unwrap();
+    std::os::unix::fs::symlink("missing", &version).unwrap();
+    let error = stopped.refusal().await;
+    assert!(error.contains("VERSION") && version.is_symlink(), "{error}");
+}
