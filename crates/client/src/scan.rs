@@ -404,7 +404,8 @@ async fn is_served_elsewhere(
     scan: &v1::ScanRequest,
     limit: Limit,
 ) -> bool {
-    let Some((here, there)) = way.asked().zip(way.elsewhere(client)) else { return false };
+    let there = way.elsewhere(client, limit).await;
+    let Some((here, there)) = way.asked().zip(there) else { return false };
     let first = v1::ScanRequest { limit: 1, page_keys: 1, keys_only: true, ..scan.clone() };
     let patience = way.patience().min(limit.deadline.remaining() / 2);
     let gives = async |connection| {

@@ -126,12 +126,15 @@ impl Way {
     }
 
     /// Returns another node that may serve the stream.
-    pub(crate) fn elsewhere(&self, client: &Client) -> Option<Arc<Connection>> {
+    pub(crate) async fn elsewhere(&self, client: &Client, limit: Limit) -> Option<Arc<Connection>> {
         let asked = self.asked.as_ref().filter(|_| !client.inner.config.direct)?;
         let mut other = Self::new(self.attempts.prefer).attempts;
         other.avoid(asked);
-        let found = client.inner.choose(self.range.as_deref(), &other);
-        found.filter(|found| !Arc::ptr_eq(found, asked))
+        other.limit = limit;
+        let range = self.range.as_deref();
+        let found = client.inner.choose(range, &other).filter(|one| !Arc::ptr_eq(one, asked))?;
+        let found = client.inner.route(found, range, &other, Traffic::Streams).await;
+        (!Arc::ptr_eq(&found, asked)).then_some(found)
     }
 
     /// Time limit of a node's next answer if another one can be asked.

@@ -152,10 +152,12 @@ fn clients_work_through_forwarded_ports_and_load_balancers() {
                 commands_work(&cli, &name)?;
                 if n < balancers.len() {
                     every_node_is_found(&cli)?;
-                    let client = Client::builder([endpoint]).deadline(PATIENCE).connect().await?;
-                    let statuses = client.cluster().statuses().await?;
-                    ensure!(statuses.iter().all(|(_, status)| status.is_ok()), "{statuses:?}");
                 }
+                let client = Client::builder([endpoint]).deadline(PATIENCE).connect().await?;
+                let statuses = client.cluster().statuses().await?;
+                ensure!(statuses.iter().all(|(_, status)| status.is_ok()), "{statuses:?}");
+                let status = succeeds(&cli, "cluster status", "")?;
+                ensure!(status.matches("serving").count() == 3, "{status}");
                 anyhow::Ok(())
             };
             let log = || nginx.as_ref().map(Nginx::log).unwrap_or_default();

@@ -286,8 +286,8 @@ impl Cluster {
         })
     }
 
-    /// After a pause, asks the endpoints for the status of the node `id`. One that is not the
-    /// address of a node may be a load balancer, and is asked up to `tries` times.
+    /// After a pause, asks the endpoints to get the status of the node `id`. Nodes of version 0.1.0
+    /// send their own, so an endpoint that may be a load balancer is asked up to `tries` times.
     async fn status_behind_endpoints(&self, id: NodeId, tries: usize) -> Option<NodeStatus> {
         let inner = &self.client.inner;
         let deadline = self.client.limit().deadline;
@@ -298,8 +298,8 @@ impl Cluster {
             searches.push(async move {
                 for _ in 0..tries {
                     let path = method::CLUSTER_STATUS.path;
-                    let asked =
-                        seed.unary(path, &v1::StatusRequest::default(), deadline.remaining());
+                    let request = v1::StatusRequest { node_id: id.0 };
+                    let asked = seed.unary(path, &request, deadline.remaining());
                     let status: v1::StatusResponse = asked.await.ok()?;
                     if status.node_id == id.0 {
                         return Some(NodeStatus::from(status));

@@ -11,10 +11,13 @@ use holdfast_runtime::net::{BoxFuture, Listener, Net, RealNet, Stream};
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::v1;
 
-use crate::mock::{Call, Cluster, Reply, unknown};
+use crate::mock::{Call, Cluster, Reply, refusal, unknown};
 
 /// The endpoint. Only [`Nat`] resolves this name, to node 2; node 1 leads all ranges.
 const FORWARDED: &str = "forwarded:1";
+/// Two more endpoints: one that leads to node 3, and one whose host drops all packets.
+const SECOND: &str = "forwarded:2";
+const DEAD: &str = "dead:1";
 const LONG: Duration = Duration::from_secs(30);
 
 /// The fate of connections to the advertised addresses.
@@ -38,7 +41,7 @@ const FAULTS: [Fault; 5] = [
 #[derive(Debug)]
 struct Nat {
     fault: Fault,
-    node: String,
+    endpoints: Vec<String>,
     mute: String,
     is_lifted: AtomicBool,
 }
@@ -50,7 +53,9 @@ impl Net for Nat {
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         match self.fault {
-            _ if address == FORWARDED => RealNet.connect(&self.node),
+            _ if address == FORWARDED => RealNet.connect(&self.endpoints[1]),
+            _ if address == SECOND => RealNet.connect(&self.endpoints[2]),
+            _ if address == DEAD => Box::pin(std::future::pending()),
             _ if self.is_lifted.load(Ordering::SeqCst) => RealNet.connect(address),
             Fault::Fails(kind) => Box::pin(async move { Err(kind.into()) }),
             Fault::Dropped => Box::pin(std::future::pending()),
@@ -63,8 +68,8 @@ impl Net for Nat {
 async fn behind(cluster: &Cluster, fault: Fault) -> (ClientBuilder, Arc<Nat>, Box<dyn Listener>) {
     let port = RealNet.bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let mute = port.local_address().to_string();
-    let node = cluster.endpoints[1].clone();
-    let nat = Arc::new(Nat { fault, node, mute, is_lifted: AtomicBool::new(false) });
+    let endpoints = cluster.endpoints.clone();
+    let nat = Arc::new(Nat { fault, endpoints, mute, is_lifted: AtomicBool::new(false) });
     let environment = Environment { net: nat.clone(), ..Environment::default() };
     (Client::builder([FORWARDED]).deadline(LONG).environment(environment), nat, port)
 }
@@ -166,4 +171,40 @@ async fn a_new_keyspace_and_the_status_of_a_node_are_found_through_the_endpoint(
     let statuses = client.cluster().statuses().await.unwrap();
     let found = statuses.iter().filter_map(|(id, status)| Some((*id, status.as_ref().ok()?.node)));
     assert_eq!(found.collect::<Vec<_>>(), [(NodeId(2), NodeId(2))]);
+}
+
+/// Returns a builder of clients with other `endpoints` in the network `nat`.
+fn through(endpoints: [&str; 2], nat: &Arc<Nat>) -> ClientBuilder {
+    let environment = Environment { net: nat.clone(), ..Environment::default() };
+    Client::builder(endpoints).deadline(LONG).environment(environment)
+}
+
+#[tokio::test]
+async fn a_scan_leaves_an_endpoint_that_does_not_reach_its_range() {
+    let first = std::sync::OnceLock::new();
+    let cluster = Cluster::start(move |node, call, _| match call {
+        Call::Scan(_) if node == *first.get_or_init(|| node) => Reply::PagesAfter(LONG, Vec::new()),
+        Call::Scan(_) => Reply::Pages(vec![Ok(v1::ScanResponse::default())]),
+        _ => Reply::Usual,
+    })
+    .await;
+    let (_, nat, _port) = behind(&cluster, FAULTS[0]).await;
+    let client = through([FORWARDED, SECOND], &nat).connect().await.unwrap();
+    client.scan("{tag}").deadline(Duration::from_secs(5)).collect().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_write_is_not_sent_to_an_endpoint_that_has_never_responded() {
+    let cluster = Cluster::start(|_, call, before| match call {
+        // The client then avoids the only replica for a moment.
+        Call::Put(_) if before == 0 => refusal(v1::ErrorCode::NotReady, 0),
+        _ => Reply::Usual,
+    })
+    .await;
+    cluster.map.lock().ranges.values_mut().for_each(|range| range.replicas.truncate(1));
+    let (_, nat, _port) = behind(&cluster, FAULTS[0]).await;
+    nat.is_lifted.store(true, Ordering::SeqCst);
+    let builder = through([DEAD, FORWARDED], &nat).connect_timeout(LONG * 10).sessions(false);
+    let client = builder.connect().await.unwrap();
+    client.with_deadline(Duration::from_secs(5)).unwrap().put("k", "v").await.unwrap();
 }
