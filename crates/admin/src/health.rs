@@ -11,6 +11,7 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::{Either, join_all, select};
 use holdfast_health::{Assessment, Finding, Kind, Observation, impostor};
 use holdfast_model::{ClusterId, ClusterMap, NodeDescriptor, NodeId};
+use holdfast_terminal::exit::Exit;
 use holdfast_wire::v1::{StatusRequest, StatusResponse};
 use tokio::time::timeout;
 
@@ -41,6 +42,8 @@ pub struct Health {
     pub map: ClusterMap,
     /// The state of every node and range, and the problems and warnings with their kinds.
     pub assessment: Assessment,
+    /// The error, if the cluster rejected the caller's credentials.
+    denial: Option<anyhow::Error>,
 }
 
 impl Health {
@@ -49,6 +52,14 @@ impl Health {
         health.problems = health.findings(|kind| kind != Kind::Warning);
         health.warnings = health.findings(|kind| kind == Kind::Warning);
         health
+    }
+
+    /// Returns itself, unless the caller was not allowed to see the cluster.
+    ///
+    /// # Errors
+    /// The rejection of the credentials, which says nothing about the health of the cluster.
+    pub fn permitted(mut self) -> Result<Self> {
+        self.denial.take().map_or(Ok(self), Err)
     }
 
     /// Returns the texts of the findings whose kind is wanted.
@@ -85,7 +96,9 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
         Err(error) => {
             let findings = vec![Finding { kind: Kind::Outage, text: format!("{error:#}") }];
             let assessment = Assessment { findings, ..Assessment::default() };
-            return Health::new(ClusterMap::default(), Answers::new(), assessment);
+            let denial = (Exit::from(&error) == Exit::Usage).then_some(error);
+            let health = Health::new(ClusterMap::default(), Answers::new(), assessment);
+            return Health { denial, ..health };
         }
     };
     let nobody = BTreeMap::new();

@@ -58,6 +58,7 @@ impl<'a> Member<'a> {
             Ok(Reached { status, .. }) => {
                 format!("{} leads to node {}", self.address, status.node_id)
             }
+            Err(denial) if Exit::from(&denial) == Exit::Usage => return Err(denial),
             Err(error) => format!("{error:#}"),
         };
         Err(search::unreachable(self.id, &why))

@@ -7,7 +7,9 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_admin::health::health;
 use holdfast_client::{Cluster, Error, NodeId, NodeStanding};
+use holdfast_health::Presence;
 
 use crate::args::Cli;
 use crate::cluster::{STATUS_LIMIT, changes};
@@ -65,7 +67,8 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
         };
         match look(cli, &cluster, node).await {
             Some(arrival) if !waits => {
-                let text = format!("{arrival} has not joined yet; add --wait to wait for it");
+                let text =
+                    format!("{arrival} has not joined yet; add --wait to wait for it ({refusal})");
                 return Err(Error::FailedPrecondition(text).into());
             }
             Some(arrival) if is_late => {
@@ -92,14 +95,24 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
 /// Looks for a node that may soon take the replicas of `node`.
 async fn look(cli: &Cli, cluster: &Cluster, node: NodeId) -> Option<Arrival> {
     let nodes = moves::current(cli, cluster).await.ok()?.nodes;
-    let occupant = Occupant::of(&cli.endpoints, node, STATUS_LIMIT.min(cli.timeout())).await;
-    arrival(&nodes, node, occupant)
+    let limit = STATUS_LIMIT.min(cli.timeout());
+    let (occupant, health) =
+        tokio::join!(Occupant::of(&cli.endpoints, node, limit), health(&cli.endpoints, limit));
+    let down = health.assessment.nodes.iter().filter(|(_, one)| one.presence == Presence::Down);
+    arrival(&nodes, &down.map(|(id, _)| *id).collect::<Vec<_>>(), node, occupant)
 }
 
-fn arrival(nodes: &[NodeStanding], node: NodeId, occupant: Occupant) -> Option<Arrival> {
+/// A node that went `down` while it was joining is not on its way.
+fn arrival(
+    nodes: &[NodeStanding],
+    down: &[NodeId],
+    node: NodeId,
+    occupant: Occupant,
+) -> Option<Arrival> {
     // No other node makes the drain of one possible that is not a member.
     nodes.iter().find(|known| known.node == node && known.state != "removed")?;
-    let joining = nodes.iter().rev().find(|other| other.node != node && other.state == "joining");
+    let mut others = nodes.iter().filter(|other| other.node != node && !down.contains(&other.node));
+    let joining = others.rfind(|other| other.state == "joining");
     match (joining, occupant) {
         (_, Occupant::Member(new)) if nodes.iter().all(|known| known.node != new) => {
             Some(Arrival::Joining(new))
@@ -123,7 +136,12 @@ mod tests {
                 state: (*state).into(),
                 ..NodeStanding::default()
             };
-            arrival(&(3..).zip(states).map(standing).collect::<Vec<_>>(), old, occupant)
+            arrival(
+                &(3..).zip(states).map(standing).collect::<Vec<_>>(),
+                &[NodeId(5)],
+                old,
+                occupant,
+            )
         };
         let joining = Some(Arrival::Joining(new));
         assert_eq!(found(&["active"], Occupant::Unknown), None);
@@ -133,6 +151,7 @@ mod tests {
         assert_eq!(found(&["active", "joining"], Occupant::Member(new)), joining);
         assert_eq!(found(&["active", "joining"], Occupant::Itself), joining, "another machine");
         assert_eq!(found(&["active", "active"], Occupant::Member(new)), None);
+        assert_eq!(found(&["active", "active", "joining"], Occupant::Itself), None, "5 is down");
         assert_eq!(found(&["removed", "joining"], Occupant::Unknown), None);
         assert_eq!(found(&["joining"], Occupant::Itself), None, "it does not wait for itself");
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use futures_util::future::join_all;
 use holdfast_admin as admin;
 use holdfast_model::NodeId;
@@ -30,10 +30,10 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
         true => Some(keyspace_of(&map, &cli.keyspace)?),
         false => None,
     };
-    let asked = map.nodes.values().map(async |node| {
-        let answer = admin::Member::of(&map, node).hot_keys(limit).await;
-        (node.id, answer.and_then(|answer| of_itself(node.id, answer)))
-    });
+    let asked = map
+        .nodes
+        .values()
+        .map(async |node| (node.id, admin::Member::of(&map, node).hot_keys(limit).await));
     let answers: Answers = join_all(asked).await.into_iter().collect();
     let silent = silent(&answers);
     if silent.len() == answers.len() {
@@ -57,13 +57,6 @@ pub async fn run(cli: &Cli, most: usize, limit: Duration) -> Result<Exit> {
         output::note(&format!("only administrators of keyspace {keyspace} can see its keys"));
     }
     Ok(Exit::Done)
-}
-
-/// Returns the answer of `node`, unless another node has taken its address and is asked twice.
-fn of_itself(node: NodeId, answer: HotKeysResponse) -> Result<HotKeysResponse> {
-    let answers = answer.node_id;
-    ensure!(answers == node.0, "its address is in use by node {answers}");
-    Ok(answer)
 }
 
 /// Returns the nodes that do not answer, and why.
@@ -233,13 +226,6 @@ mod tests {
         let table = found.table().render();
         assert!(table.contains("long… (4000 bytes)") && table.contains("100 %"), "{table}");
         assert_eq!(found.document(&BTreeMap::new())["keys"][0]["key_is_cut"], true);
-    }
-
-    #[test]
-    fn a_node_that_answers_for_another_is_not_counted_twice() {
-        let of = |node_id| HotKeysResponse { node_id, ..<_>::default() };
-        assert!(of_itself(NodeId(2), of(2)).is_ok());
-        assert!(of_itself(NodeId(2), of(4)).is_err());
     }
 
     #[test]

@@ -111,7 +111,7 @@ fn data_bytes(status: &StatusResponse) -> u64 {
 /// No endpoint responds.
 pub async fn show(cli: &Cli) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(STATUS_LIMIT);
-    let health = health(&cli.endpoints, limit).await;
+    let health = health(&cli.endpoints, limit).await.permitted()?;
     if health.answers.is_empty() {
         return Err(unavailable(health.problems.join("; ")));
     }
@@ -142,7 +142,7 @@ pub async fn wait(cli: &Cli, ignore_quotas: bool) -> Result<Exit> {
     let mut limit = cli.patience.unwrap_or(WAIT_LIMIT);
     let is_ignored = |kind| kind == Kind::Warning || ignore_quotas && kind == Kind::Quota;
     loop {
-        let health = health(&cli.endpoints, STATUS_LIMIT).await;
+        let health = health(&cli.endpoints, STATUS_LIMIT).await.permitted()?;
         let problems = health.findings(|kind| !is_ignored(kind));
         if problems.is_empty() {
             warn(&health.findings(is_ignored));

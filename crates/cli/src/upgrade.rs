@@ -67,7 +67,7 @@ pub fn unfinished(answers: &Answers) -> Option<String> {
 /// The refusal of the cluster, which names the node that prevents the upgrade.
 pub async fn run(cli: &Cli, finalize: bool, without: &[u64]) -> Result<Exit> {
     let limit = cli.patience.unwrap_or(LIMIT);
-    let health = health(&cli.endpoints, limit).await;
+    let health = health(&cli.endpoints, limit).await.permitted()?;
     let Some((current, newest)) = extent(&health.answers) else {
         return Err(unavailable(health.problems.join("; ")));
     };

@@ -6,7 +6,6 @@ mod size;
 use std::time::Duration;
 
 use anyhow::Result;
-use holdfast_admin as admin;
 use holdfast_admin::health::health;
 use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges};
 use holdfast_model::{
@@ -16,7 +15,7 @@ use holdfast_model::{
 use serde_json::json;
 
 use crate::args::{self, Cli, Keyspace, LimitArgs};
-use crate::cluster::{CREATE_LIMIT, STATUS_LIMIT, changes, keyspace_of, print, say};
+use crate::cluster::{CREATE_LIMIT, STATUS_LIMIT, changes, keyspace_of, map_to_show, print, say};
 use crate::exit::Exit;
 use crate::output::{self, Table};
 use crate::upgrade;
@@ -152,7 +151,7 @@ const CELLS: [&str; 7] = ["keyspace", "id", "ranges", "replicas", "history", "qu
 
 /// Shows a keyspace with its size.
 async fn show(cli: &Cli, name: &str) -> Result<Exit> {
-    let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+    let map = map_to_show(cli).await?;
     let keyspace = keyspace_of(&map, name)?;
     let size = size::measure(cli, &map, &keyspace.name).await;
     let more = ["live MiB", "keys", "data MiB", "kind", "compaction"];

@@ -26,6 +26,7 @@ fn a_drain_that_does_not_see_a_node_join_names_that_node() {
     let (code, said) = run(&mock, "cluster drain 2");
     assert_eq!(code, Some(2), "{said}");
     assert!(said.contains("node 3 has not joined yet; add --wait"), "{said}");
+    assert!(said.contains("add a node first"), "the refusal is hidden: {said}");
     let (code, said) = run(&mock, "--timeout 2s cluster drain 2 --wait");
     assert_eq!(code, Some(3), "{said}");
     assert!(said.contains("node 3 has not joined in time, so the drain has not started"), "{said}");

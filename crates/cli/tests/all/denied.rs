@@ -13,6 +13,10 @@ fn rejected_caller_gets_exit_code_2_and_the_reason() {
         ("stranger", &["cluster", "nodes"], "Unauthenticated"),
         ("stranger", &["keyspace", "list"], "Unauthenticated"),
         ("stranger", &["check"], "Unauthenticated"),
+        ("stranger", &["cluster", "status"], "Unauthenticated"),
+        ("stranger", &["cluster", "wait"], "Unauthenticated"),
+        ("stranger", &["cluster", "upgrade"], "Unauthenticated"),
+        ("expires-after-map", &["cluster", "hot"], "Unauthenticated"),
     ] {
         let output =
             mock.holdfast(&["-o", "json", "--token", token]).args(command).output().unwrap();

@@ -550,7 +550,8 @@ impl cluster_server::Cluster for Node {
         std::future::pending().await
     }
 
-    async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
+    async fn status(&self, request: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
+        refuse_token(&request, "expires-after-map", v1::ErrorCode::Unauthenticated)?;
         let leader = v1::ReplicaStatus {
             range_id: 1,
             role: "leader".to_owned(),
