@@ -122,7 +122,8 @@ fn of_node(
     }
     let hosted = map.ranges.values().filter(|range| range.replica_on(node).is_some());
     let voting = hosted.clone().filter(|range| voters(range).any(|voter| voter == node)).count();
-    let served = assessment.outage().unwrap_or_else(|| "all ranges available".to_owned());
+    let all = if map.is_partial { "all visible ranges" } else { "all ranges" };
+    let served = assessment.outage().unwrap_or_else(|| format!("{all} available"));
     let effect = match voting {
         0 => served,
         ranges => format!("{} under-replicated, {served}", count(ranges, "range")),

@@ -98,8 +98,16 @@ fn by_leader(range: &RangeDescriptor, reports: &[Report<'_>]) -> Option<RangeHea
     let leaders = leaders.filter(|report| report.availability(range) != Availability::NoQuorum);
     let leader = leaders.max_by_key(|report| report.replica.term)?;
     let replica = leader.replica;
+    let mut availability = leader.availability(range);
+    if replica.availability() == Availability::Unspecified {
+        // Followers of a newer version know of quotas, alarms and the disks of other nodes.
+        let followers = reports.iter().map(|report| report.replica);
+        let followers = followers.filter(|other| other.leader_node_id == leader.node.0);
+        let seen = followers.map(ReplicaStatus::availability).filter(|seen| can_commit(*seen));
+        availability = seen.fold(availability, Ord::max);
+    }
     Some(RangeHealth {
-        availability: leader.availability(range),
+        availability,
         leader: Some(leader.node),
         behind: voters(range).filter(|node| replica.behind_node_ids.contains(&node.0)).collect(),
         is_behind_somewhere: !replica.fully_replicated && replica.behind_node_ids.is_empty(),

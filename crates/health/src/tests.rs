@@ -216,3 +216,22 @@ fn another_node_at_the_same_address_does_not_speak_for_a_member() {
     assert_eq!(found(4).unwrap(), "its address is now used by node 4");
     assert!(found(0).unwrap().ends_with("a node without data"));
 }
+
+#[test]
+fn a_follower_reports_the_rejected_writes_that_an_older_leader_does_not() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3], &[1, 2, 3]]);
+    for range in [1, 2] {
+        cluster.replica(1, range).availability = Unspecified.into();
+        cluster.replica(2, range).availability = DiskFull.into();
+    }
+    cluster.replica(2, 2).leader_node_id = 3;
+    assert_eq!(availability(&cluster.assess()), [DiskFull, Writable]);
+}
+
+#[test]
+fn a_partial_map_says_nothing_about_the_ranges_that_it_hides() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+    cluster.map.is_partial = true;
+    cluster.kill(2);
+    assert!(texts(&cluster.assess())[0].contains("all visible ranges available"));
+}

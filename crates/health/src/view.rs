@@ -31,38 +31,44 @@ impl View {
     /// Judges a range that `leader` leads. It has two sets of `voters` while its members change,
     /// and then needs a majority of each.
     pub fn led_by(&self, leader: NodeId, voters: &[BTreeSet<NodeId>]) -> Availability {
+        self.judge(voters, &|node| self.links(leader, node))
+    }
+
+    /// Judges a range without a running voter on this node, even if the map lists one: by the best
+    /// leader that it could have among the other nodes that this one reaches.
+    pub fn elsewhere(&self, voters: BTreeSet<NodeId>) -> Availability {
+        let sets = [voters];
+        let is_linked = |from, to| to != self.own && self.links(from, to);
+        let candidates = sets.iter().flatten().filter(|node| is_linked(self.own, **node));
+        let judged = candidates.map(|leader| self.judge(&sets, &|node| is_linked(*leader, node)));
+        // The variants are ordered from the best to the worst.
+        judged.min().unwrap_or(Availability::NoQuorum)
+    }
+
+    fn judge(&self, voters: &[BTreeSet<NodeId>], follows: &dyn Fn(NodeId) -> bool) -> Availability {
         let is_majority = |counts: &dyn Fn(NodeId) -> bool| {
             voters
                 .iter()
                 .all(|set| 2 * set.iter().filter(|node| counts(**node)).count() > set.len())
         };
-        if !is_majority(&|node| self.links(leader, node)) {
+        if !is_majority(follows) {
             Availability::NoQuorum
-        } else if !is_majority(&|node| self.links(leader, node) && !self.stalled.contains(&node)) {
+        } else if !is_majority(&|node| follows(node) && !self.stalled.contains(&node)) {
             Availability::Stalled
         } else {
             Availability::Writable
         }
     }
 
-    /// Judges a range without a voter on this node: by the best leader that it could have among the
-    /// nodes that this one reaches.
-    pub fn elsewhere(&self, voters: BTreeSet<NodeId>) -> Availability {
-        let sets = [voters];
-        let candidates = sets.iter().flatten().filter(|node| self.reaches(**node));
-        // The variants are ordered from the best to the worst.
-        candidates.map(|node| self.led_by(*node, &sets)).min().unwrap_or(Availability::NoQuorum)
-    }
-
     /// Returns why clients should avoid this node, which can serve `served` of all `ranges` in a
     /// cluster of `nodes`.
     ///
-    /// A node in contact with a majority of the nodes is useful as long as it serves any range:
+    /// A node in contact with at least half the nodes is useful as long as it serves any range:
     /// no other node would do better, and a load balancer must not lose them all. A node in a
     /// minority has to assume that the others serve what it cannot.
     pub fn isolation(&self, nodes: &[NodeId], served: usize, ranges: usize) -> Option<String> {
         let reached = nodes.iter().filter(|node| self.reaches(**node)).count();
-        let is_useful = match 2 * reached > nodes.len() {
+        let is_useful = match 2 * reached >= nodes.len() {
             true => served > 0,
             false => 2 * served > ranges,
         };
@@ -109,6 +115,8 @@ mod tests {
     #[test]
     fn a_range_elsewhere_needs_a_reachable_voter_with_a_majority() {
         assert_eq!(cut_off().elsewhere(set(&[2])), Availability::Writable);
+        assert_eq!(cut_off().elsewhere(set(&[1])), Availability::NoQuorum, "it is not running");
+        assert_eq!(cut_off().elsewhere(set(&[1, 2, 3])), Availability::NoQuorum);
         assert_eq!(cut_off().elsewhere(set(&[2, 3, 4])), Availability::NoQuorum);
         assert_eq!(cut_off().elsewhere(set(&[3, 4, 5])), Availability::NoQuorum);
     }
@@ -122,5 +130,11 @@ mod tests {
         let survivor = View { unreachable: [(NodeId(1), set(&[4, 5]))].into(), ..cut_off() };
         assert_eq!(survivor.isolation(&nodes, 1, 12), None);
         assert!(survivor.isolation(&nodes, 0, 12).is_some());
+    }
+
+    #[test]
+    fn half_of_the_nodes_are_useful_while_they_serve_any_range() {
+        let nodes: Vec<NodeId> = (1..=4).map(NodeId).collect();
+        assert_eq!(cut_off().isolation(&nodes, 1, 12), None);
     }
 }

@@ -67,7 +67,7 @@ impl Source for Process {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.node.remarks()
+        self.node.problems()
     }
 
     fn liveness(&self) -> BoxFuture<'static, Result<(), String>> {

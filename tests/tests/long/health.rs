@@ -352,3 +352,22 @@ fn a_certificate_is_reported_before_and_after_it_expires() {
         Ok(())
     });
 }
+
+#[test]
+fn nodes_without_a_replica_report_that_a_range_has_no_disk_space() {
+    scenario(Options::nodes(4), async |cluster| {
+        let map = cluster.rpc(1).await?.cluster().map(v1::MapRequest {}).await?;
+        let map = ClusterMap::try_from(map.into_inner())?;
+        let range = map.lookup(ETCD_KEYSPACE, 0)?;
+        for replica in range.replicas.iter().take(2) {
+            let address = &map.nodes[&replica.node].client_address;
+            let node = (1..=4).find(|i| cluster.node(*i).client == *address).context("a node")?;
+            restart(cluster, node, &FULL).await?;
+        }
+        agree(cluster, &cluster.cli(), &[1, 2, 3, 4], |status| {
+            ensure!(status.unwritable.contains(&range.id.0), "{status:?}");
+            Ok(())
+        })
+        .await
+    });
+}

@@ -25,9 +25,9 @@ const CONSTANT: [&str; 8] = [
     "process_threads",
 ];
 /// Metrics that change only if a fault meets a change of members halfway, if a replica has other
-/// data than it should, if connections are encrypted, if a clock is wrong, or if the disk holds up
-/// the audit log. Tests of their own cover them.
-const RARE: [&str; 7] = [
+/// data than it should, if connections are encrypted, if a clock is wrong, if a sector is bad, or
+/// if the disk holds up the audit log. Tests of their own cover them.
+const RARE: [&str; 8] = [
     "holdfast_audit_lost_records",
     "holdfast_certificate_left_seconds",
     "holdfast_certificate_reload_failures",
@@ -35,6 +35,7 @@ const RARE: [&str; 7] = [
     "holdfast_divergent_ranges",
     "holdfast_joint_membership_seconds",
     "holdfast_refused_handshakes",
+    "holdfast_unreadable_replicas",
 ];
 /// Longest time for the metrics of one phase to change.
 const PATIENCE: Duration = Duration::from_secs(100);
@@ -366,6 +367,9 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     eventually(PATIENCE, async || {
         moved.look(cluster, 3);
         ensure!(moved.has(&["holdfast_replica_failed"]), "a damaged replica is not said");
+        // Users who may see only its keyspace learn of it by that name.
+        let replicas = cluster.status(3).await?.replicas;
+        ensure!(replicas.iter().all(|replica| !replica.keyspace.is_empty()), "{replicas:?}");
         Ok(())
     })
     .await?;

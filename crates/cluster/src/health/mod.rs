@@ -118,10 +118,13 @@ impl Health {
             missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
             ..hosted.status(&connected)
         });
+        let map = self.map.load();
+        let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
         let stopped = self.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
             range_id: group.range.0,
             replica_id: group.replica.0,
+            keyspace: keyspace(group.range).unwrap_or_default(),
             role: "stopped".into(),
             failure,
             ..v1::ReplicaStatus::default()
@@ -188,7 +191,8 @@ impl Health {
         let mut checks = vec![("state", state), ("map", map), ("leaders", leaders), ("logs", logs)];
         let presented = (self.certificates)();
         if !presented.is_empty() {
-            let expired = certificates::expired(&presented, self.clock.wall());
+            let expired =
+                certificates::expired(&presented, certificates::CLIENTS, self.clock.wall());
             checks.push(("certificates", expired.map_or(Ok(()), Err)));
         }
         checks
@@ -242,6 +246,7 @@ impl Health {
             self.silence(),
             self.moves.unfinished_change(),
             self.transport.clock_skew().and_then(|skew| skew.problem()),
+            certificates::expired(&(self.certificates)(), certificates::PEERS, self.clock.wall()),
         ];
         let mut unfit = self.registry.unreadable();
         unfit.extend(self.registry.not_running());

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_health::{Availability, View, can_commit, count, voters};
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeDescriptor, RangeId};
 use holdfast_replica::Hosted;
 use holdfast_wire::peer::v1::Room;
 
@@ -29,6 +29,17 @@ impl Health {
     /// Returns the state of every range in the map. Cost: a look at each of them.
     pub fn ranges(&self) -> Vec<RangeView> {
         self.ranges_in(&self.view())
+    }
+
+    /// Returns the requests that one range can serve; unspecified if it is not in the map.
+    pub fn availability_of(&self, range: RangeId) -> Availability {
+        let (view, map) = (self.view(), self.map.load());
+        match self.registry.hosted().get(&range).filter(|hosted| votes(hosted)) {
+            Some(hosted) => self.availability(&view, hosted),
+            None => {
+                map.ranges.get(&range).map(|one| self.elsewhere(&view, one)).unwrap_or_default()
+            }
+        }
     }
 
     /// Returns the number of ranges led here that have fewer reachable voters than they should.
@@ -71,7 +82,7 @@ impl Health {
                 keyspace: keyspace.map(|keyspace| keyspace.name.clone()).unwrap_or_default(),
                 availability: match voter {
                     Some(hosted) => self.availability(view, hosted),
-                    None => view.elsewhere(voters(range).collect()),
+                    None => self.elsewhere(view, range),
                 },
                 leader: voter.and_then(|hosted| leader(hosted)),
                 is_hosted: voter.is_some(),
@@ -96,6 +107,20 @@ impl Health {
         }
     }
 
+    /// Returns the requests that a range without a voter here can serve.
+    fn elsewhere(&self, view: &View, range: &RangeDescriptor) -> Availability {
+        let availability = view.elsewhere(voters(range).collect());
+        if availability != Availability::Writable || range.id == RangeId(0) {
+            availability
+        } else if !self.fitness.has_room_on(voters(range)) {
+            Availability::DiskFull
+        } else if self.quotas.usage(range.keyspace).is_some_and(|usage| usage.is_used_up()) {
+            Availability::QuotaReached
+        } else {
+            Availability::Writable
+        }
+    }
+
     /// Returns whether a range that can commit accepts writes that add data, or why it does not.
     fn admission(&self, hosted: &Hosted, leader: NodeId) -> Availability {
         let usage = self.quotas.usage(hosted.range.keyspace);
@@ -103,7 +128,9 @@ impl Health {
             Availability::DiskFull
         } else if usage.is_some_and(|usage| usage.is_used_up()) {
             Availability::QuotaReached
-        } else if hosted.leads() && hosted.replica.refuses_growth() {
+        } else if hosted.leads()
+            && (hosted.replica.refuses_growth() || self.registry.space().is_journal_full)
+        {
             Availability::DiskFull
         } else if !hosted.replica.reader().alarms().is_empty() {
             Availability::Alarm

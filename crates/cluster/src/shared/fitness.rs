@@ -109,11 +109,13 @@ impl Fitness {
     pub(crate) fn has_room_for(&self, hosted: &Hosted) -> bool {
         let membership = hosted.replica.membership();
         let node = |id| membership.members.get(id).copied().unwrap_or_default();
-        membership.voters.iter().all(|voters| {
-            let voters =
-                voters.iter().map(|id| (self.room(node(id)), self.transport.is_away(node(id))));
-            has_majority_with_room(&voters.collect::<Vec<_>>())
-        })
+        membership.voters.iter().all(|voters| self.has_room_on(voters.iter().map(node)))
+    }
+
+    /// Whether a range with voters on `nodes` has the disk space for writes.
+    pub(crate) fn has_room_on(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let voters = nodes.map(|node| (self.room(node), self.transport.is_away(node)));
+        has_majority_with_room(&voters.collect::<Vec<_>>())
     }
 }
 

@@ -171,10 +171,9 @@ impl Pages {
         let call = Call { identity, deadline, direct: false };
         let status = gateway.keyspace_status(&self.options.keyspace);
         let node = gateway.known_status();
-        let replica = node.replicas.iter().find(|one| one.keyspace == self.options.keyspace);
-        let availability = replica.map(|replica| replica.availability());
+        let availability = gateway.keyspace_availability(&self.options.keyspace);
         let is_full = node.disk_full
-            || availability == Some(Availability::DiskFull)
+            || availability == Availability::DiskFull
             || status.usage.is_some_and(|usage| usage.is_used_up());
         let own = is_full.then_some(EtcdAlarmKind::NoSpace);
         let alarms = own.into_iter().chain(status.alarms.iter().map(|alarm| alarm.kind));
@@ -185,7 +184,7 @@ impl Pages {
         if !serializable && !status.has_leader {
             return Err("RAFT NO LEADER".to_owned());
         }
-        if !serializable && availability == Some(Availability::Stalled) {
+        if !serializable && availability == Availability::Stalled {
             return Err("RAFT STALLED".to_owned());
         }
         if !serializable && !node.unready.is_empty() {

@@ -70,6 +70,15 @@ impl EtcdService {
         }
     }
 
+    /// Serves [`crate::api::Gateway::keyspace_availability`].
+    pub(crate) fn keyspace_availability(&self, keyspace: &str) -> holdfast_wire::v1::Availability {
+        let only = match self.topology.map.peek().ranges_of(keyspace).as_deref() {
+            Ok([range]) => Some(range.id),
+            _ => None,
+        };
+        only.map(|range| self.topology.local.availability(range)).unwrap_or_default()
+    }
+
     /// Serves [`crate::api::Gateway::history_hash`].
     pub(crate) async fn history_hash(
         &self,

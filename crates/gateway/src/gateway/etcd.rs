@@ -28,6 +28,11 @@ impl Gateway {
         self.services.etcd.keyspace_status(keyspace)
     }
 
+    /// Returns the requests that a keyspace with one range can serve, as far as this node knows.
+    pub fn keyspace_availability(&self, keyspace: &str) -> holdfast_wire::v1::Availability {
+        self.services.etcd.keyspace_availability(keyspace)
+    }
+
     /// Returns the hash of all keys of a keyspace of etcd's kind at `revision` (0 = the newest) in
     /// this node's own replica, to compare replicas. Reads all of them.
     ///

@@ -7,6 +7,7 @@ use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_replica::Replica;
 use holdfast_wire::peer::v1::KeyspacePort;
+use holdfast_wire::v1::Availability;
 
 use crate::peers::Transport;
 use crate::registry::Registry;
@@ -51,6 +52,14 @@ impl LocalNode for ThisNode {
 
     fn version(&self) -> u32 {
         self.system.upgrades.cluster_version()
+    }
+
+    fn common_version(&self) -> u32 {
+        self.system.upgrades.common_version()
+    }
+
+    fn availability(&self, range: RangeId) -> Availability {
+        self.system.health.availability_of(range)
     }
 
     fn is_disk_silent(&self) -> bool {

@@ -195,7 +195,12 @@ impl World {
         let is_whole = members.iter().all(is_good) && members.len() == phase.replicas;
         let needs_nodes = matches!(
             waits,
-            Some(Reason::TooFewNodes { .. } | Reason::NodeIsDown(_) | Reason::MostNodesAreSilent)
+            Some(
+                Reason::TooFewNodes { .. }
+                    | Reason::NodeIsDown(_)
+                    | Reason::NodeIsJoining(_)
+                    | Reason::MostNodesAreSilent
+            )
         );
         learners == 0 && (is_whole || needs_nodes)
     }

@@ -121,6 +121,11 @@ fn a_replica_with_a_bad_sector_is_reported_and_replaced_once_the_other_nodes_are
         expect_service(cluster, "triple")?;
         let problems = cluster.node(0).expect("it is up").problems();
         expect(problems.iter().any(|text| text.contains("cannot read a part")), problems)?;
+        let page = cluster.node(0).expect("it is up").metrics().render().expect("it renders");
+        expect(
+            page.contains("\nholdfast_unreadable_replicas 1\n"),
+            "the metric does not count it",
+        )?;
         cluster.start(2);
         cluster.run_until("it is replaced", PATIENCE, |cluster| is_replaced(cluster, 0, &hosted))
     });

@@ -8,7 +8,7 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 34] = [
+const LAYERS: [(&str, u32); 35] = [
     ("model", 0),
     ("env", 0),
     ("codegen", 0),
@@ -21,6 +21,7 @@ const LAYERS: [(&str, u32); 34] = [
     ("kv", 2),
     ("client", 2),
     ("placement", 2),
+    ("health", 2),
     ("watch", 3),
     ("access", 3),
     ("terminal", 3),
