@@ -179,7 +179,7 @@ async fn relay(
         ensure!(is_wanted && status.node_id == node.0, "{address} reports on another node");
         Ok(status)
     };
-    timeout(limit, requests::first_of(relays, |address| through(address))).await.ok()?.ok()
+    timeout(limit, requests::first_of(relays, through)).await.ok()?.ok()
 }
 
 /// Asks for the missing statuses through nodes that are connected to theirs. The endpoints may be

@@ -115,7 +115,10 @@ fn run_in_task(
     let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
     spawn(async move {
         let _taken_until_the_end = place;
-        let counted = totals.for_each(|totals| ready(drop(sender.send_replace(totals))));
+        let counted = totals.for_each(|totals| {
+            sender.send_modify(|known| *known = totals);
+            ready(())
+        });
         select(pin!(sender.closed()), pin!(counted)).await;
     });
     stream::unfold(receiver, async |mut receiver| {
