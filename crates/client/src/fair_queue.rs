@@ -94,8 +94,9 @@ impl QueueKeys {
             Error::PermissionDenied(text) if text == "permission denied" => {
                 Error::PermissionDenied(format!(
                     "the keys below {:?} require `all` on a prefix of the name, or \
-                     `read,write,watch` on these keys, which servers of version 0.1.0 and names \
-                     that end in `/slots`, `/places` or `}}` require; see `holdfast auth role grant`",
+                     `read,write,watch` on these keys; servers of version 0.1.0 and names that \
+                     end in `/slots`, `/places` or `}}` always require the latter; see \
+                     `holdfast auth role grant`",
                     self.base
                 ))
             }

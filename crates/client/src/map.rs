@@ -443,19 +443,24 @@ impl MapCache {
             sleep(MAJORITY_HEAD_START.min(deadline.remaining() / 4)).await;
             self.ask_for_current(deadline).await
         });
-        let found =
-            match select(most, confirmed).await {
-                Either::Left((Err(error), confirmed)) if error.is_retryable() => {
-                    if confirmed.await { Ok(()) } else { Err(error) }
+        // If some node has shown the keyspace, the rest of the time belongs to the request.
+        let is_missing = || self.routes().ranges(keyspace).is_none();
+        let found = match select(most, confirmed).await {
+            Either::Left((Err(error), confirmed)) if error.is_retryable() && is_missing() => {
+                if confirmed.await {
+                    Ok(())
+                } else {
+                    Err(error)
                 }
-                Either::Left((found, _)) => found,
-                Either::Right((true, _)) => Ok(()),
-                Either::Right((false, most)) => most.await,
-            };
+            }
+            Either::Left((found, _)) => found,
+            Either::Right((true, _)) => Ok(()),
+            Either::Right((false, most)) => most.await,
+        };
         match found {
             Ok(()) => *answered_last = round,
             // The map of an endpoint cannot disprove that the keyspace exists, but may show it.
-            Err(Error::Unavailable(_)) => {
+            Err(Error::Unavailable(_)) if is_missing() => {
                 let is_unasked = |connection: &Arc<Connection>| {
                     !routes.nodes.iter().any(|peer| Arc::ptr_eq(&peer.connection, connection))
                 };
