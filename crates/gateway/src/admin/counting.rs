@@ -21,6 +21,7 @@ use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use holdfast_kv::SizePage;
 use holdfast_model::limits::NAME_BYTES_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, RangeId};
+use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::v1;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -106,21 +107,21 @@ impl KeyCounter {
     }
 }
 
-/// Drives `totals` in a task that holds `place`, and streams the newest of them. Dropping the stream
-/// ends the task.
+/// Drives `totals` in a task that holds `place`, and streams the newest of them. Dropping the
+/// stream ends the task.
 fn run_in_task(
     totals: impl Stream<Item = Totals> + Send + 'static,
     place: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Totals> {
     let (sender, receiver) = watch::channel(Ok(v1::CountKeysResponse::default()));
-    spawn(async move {
+    spawn(contain(Box::pin(async move {
         let _taken_until_the_end = place;
         let counted = totals.for_each(|totals| {
             sender.send_modify(|known| *known = totals);
             ready(())
         });
         select(pin!(sender.closed()), pin!(counted)).await;
-    });
+    })));
     stream::unfold(receiver, async |mut receiver| {
         receiver.changed().await.ok()?;
         let totals = receiver.borrow_and_update().clone();
