@@ -48,7 +48,7 @@ pub fn run_health(seed: u64) -> (Result<BTreeSet<Availability>, Violation>, Trac
     let reported = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = reported.clone();
     let (outcome, trace) = scheduled(seed, options, move |cluster| {
-        found(cluster, &Trace::default(), 6)?;
+        found(cluster, &Trace::default(), 8)?;
         *seen.lock() = compare(cluster, seed)?;
         Ok(())
     });
