@@ -66,7 +66,8 @@ fn a_replica_whose_files_are_damaged_is_retired_and_the_range_goes_on_without_it
             .await?;
             let problems = cluster.cli().run("cluster status")?;
             let is_kept = replica(cluster, damaged, range).await?.is_some_and(|r| r.0 == former);
-            ensure!(!is_kept || problems.stderr.contains("corrupt"), "{problems:?}");
+            let named = format!("replica {former} of range");
+            ensure!(!is_kept || problems.stderr.contains(&named), "{problems:?}");
             client.put("{damage}/after", "v").await?;
             ensure!(client.get("{damage}/7").await?.is_some(), "the others serve it");
             ensure!(cluster.node_mut(damaged).is_running(), "its other replicas go on");

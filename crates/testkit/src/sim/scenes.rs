@@ -49,8 +49,17 @@ fn play_on(
     newest: u32,
     script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
 ) {
+    play_seed(1, newest, script);
+}
+
+/// Like [`play_on`], with the schedule of `seed`.
+fn play_seed(
+    seed: u64,
+    newest: u32,
+    script: impl FnOnce(&mut Cluster) -> Result<(), Violation> + Send + 'static,
+) {
     on_thread(move || {
-        let (seed, trace) = (1, Trace::default());
+        let trace = Trace::default();
         let options = Options { ranges: 1, ..Options::calm(seed) };
         let mut cluster = Cluster::new(seed, &options, trace.clone(), Seeded::new(seed));
         (0..cluster.nodes()).for_each(|machine| cluster.set_newest_version(machine, newest));
@@ -770,10 +779,20 @@ fn unconfigured(cluster: &Cluster) -> Option<usize> {
 
 #[test]
 fn a_watch_does_not_wait_for_a_replica_that_does_not_know_its_configuration() {
-    play(|cluster| {
+    // Not every schedule has a moment at which a follower lacks the configuration.
+    assert!((1..=8).any(watch_at_an_unconfigured_replica), "no schedule has such a replica");
+}
+
+/// Returns false if the schedule of `seed` has no such replica.
+fn watch_at_an_unconfigured_replica(seed: u64) -> bool {
+    let is_found = Arc::new(Mutex::new(false));
+    let found = is_found.clone();
+    play_seed(seed, NEWEST, move |cluster| {
         let late = begin_late(cluster)?;
-        cluster.run_until("one has yet to learn it", PATIENCE, |c| unconfigured(c).is_some())?;
-        let machine = unconfigured(cluster).expect("it was there a moment ago");
+        let is_decided = |c: &Cluster| unconfigured(c).is_some() || late.lock().is_written;
+        cluster.run_until("the keyspace is created", PATIENCE, is_decided)?;
+        let Some(machine) = unconfigured(cluster) else { return Ok(()) };
+        *found.lock() = true;
         let leader = late_leader(cluster).expect("so was its leader");
         // Nor does anything arrive that is on its way.
         cluster.set_link(machine, leader, LinkState::Held);
@@ -789,6 +808,7 @@ fn a_watch_does_not_wait_for_a_replica_that_does_not_know_its_configuration() {
         let is_told = |_: &Cluster| followed.lock().newest > Revision(0);
         cluster.run_until("the watch tells", ANSWER_MAX, is_told)
     });
+    *is_found.lock()
 }
 
 /// Has the leader of the late keyspace watch it, and its disk hang as soon as the watch is due.
