@@ -101,9 +101,9 @@ pub async fn health(endpoints: &[String], limit: Duration) -> Health {
             return Health { denial, ..health };
         }
     };
-    let nobody = BTreeMap::new();
+    let known = BTreeMap::new();
     let (mut asked, outsiders) =
-        tokio::join!(ask_all(&map, &nobody, endpoints, limit), outsiders(&map, endpoints, limit));
+        tokio::join!(ask_all(&map, &known, endpoints, limit), outsiders(&map, endpoints, limit));
     if let Some(newer) = newer_map(&map, &asked, limit).await {
         map = newer;
         asked.retain(|node, _| map.nodes.contains_key(node));

@@ -133,7 +133,7 @@ async fn unused_prefix(client: &Client, id_bytes: usize) -> Result<String> {
         match client.scan(prefix.clone()).keys_only().limit(1).collect().await {
             Ok(found) if found.is_empty() => return Ok(prefix),
             Ok(_) => {}
-            // A user who may only write cannot look, but nobody else has an ID of this length.
+            // A user who may only write cannot look, but no other run has an ID of this length.
             Err(Error::PermissionDenied(_)) if id_bytes == ID_BYTES_MAX => return Ok(prefix),
             Err(error) => return Err(error.into()),
         }

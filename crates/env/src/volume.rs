@@ -40,7 +40,7 @@ const NAMES: [&str; 25] = [
 /// open on NFS or FUSE.
 const PREFIXES: [&str; 4] = [".Trash", "._", ".nfs", ".fuse_hidden"];
 
-/// Whether the name of `path` is one that a new volume may contain. Such an entry is nobody's data:
+/// Whether the name of `path` is one that a new volume may contain. Such an entry is not user data:
 /// it must not be counted, entered or deleted. The disk is not accessed.
 pub fn is_volume_entry(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -26,7 +26,7 @@ const PER_USER_VERSION: u32 = 5;
 /// Opens the session in which a write with an `Idempotency-Key` happens once, in the ranges of
 /// `keys`; `None` if the request has no such key.
 ///
-/// The session ends by itself after a quarter of an hour. A key for which this node has no room is
+/// The session expires after 15 minutes. A key for which this node has no room is
 /// refused before one is opened.
 pub(crate) async fn session(
     asked: &ApiRequest,

@@ -4,7 +4,7 @@
 //! between counts, so writes pay nothing for them.
 //!
 //! Invariants:
-//! * Callers get only totals. The keys at which parts begin never leave the nodes, so that whoever
+//! * Callers get only totals. The keys at which parts begin never leave the nodes, so any user who
 //!   may know of a keyspace may count it.
 //! * A count is complete only if every range was read to its end.
 //! * A count runs in its own task. Its parts queue for the disk, so a caller that stops reading

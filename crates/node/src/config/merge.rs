@@ -156,7 +156,7 @@ impl Merged {
         Ok((Config { others, ..config }, own))
     }
 
-    /// Refuses an address with `https://` for a port without TLS: whoever wrote it expects
+    /// Refuses an address with `https://` for a port without TLS: the operator expects
     /// encryption, and would not get it.
     pub(super) fn check_schemes(&self, config: &Config) -> Result<(), ConfigError> {
         for (key, given) in &self.0 {

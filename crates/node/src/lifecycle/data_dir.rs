@@ -86,7 +86,7 @@ impl DataDir {
         let io = |e| DataDirError::Io(dir.to_owned(), e);
         create_durably(disk, dir).map_err(io)?;
         let version = dir.join(VERSION);
-        // Before the lock file is created, so that none is left among somebody else's files.
+        // Before the lock file is created, so that none is left among unrelated files.
         let was_used = disk.exists(&version).map_err(io)?;
         if !was_used {
             let entries = disk.list(dir).map_err(io)?;
