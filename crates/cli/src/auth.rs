@@ -88,7 +88,8 @@ fn change_of_role(command: &AuthRole) -> Change {
         let Verbs { read, write, watch, lock, admin } = verbs;
         let keyspace = pattern.clone();
         let prefix = prefix.clone().unwrap_or_default().into();
-        let permission = Permission { keyspace, prefix, read, write, watch, lock, admin };
+        let permission =
+            Permission { keyspace, prefix, read, write, watch, lock, admin, backup: false };
         v1::RolePermission { role: role.clone(), permission: Some(permission) }
     };
     match command {

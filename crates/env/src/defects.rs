@@ -49,6 +49,8 @@ pub enum Part {
     Moves,
     /// The client library.
     Client,
+    /// Backups, restores, and recovery after a lost majority.
+    Backup,
 }
 
 /// A name that no defect has, or a defect requested from a program built without them.
@@ -237,6 +239,24 @@ table! {
             "A call whose outcome is unknown is made again though no range would recognise it.";
         REFUSAL_DECIDES_UNKNOWN = "refusal-decides-unknown":
             "A refusal of a later attempt is told as the outcome of an earlier unknown one.";
+    }
+    Backup {
+        MARKS_RELEASED_EARLY = "marks-released-early":
+            "The marks of the previous backup are released before the next one is complete.";
+        INCREMENT_SKIPS_DELETIONS = "increment-skips-deletions":
+            "An incremental backup leaves out deletions.";
+        FLOOR_FROM_BACKUP = "floor-from-backup":
+            "Revisions continue right above those of the backup, not at the wall time.";
+        SWAP_BEFORE_SUSPEND = "swap-before-suspend":
+            "Two keyspaces swap their names while the replaced one still accepts writes.";
+        FORCE_BEFORE_FENCE = "force-before-fence":
+            "A survivor is made the only voter before all nodes refuse the lost ones.";
+        SURVIVOR_BY_INDEX = "survivor-by-index":
+            "The replica with the longest log survives, whatever the term of its last entry.";
+        LOG_END_DROPPED = "log-end-dropped":
+            "A survivor discards the entries that it does not know to be committed.";
+        IDS_NOT_RAISED = "ids-not-raised":
+            "After a recovery, range 0 hands out IDs that nodes have already stored.";
     }
 }
 

@@ -47,6 +47,20 @@ impl v1::auth_server::Auth for Service {
         }
         self.administer(request, |gateway, call, asked| gateway.change_users(call, asked)).await
     }
+
+    async fn export(
+        &self,
+        _: Request<v1::ExportUsersRequest>,
+    ) -> Result<Response<v1::ExportUsersResponse>, Status> {
+        Err(Status::unimplemented("export"))
+    }
+
+    async fn import(
+        &self,
+        _: Request<v1::ImportUsersRequest>,
+    ) -> Result<Response<v1::ImportUsersResponse>, Status> {
+        Err(Status::unimplemented("import"))
+    }
 }
 
 /// Warns if others could read a password on its way from another machine.

@@ -179,6 +179,24 @@ impl v1::cluster_server::Cluster for Service {
     ) -> Result<Response<v1::MaintainNodeResponse>, Status> {
         self.administer(request, Gateway::maintain_node).await
     }
+
+    async fn cut(&self, _: Request<v1::CutRequest>) -> Result<Response<v1::CutResponse>, Status> {
+        Err(Status::unimplemented("cut"))
+    }
+
+    async fn release_marks(
+        &self,
+        _: Request<v1::ReleaseMarksRequest>,
+    ) -> Result<Response<v1::ReleaseMarksResponse>, Status> {
+        Err(Status::unimplemented("release_marks"))
+    }
+
+    async fn replace_keyspace(
+        &self,
+        _: Request<v1::ReplaceKeyspaceRequest>,
+    ) -> Result<Response<v1::ReplaceKeyspaceResponse>, Status> {
+        Err(Status::unimplemented("replace_keyspace"))
+    }
 }
 
 impl Service {

@@ -158,6 +158,7 @@ impl From<&KeyspaceDescriptor> for v1::Keyspace {
             kind: v1::KeyspaceKind::from(k.kind).into(),
             quota_bytes: k.quota_bytes,
             limits: (k.limits != KeyspaceLimits::default()).then(|| k.limits.into()),
+            suspended: false,
         }
     }
 }

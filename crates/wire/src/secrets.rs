@@ -7,7 +7,10 @@ use crate::etcd::etcdserverpb::{
 };
 use crate::peer::v1::ForwardPassword;
 use crate::system::v1::{AuthRecord, AuthUser};
-use crate::v1::{AddUser, ChangeUsersResponse, LoginRequest, LoginResponse, SetPassword};
+use crate::v1::{
+    AddUser, ChangeUsersResponse, ExportUsersResponse, ImportUsersRequest, LoginRequest,
+    LoginResponse, SavedAuthRecord, SetPassword,
+};
 
 /// Prints only the named fields of messages.
 macro_rules! printed_by {
@@ -30,9 +33,12 @@ printed_by!(
     AuthUserChangePasswordRequest(name),
     AuthenticateRequest(name),
     ChangeUsersResponse(),
+    ExportUsersResponse(users, enabled),
     ForwardPassword(name),
+    ImportUsersRequest(),
     LoginRequest(name),
     LoginResponse(expires_in_ms),
+    SavedAuthRecord(name),
     SetPassword(name),
 );
 

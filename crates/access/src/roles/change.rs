@@ -255,7 +255,7 @@ fn has_role(record: &AuthRecord, name: &str) -> Result<(), ApiError> {
 
 /// Refuses a permission that could never apply.
 fn checked(permission: Permission) -> Result<Permission, ApiError> {
-    let Permission { keyspace, prefix, read, write, watch, lock, admin } = &permission;
+    let Permission { keyspace, prefix, read, write, watch, lock, admin, backup: _ } = &permission;
     let beginning = keyspace.strip_suffix('*').unwrap_or(keyspace);
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     if keyspace.is_empty() || !beginning.bytes().all(letter) {

@@ -18,6 +18,7 @@ const RECIPE: Needs = Verbs(&[Verb::Read, Verb::Write, Verb::Watch]);
 const WATCH: Needs = Verbs(&[Verb::Watch]);
 const LOCK: Needs = Verbs(&[Verb::Lock]);
 const ADMIN: Needs = Verbs(&[Verb::Admin]);
+const BACKUP: Needs = Verbs(&[Verb::Admin]);
 const ANY: Needs = Verbs(&[Verb::Any]);
 
 /// The right to call a method.
@@ -37,7 +38,7 @@ pub enum Needs {
 }
 
 /// All methods by name, with what they need, and for which keys.
-pub const METHODS: [(&str, Needs, &str); 110] = [
+pub const METHODS: &[(&str, Needs, &str)] = &[
     ("etcdserverpb.Auth/AuthDisable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthEnable", ADMIN, "the keyspace"),
     ("etcdserverpb.Auth/AuthStatus", ADMIN, "the keyspace"),
@@ -99,14 +100,25 @@ pub const METHODS: [(&str, Needs, &str); 110] = [
     ("holdfast.peer.v1.Peer/Status", Node, ""),
     ("holdfast.peer.v1.Peer/TransferLeadership", Node, ""),
     ("holdfast.v1.Auth/Change", Cluster, ""),
+    ("holdfast.v1.Auth/Export", BACKUP, "all keyspaces"),
+    ("holdfast.v1.Auth/Import", Cluster, ""),
     ("holdfast.v1.Auth/List", Cluster, ""),
     ("holdfast.v1.Auth/Login", Nothing, ""),
     ("holdfast.v1.Auth/Whoami", Nothing, ""),
+    ("holdfast.v1.Backup/Advance", ADMIN, "the keyspace of the range"),
+    ("holdfast.v1.Backup/Import", ADMIN, "the keyspace of the range"),
+    ("holdfast.v1.Backup/Read", BACKUP, "the keyspace; Read for the history of a prefix"),
+    ("holdfast.v1.Backup/Resume", ADMIN, "the keyspace of the range"),
+    ("holdfast.v1.Backup/Suspend", ADMIN, "the keyspace of the range"),
+    ("holdfast.v1.BackupSchedules/Claim", BACKUP, "some keyspace"),
+    ("holdfast.v1.BackupSchedules/Forget", Cluster, ""),
+    ("holdfast.v1.BackupSchedules/List", User, ""),
     ("holdfast.v1.Cluster/AlterKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/Check", ADMIN, "the keyspace of the range, as long as it lasts"),
     ("holdfast.v1.Cluster/CountKeys", ANY, "some, as long as it lasts"),
     ("holdfast.v1.Cluster/CreateKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/CurrentMap", User, "as Map"),
+    ("holdfast.v1.Cluster/Cut", BACKUP, "the keyspaces"),
     ("holdfast.v1.Cluster/DrainNode", Cluster, ""),
     ("holdfast.v1.Cluster/DropKeyspace", ADMIN, "the keyspace"),
     ("holdfast.v1.Cluster/FinalizeUpgrade", Cluster, ""),
@@ -116,7 +128,9 @@ pub const METHODS: [(&str, Needs, &str); 110] = [
     ("holdfast.v1.Cluster/Map", User, "shows the keyspaces in which the caller may do something"),
     ("holdfast.v1.Cluster/MoveReplica", ADMIN, "the keyspace of the range"),
     ("holdfast.v1.Cluster/Moves", User, "as Map"),
+    ("holdfast.v1.Cluster/ReleaseMarks", BACKUP, "the keyspaces"),
     ("holdfast.v1.Cluster/RemoveNode", Cluster, ""),
+    ("holdfast.v1.Cluster/ReplaceKeyspace", ADMIN, "both keyspaces"),
     ("holdfast.v1.Cluster/StateHash", ADMIN, "the keyspace of the range"),
     ("holdfast.v1.Cluster/Status", User, "as Map"),
     ("holdfast.v1.Cluster/TransferLeader", ADMIN, "the keyspace of the range"),

@@ -295,7 +295,16 @@ pub(super) fn administers_cluster(permission: &Permission) -> bool {
 pub(super) fn everything() -> Permission {
     let keyspace = "*".to_owned();
     let prefix = Bytes::new();
-    Permission { keyspace, prefix, read: true, write: true, watch: true, lock: true, admin: true }
+    Permission {
+        keyspace,
+        prefix,
+        read: true,
+        write: true,
+        watch: true,
+        lock: true,
+        admin: true,
+        backup: false,
+    }
 }
 
 #[cfg(test)]

@@ -524,6 +524,20 @@ impl auth_server::Auth for Node {
         Node::change(self).await;
         Ok(Response::new(v1::ChangeUsersResponse::default()))
     }
+
+    async fn export(
+        &self,
+        _: Request<v1::ExportUsersRequest>,
+    ) -> Result<Response<v1::ExportUsersResponse>, Status> {
+        Err(Status::unimplemented("export"))
+    }
+
+    async fn import(
+        &self,
+        _: Request<v1::ImportUsersRequest>,
+    ) -> Result<Response<v1::ImportUsersResponse>, Status> {
+        Err(Status::unimplemented("import"))
+    }
 }
 
 #[tonic::async_trait]
@@ -713,5 +727,23 @@ impl cluster_server::Cluster for Node {
     ) -> Answer<v1::MaintainNodeResponse> {
         self.change().await;
         unexpected()
+    }
+
+    async fn cut(&self, _: Request<v1::CutRequest>) -> Result<Response<v1::CutResponse>, Status> {
+        Err(Status::unimplemented("cut"))
+    }
+
+    async fn release_marks(
+        &self,
+        _: Request<v1::ReleaseMarksRequest>,
+    ) -> Result<Response<v1::ReleaseMarksResponse>, Status> {
+        Err(Status::unimplemented("release_marks"))
+    }
+
+    async fn replace_keyspace(
+        &self,
+        _: Request<v1::ReplaceKeyspaceRequest>,
+    ) -> Result<Response<v1::ReplaceKeyspaceResponse>, Status> {
+        Err(Status::unimplemented("replace_keyspace"))
     }
 }

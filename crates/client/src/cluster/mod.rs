@@ -384,6 +384,7 @@ impl Cluster {
             kind: v1::KeyspaceKind::from(options.kind).into(),
             quota_bytes: self.quota_bytes,
             limits: (self.limits != KeyspaceLimits::default()).then(|| self.limits.into()),
+            suspended: false,
         };
         let answer = self.change(&method::KEYSPACE_CREATE, &request, Kind::Once).await?;
         descriptor(answer.keyspace)

@@ -761,4 +761,22 @@ impl cluster_server::Cluster for Node {
     ) -> Answer<v1::MaintainNodeResponse> {
         unexpected()
     }
+
+    async fn cut(&self, _: Request<v1::CutRequest>) -> Result<Response<v1::CutResponse>, Status> {
+        Err(Status::unimplemented("cut"))
+    }
+
+    async fn release_marks(
+        &self,
+        _: Request<v1::ReleaseMarksRequest>,
+    ) -> Result<Response<v1::ReleaseMarksResponse>, Status> {
+        Err(Status::unimplemented("release_marks"))
+    }
+
+    async fn replace_keyspace(
+        &self,
+        _: Request<v1::ReplaceKeyspaceRequest>,
+    ) -> Result<Response<v1::ReplaceKeyspaceResponse>, Status> {
+        Err(Status::unimplemented("replace_keyspace"))
+    }
 }

@@ -190,6 +190,7 @@ impl Keyspaces {
             kind: request.kind,
             quota_bytes: request.quota_bytes,
             limits: with_limits(None, request.limits),
+            suspended: false,
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();

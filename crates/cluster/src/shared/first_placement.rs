@@ -160,6 +160,7 @@ pub(crate) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Initial
         kind: v1::KeyspaceKind::Native.into(),
         quota_bytes: 0,
         limits: None,
+        suspended: false,
     };
     let system_replicas = if count >= SYSTEM_REPLICAS_MAX {
         SYSTEM_REPLICAS_MAX

@@ -332,6 +332,7 @@ pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
         kind: v1::KeyspaceKind::Native.into(),
         quota_bytes: 0,
         limits: None,
+        suspended: false,
     }
 }
 

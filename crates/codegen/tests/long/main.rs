@@ -17,8 +17,9 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 /// Writes the files anew.
 const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-codegen";
 
-const PROTOS: [&str; 18] = [
+const PROTOS: [&str; 19] = [
     "holdfast/v1/common.proto",
+    "holdfast/v1/backup.proto",
     "holdfast/v1/auth.proto",
     "holdfast/v1/kv.proto",
     "holdfast/v1/session.proto",
@@ -39,7 +40,10 @@ const PROTOS: [&str; 18] = [
 ];
 
 /// Messages that contain passwords, keys or tokens, which `Debug` must not print.
-const WITH_SECRETS: [&str; 11] = [
+const WITH_SECRETS: [&str; 14] = [
+    ".holdfast.v1.ExportUsersResponse",
+    ".holdfast.v1.ImportUsersRequest",
+    ".holdfast.v1.SavedAuthRecord",
     ".holdfast.v1.LoginRequest",
     ".holdfast.v1.LoginResponse",
     ".holdfast.v1.AddUser",

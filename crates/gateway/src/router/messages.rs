@@ -128,7 +128,9 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
             let address = address.parse().ok();
             Query::Authenticate { name, password, address }
         }
-        None => return Err(ApiError::Malformed("a forwarded read has no query".into())),
+        None | Some(Asked::Backup(_)) => {
+            return Err(ApiError::Malformed("a forwarded read has no query".into()));
+        }
     };
     Ok((spec, query))
 }

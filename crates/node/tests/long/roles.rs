@@ -70,6 +70,7 @@ async fn populate(node: &Running) -> [String; 2] {
         watch: true,
         lock: true,
         admin: false,
+        backup: false,
     };
     let grant = v1::RolePermission { role: role(), permission: Some(permission) };
     change(node, nobody, Change::Grant(grant)).await.unwrap();

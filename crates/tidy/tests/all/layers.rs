@@ -8,7 +8,7 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 35] = [
+const LAYERS: [(&str, u32); 37] = [
     ("model", 0),
     ("env", 0),
     ("codegen", 0),
@@ -29,6 +29,8 @@ const LAYERS: [(&str, u32); 35] = [
     ("inspect", 4),
     ("transfer", 4),
     ("admin", 4),
+    ("backup", 4),
+    ("stores", 5),
     ("local", 5),
     ("gateway", 5),
     ("bench", 6),

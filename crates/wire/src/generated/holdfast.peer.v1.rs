@@ -806,7 +806,7 @@ pub struct ForwardRead {
     pub admitted: bool,
     #[prost(
         oneof = "forward_read::Query",
-        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22"
+        tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22, 23"
     )]
     pub query: ::core::option::Option<forward_read::Query>,
 }
@@ -844,6 +844,9 @@ pub mod forward_read {
         /// Counts a part of the live data, from this key on; likewise.
         #[prost(bytes, tag = "22")]
         SizeFrom(::prost::bytes::Bytes),
+        /// An encoded `BackupReadRequest`; likewise.
+        #[prost(bytes, tag = "23")]
+        Backup(::prost::bytes::Bytes),
     }
 }
 /// The name and password of a caller that asks for a token.
@@ -979,6 +982,9 @@ pub struct ForwardResponse {
     /// size_from: the part that was counted. The next one begins at resume_key.
     #[prost(message, optional, tag = "18")]
     pub size: ::core::option::Option<ForwardSize>,
+    /// backup: an encoded `BackupReadResponse`.
+    #[prost(bytes = "bytes", tag = "19")]
+    pub backup: ::prost::bytes::Bytes,
     /// Set if it failed; an outcome then says that a place may be left in a lock's queue.
     #[prost(message, optional, tag = "9")]
     pub error: ::core::option::Option<super::super::v1::ErrorInfo>,

@@ -355,6 +355,1125 @@ impl ErrorCode {
         }
     }
 }
+/// One version of a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyVersion {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// The revision that wrote or deleted the key.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// As in `Entry`, and 0 for a deletion.
+    #[prost(uint64, tag = "4")]
+    pub create_revision: u64,
+    /// As in `Entry`. 0 means that this revision deleted the key.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    /// The lease that the key is attached to, or 0 for none.
+    #[prost(uint64, tag = "6")]
+    pub lease_id: u64,
+    /// The time on the clock of the range at which the key expires, in milliseconds, or 0 for never.
+    #[prost(uint64, tag = "7")]
+    pub expires_at_ms: u64,
+}
+/// A lease, without its keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SavedLease {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    /// The user who granted it, or empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub owner: ::prost::bytes::Bytes,
+}
+/// One record of the users, roles or authentication settings of an etcd keyspace. It can contain a
+/// password hash, but never the key that signs tokens.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SavedAuthRecord {
+    /// Identifies the record, and orders it among the others.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// Opaque to clients. `Import` of this or a later version accepts it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub content: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupReadRequest {
+    /// The ID of the keyspace. Unlike its name, it is never reused.
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    /// The first hash position of the span, inclusive. The range that owns this position responds.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    /// The hash position at which the span stops, exclusive. 0 means the top of the ring.
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    #[prost(enumeration = "BackupPart", tag = "4")]
+    pub part: i32,
+    /// Only keys with this prefix are returned.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Versions after this revision are returned, including deletions. It may equal `upto`.
+    #[prost(uint64, optional, tag = "6")]
+    pub since: ::core::option::Option<u64>,
+    /// Versions up to this revision are returned, from a replica that has applied it. If unset, the
+    /// read is linearizable and uses the current revision. An unset `since` equals this revision.
+    #[prost(uint64, optional, tag = "7")]
+    pub upto: ::core::option::Option<u64>,
+    /// Also returns the newest version of each key at or before `since`, unless it is a deletion. A
+    /// full backup sets this, with `since` equal to `upto`.
+    #[prost(bool, tag = "8")]
+    pub with_base: bool,
+    /// The `next` of the previous page, or empty for the first page. It is valid at every replica.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// The size at which a page ends, up to 4 MiB, which 0 also means. A page can exceed it by one
+    /// record.
+    #[prost(uint32, tag = "10")]
+    pub bytes_max: u32,
+    /// Instead of `since`: the newest revision that is known to be at least this old. The keyspace
+    /// must retain its history by duration.
+    #[prost(uint64, tag = "11")]
+    pub since_age_ms: u64,
+    /// If set, the replica on this node responds from the state that it has applied, even without a
+    /// quorum. An unset `upto` then means its newest revision.
+    #[prost(uint64, tag = "12")]
+    pub salvage_node_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BackupReadResponse {
+    /// `revision` and `clock_ms` are the current ones of the replica.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<Header>,
+    #[prost(message, repeated, tag = "2")]
+    pub versions: ::prost::alloc::vec::Vec<KeyVersion>,
+    #[prost(message, repeated, tag = "3")]
+    pub leases: ::prost::alloc::vec::Vec<SavedLease>,
+    #[prost(message, repeated, tag = "4")]
+    pub auth: ::prost::alloc::vec::Vec<SavedAuthRecord>,
+    /// The cursor of the next page. It is empty after the last page. Other pages can have no records.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub next: ::prost::bytes::Bytes,
+    /// The revisions that were used. Pass them when you request the next page.
+    #[prost(uint64, tag = "6")]
+    pub since: u64,
+    #[prost(uint64, tag = "7")]
+    pub upto: u64,
+    /// The position at which the span that was read stops. If the range owns only a part of the
+    /// requested span, this is its end. Read the rest separately, from the same cursor.
+    #[prost(uint64, tag = "8")]
+    pub end: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FillRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The request is ignored unless this equals the cursor of the range, which is empty at first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after: ::prost::bytes::Bytes,
+    /// The new cursor of the range, up to 8 KiB. It must sort after `after`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// Up to 10,000 records in all. Leases are stored first. A lease that has the ID of an existing
+    /// one replaces its TTL and owner.
+    #[prost(message, repeated, tag = "4")]
+    pub leases: ::prost::alloc::vec::Vec<SavedLease>,
+    /// The versions of a key must ascend, and its lease must exist.
+    #[prost(message, repeated, tag = "5")]
+    pub versions: ::prost::alloc::vec::Vec<KeyVersion>,
+    /// If these enable authentication, the node generates a new key for tokens.
+    #[prost(message, repeated, tag = "6")]
+    pub auth: ::prost::alloc::vec::Vec<SavedAuthRecord>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvanceRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The highest revision that the caller knows to have been used.
+    #[prost(uint64, tag = "2")]
+    pub above: u64,
+}
+/// The state of a range after the request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FillResponse {
+    /// `revision` and `clock_ms` are those of the range.
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<Header>,
+    #[prost(bool, tag = "2")]
+    pub suspended: bool,
+    /// The cursor of the last import. If it is not the one that was sent, nothing was imported.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// The wall time at the node that responded, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "4")]
+    pub wall_ms: u64,
+}
+/// A backup that is complete in its store.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSuccess {
+    /// The name of the backup in its store, up to 255 bytes.
+    #[prost(string, tag = "1")]
+    pub backup: ::prost::alloc::string::String,
+    /// The time of its cut, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub cut_wall_ms: u64,
+    /// The size of its objects.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// Whether it is a full backup.
+    #[prost(bool, tag = "4")]
+    pub full: bool,
+}
+/// The state of a backup schedule.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupSchedule {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The time between backups, or 0 if none is expected.
+    #[prost(uint64, tag = "2")]
+    pub interval_ms: u64,
+    /// Unset before the first success.
+    #[prost(message, optional, tag = "3")]
+    pub last: ::core::option::Option<BackupSuccess>,
+    /// The time at which the next backup is due, in milliseconds since the Unix epoch, or 0 for none.
+    #[prost(uint64, tag = "4")]
+    pub due_wall_ms: u64,
+    /// Whether the next backup is overdue.
+    #[prost(bool, tag = "5")]
+    pub late: bool,
+    /// The description of the process that runs the schedule now, or empty if none does.
+    #[prost(string, tag = "6")]
+    pub runner: ::prost::alloc::string::String,
+    /// The age of the cut of the last success, by the clock of the node that responded.
+    #[prost(uint64, tag = "7")]
+    pub age_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimScheduleRequest {
+    /// 1 to 64 characters from `a-z`, `0-9`, `.`, `_` and `-`. A cluster has up to 32 schedules.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// 16 random bytes that identify the caller.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub runner_id: ::prost::bytes::Bytes,
+    /// A description of the caller for operators, up to 255 bytes.
+    #[prost(string, tag = "3")]
+    pub runner: ::prost::alloc::string::String,
+    /// The time for which the caller remains the runner, up to 10 minutes. 0 releases the claim.
+    #[prost(uint64, tag = "4")]
+    pub hold_ms: u64,
+    /// The time between backups, or 0 if none is expected. If unset, it remains unchanged.
+    #[prost(uint64, optional, tag = "5")]
+    pub interval_ms: ::core::option::Option<u64>,
+    /// A backup to record as the last success.
+    #[prost(message, optional, tag = "6")]
+    pub success: ::core::option::Option<BackupSuccess>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimScheduleResponse {
+    /// False if another caller is the runner. Nothing was changed then.
+    #[prost(bool, tag = "1")]
+    pub granted: bool,
+    #[prost(message, optional, tag = "2")]
+    pub schedule: ::core::option::Option<BackupSchedule>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSchedulesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSchedulesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<BackupSchedule>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetScheduleRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForgetScheduleResponse {
+    /// False if there was no such schedule.
+    #[prost(bool, tag = "1")]
+    pub existed: bool,
+}
+/// The kind of records that `Backup.Read` returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum BackupPart {
+    /// The same as `BACKUP_PART_VERSIONS`.
+    Unspecified = 0,
+    /// Versions of keys, including those that have expired but are not deleted yet.
+    Versions = 1,
+    /// The leases that exist now, by ID. Leases have no history.
+    Leases = 2,
+    /// The users and roles that an etcd keyspace has now.
+    Auth = 3,
+}
+impl BackupPart {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "BACKUP_PART_UNSPECIFIED",
+            Self::Versions => "BACKUP_PART_VERSIONS",
+            Self::Leases => "BACKUP_PART_LEASES",
+            Self::Auth => "BACKUP_PART_AUTH",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "BACKUP_PART_UNSPECIFIED" => Some(Self::Unspecified),
+            "BACKUP_PART_VERSIONS" => Some(Self::Versions),
+            "BACKUP_PART_LEASES" => Some(Self::Leases),
+            "BACKUP_PART_AUTH" => Some(Self::Auth),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod backup_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reads and fills single ranges. `holdfast backup`, `holdfast restore` and `holdfast undelete` are
+    /// built on these methods and on `Cluster.Cut`. Any node accepts them. They require cluster
+    /// version 5.
+    #[derive(Debug, Clone)]
+    pub struct BackupClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns a page of the versions of one span, ordered by key and then by revision. It also reads
+        /// a suspended range. Fails with `ERROR_CODE_COMPACTED` if neither the history nor a kept mark
+        /// reaches back to `since`.
+        pub async fn read(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupReadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupReadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Backup/Read");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Backup", "Read"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes a range reject clients with `ERROR_CODE_NOT_READY`, end its watches and stop expiring
+        /// anything. Suspending a suspended range changes nothing.
+        pub async fn suspend(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FillRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Backup/Suspend",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Backup", "Suspend"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores versions under their own revisions in a suspended range. It is safe to retry.
+        pub async fn import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Backup/Import",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Backup", "Import"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Raises the revision and the compacted revision of a suspended range to the floor: the wall time
+        /// in microseconds, or `above + 1` if that is higher. It drops the kept marks. Fails unless most
+        /// nodes agree on the wall time.
+        pub async fn advance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AdvanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Backup/Advance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Backup", "Advance"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes a suspended range serve clients again. Its leases begin their TTL again.
+        pub async fn resume(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FillRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Backup/Resume",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Backup", "Resume"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backup_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupServer.
+    #[async_trait]
+    pub trait Backup: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns a page of the versions of one span, ordered by key and then by revision. It also reads
+        /// a suspended range. Fails with `ERROR_CODE_COMPACTED` if neither the history nor a kept mark
+        /// reaches back to `since`.
+        async fn read(
+            &self,
+            request: tonic::Request<super::BackupReadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BackupReadResponse>,
+            tonic::Status,
+        >;
+        /// Makes a range reject clients with `ERROR_CODE_NOT_READY`, end its watches and stop expiring
+        /// anything. Suspending a suspended range changes nothing.
+        async fn suspend(
+            &self,
+            request: tonic::Request<super::FillRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
+        /// Stores versions under their own revisions in a suspended range. It is safe to retry.
+        async fn import(
+            &self,
+            request: tonic::Request<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
+        /// Raises the revision and the compacted revision of a suspended range to the floor: the wall time
+        /// in microseconds, or `above + 1` if that is higher. It drops the kept marks. Fails unless most
+        /// nodes agree on the wall time.
+        async fn advance(
+            &self,
+            request: tonic::Request<super::AdvanceRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
+        /// Makes a suspended range serve clients again. Its leases begin their TTL again.
+        async fn resume(
+            &self,
+            request: tonic::Request<super::FillRequest>,
+        ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
+    }
+    /// Reads and fills single ranges. `holdfast backup`, `holdfast restore` and `holdfast undelete` are
+    /// built on these methods and on `Cluster.Cut`. Any node accepts them. They require cluster
+    /// version 5.
+    #[derive(Debug)]
+    pub struct BackupServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupServer<T>
+    where
+        T: Backup,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Backup/Read" => {
+                    struct Method;
+                    impl<T: Backup> crate::unary::Method<T> for Method {
+                        type Request = super::BackupReadRequest;
+                        type Response = super::BackupReadResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Backup>::read(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_BACKUPREADREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Backup/Suspend" => {
+                    struct Method;
+                    impl<T: Backup> crate::unary::Method<T> for Method {
+                        type Request = super::FillRequest;
+                        type Response = super::FillResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Backup>::suspend(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_FILLREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Backup/Import" => {
+                    struct Method;
+                    impl<T: Backup> crate::unary::Method<T> for Method {
+                        type Request = super::ImportRequest;
+                        type Response = super::FillResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Backup>::import(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_IMPORTREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Backup/Advance" => {
+                    struct Method;
+                    impl<T: Backup> crate::unary::Method<T> for Method {
+                        type Request = super::AdvanceRequest;
+                        type Response = super::FillResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Backup>::advance(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_ADVANCEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Backup/Resume" => {
+                    struct Method;
+                    impl<T: Backup> crate::unary::Method<T> for Method {
+                        type Request = super::FillRequest;
+                        type Response = super::FillResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Backup>::resume(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_FILLREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Backup";
+    impl<T> tonic::server::NamedService for BackupServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+pub mod backup_schedules_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Records who runs each backup schedule, and when it last succeeded. The cluster reports a schedule
+    /// that is late. Requires cluster version 5.
+    #[derive(Debug, Clone)]
+    pub struct BackupSchedulesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupSchedulesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupSchedulesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupSchedulesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Acquires, renews or releases the right to run a schedule, and records a success. It creates the
+        /// schedule if necessary, and is safe to retry.
+        pub async fn claim(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClaimScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClaimScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.BackupSchedules/Claim",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.BackupSchedules", "Claim"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the schedules.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.BackupSchedules/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.BackupSchedules", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a schedule and releases its kept marks. The backups themselves are not affected.
+        pub async fn forget(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForgetScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.BackupSchedules/Forget",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.BackupSchedules", "Forget"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod backup_schedules_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with BackupSchedulesServer.
+    #[async_trait]
+    pub trait BackupSchedules: std::marker::Send + std::marker::Sync + 'static {
+        /// Acquires, renews or releases the right to run a schedule, and records a success. It creates the
+        /// schedule if necessary, and is safe to retry.
+        async fn claim(
+            &self,
+            request: tonic::Request<super::ClaimScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClaimScheduleResponse>,
+            tonic::Status,
+        >;
+        /// Lists the schedules.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a schedule and releases its kept marks. The backups themselves are not affected.
+        async fn forget(
+            &self,
+            request: tonic::Request<super::ForgetScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ForgetScheduleResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Records who runs each backup schedule, and when it last succeeded. The cluster reports a schedule
+    /// that is late. Requires cluster version 5.
+    #[derive(Debug)]
+    pub struct BackupSchedulesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> BackupSchedulesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for BackupSchedulesServer<T>
+    where
+        T: BackupSchedules,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.BackupSchedules/Claim" => {
+                    struct Method;
+                    impl<T: BackupSchedules> crate::unary::Method<T> for Method {
+                        type Request = super::ClaimScheduleRequest;
+                        type Response = super::ClaimScheduleResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as BackupSchedules>::claim(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_CLAIMSCHEDULEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.BackupSchedules/List" => {
+                    struct Method;
+                    impl<T: BackupSchedules> crate::unary::Method<T> for Method {
+                        type Request = super::ListSchedulesRequest;
+                        type Response = super::ListSchedulesResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as BackupSchedules>::list(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_LISTSCHEDULESREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.BackupSchedules/Forget" => {
+                    struct Method;
+                    impl<T: BackupSchedules> crate::unary::Method<T> for Method {
+                        type Request = super::ForgetScheduleRequest;
+                        type Response = super::ForgetScheduleResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as BackupSchedules>::forget(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_FORGETSCHEDULEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for BackupSchedulesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.BackupSchedules";
+    impl<T> tonic::server::NamedService for BackupSchedulesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
@@ -423,6 +1542,11 @@ pub struct Permission {
     /// prefix. If it is granted for all keyspaces, it also allows managing nodes and users.
     #[prost(bool, tag = "7")]
     pub admin: bool,
+    /// Allows backing up the keyspace: all its keys, leases and, in an etcd keyspace, password hashes.
+    /// Requires an empty prefix and cluster version 5. If it is granted for all keyspaces, it also
+    /// allows exporting the users of the cluster.
+    #[prost(bool, tag = "8")]
+    pub backup: bool,
 }
 /// A named set of permissions.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -592,6 +1716,39 @@ pub struct ChangeUsersResponse {
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportUsersRequest {
+    /// Responds from this node's own copy, even if the system range (range 0) has no quorum.
+    #[prost(bool, tag = "1")]
+    pub salvage: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExportUsersResponse {
+    /// Opaque to clients. `Import` of this or a later version accepts it. Empty if there are no users
+    /// and no roles.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub content: ::prost::bytes::Bytes,
+    /// The number of users.
+    #[prost(uint32, tag = "2")]
+    pub users: u32,
+    /// Whether authentication is enabled.
+    #[prost(bool, tag = "3")]
+    pub enabled: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImportUsersRequest {
+    /// The `content` of an export.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub content: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportUsersResponse {
+    /// False if the cluster already has users. Nothing was changed then.
+    #[prost(bool, tag = "1")]
+    pub imported: bool,
+}
 /// Generated client implementations.
 pub mod auth_client {
     #![allow(
@@ -758,6 +1915,51 @@ pub mod auth_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "Change"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns all users and roles for a backup, with the hashes of passwords and API keys, but
+        /// without the keys that sign tokens.
+        pub async fn export(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Auth/Export");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "Export"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores exported users and roles in a cluster that has none, with a new key for tokens.
+        pub async fn import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Auth/Import");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Auth", "Import"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -800,6 +2002,23 @@ pub mod auth_server {
             request: tonic::Request<super::ChangeUsersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ChangeUsersResponse>,
+            tonic::Status,
+        >;
+        /// Returns all users and roles for a backup, with the hashes of passwords and API keys, but
+        /// without the keys that sign tokens.
+        async fn export(
+            &self,
+            request: tonic::Request<super::ExportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportUsersResponse>,
+            tonic::Status,
+        >;
+        /// Stores exported users and roles in a cluster that has none, with a new key for tokens.
+        async fn import(
+            &self,
+            request: tonic::Request<super::ImportUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ImportUsersResponse>,
             tonic::Status,
         >;
     }
@@ -951,6 +2170,44 @@ pub mod auth_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_CHANGEUSERSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Auth/Export" => {
+                    struct Method;
+                    impl<T: Auth> crate::unary::Method<T> for Method {
+                        type Request = super::ExportUsersRequest;
+                        type Response = super::ExportUsersResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Auth>::export(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_EXPORTUSERSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Auth/Import" => {
+                    struct Method;
+                    impl<T: Auth> crate::unary::Method<T> for Method {
+                        type Request = super::ImportUsersRequest;
+                        type Response = super::ImportUsersResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Auth>::import(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_IMPORTUSERSREQUEST),
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
@@ -1111,7 +2368,7 @@ pub struct DeleteRequest {
     #[prost(bool, tag = "7")]
     pub prefix: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
@@ -1133,6 +2390,10 @@ pub struct DeleteResponse {
     /// visited.
     #[prost(bool, tag = "6")]
     pub more: bool,
+    /// For a prefix delete, the revision of the deletion in each range that lost keys. Version 0.1.0
+    /// leaves this empty.
+    #[prost(message, repeated, tag = "7")]
+    pub points: ::prost::alloc::vec::Vec<ReadPoint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IncrementRequest {
@@ -4091,6 +5352,9 @@ pub struct Keyspace {
     /// enough nodes. 0 if it is not known, as with older server versions.
     #[prost(uint32, tag = "10")]
     pub replication_factor_requested: u32,
+    /// Whether the keyspace rejects clients, because it is being restored or has been replaced.
+    #[prost(bool, tag = "11")]
+    pub suspended: bool,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
 /// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
@@ -4211,6 +5475,9 @@ pub struct ReplicaStatus {
     /// replication factor, as far as the nodes of the cluster allow it.
     #[prost(uint32, tag = "21")]
     pub missing_voters: u32,
+    /// Whether the range rejects clients on purpose. See `Backup.Suspend`.
+    #[prost(bool, tag = "22")]
+    pub suspended: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -4268,6 +5535,9 @@ pub struct StatusResponse {
     /// The revision of the node's copy of the cluster map.
     #[prost(uint64, tag = "18")]
     pub map_revision: u64,
+    /// The backup schedules, as far as this node knows them.
+    #[prost(message, repeated, tag = "19")]
+    pub backups: ::prost::alloc::vec::Vec<BackupSchedule>,
 }
 /// The disk usage of a node, and its counters since it started.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4359,6 +5629,10 @@ pub struct CreateKeyspaceRequest {
     pub quota_bytes: u64,
     #[prost(message, optional, tag = "8")]
     pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// Creates the keyspace with all its ranges suspended, so that `Backup.Import` can fill them.
+    /// `ReplaceKeyspace` puts it into service. Requires cluster version 5.
+    #[prost(bool, tag = "9")]
+    pub suspended: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyspaceResponse {
@@ -4671,6 +5945,103 @@ pub struct Difference {
     /// Human-readable names of the parts of the state that differ. Empty if no majority agrees.
     #[prost(string, repeated, tag = "3")]
     pub parts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutRequest {
+    /// The names of the keyspaces. Empty means all that are not suspended.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name under which the marks of the cut are kept, as in `ClaimScheduleRequest`. Kept marks
+    /// retain all later versions for `Backup.Read`. If empty, no marks are kept.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The time for which the marks are kept, up to a day, which 0 also means.
+    #[prost(uint64, tag = "3")]
+    pub keep_ms: u64,
+    /// An earlier cut of the holder whose marks stay, or 0. Its other marks are released.
+    #[prost(fixed64, tag = "4")]
+    pub retain_cut_id: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// Identifies the cut. It is never 0.
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    /// The time of the cut, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub wall_ms: u64,
+    /// The revision of the system range at the cut.
+    #[prost(uint64, tag = "4")]
+    pub system_revision: u64,
+    /// The keyspaces with their settings, by name.
+    #[prost(message, repeated, tag = "5")]
+    pub keyspaces: ::prost::alloc::vec::Vec<Keyspace>,
+    /// By keyspace ID and position. The spans of each keyspace cover the ring exactly once.
+    #[prost(message, repeated, tag = "6")]
+    pub spans: ::prost::alloc::vec::Vec<CutSpan>,
+    /// The longest time for which a node held back writes, in microseconds.
+    #[prost(uint64, tag = "7")]
+    pub paused_us: u64,
+}
+/// The place of a cut in one span.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutSpan {
+    #[prost(uint64, tag = "1")]
+    pub keyspace_id: u64,
+    /// The span, as in `Range`.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    #[prost(uint64, tag = "3")]
+    pub end: u64,
+    /// The range that owned the span, with its revision and its clock at the cut.
+    #[prost(message, optional, tag = "4")]
+    pub point: ::core::option::Option<ReadPoint>,
+    /// The size of the data of the range on its leader.
+    #[prost(uint64, tag = "5")]
+    pub data_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseMarksRequest {
+    /// The keyspaces, as in `CutRequest`.
+    #[prost(string, repeated, tag = "1")]
+    pub keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// A cut whose marks stay, or 0 to release all marks of the holder.
+    #[prost(fixed64, tag = "3")]
+    pub retain_cut_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReleaseMarksResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceKeyspaceRequest {
+    /// The name that clients use. If no keyspace has it, `with` is only renamed and put into service.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The name of the keyspace that takes its place.
+    #[prost(string, tag = "2")]
+    pub with: ::prost::alloc::string::String,
+    /// The ID of that keyspace. It is required, so that a retry does not swap the two back.
+    #[prost(uint64, tag = "3")]
+    pub with_id: u64,
+    /// Fails, and changes nothing, if the keyspace `name` has keys, leases, locks or users. Otherwise
+    /// that keyspace is dropped after it has been replaced.
+    #[prost(bool, tag = "4")]
+    pub only_if_empty: bool,
+    /// The highest revision that the caller knows to have been used.
+    #[prost(uint64, tag = "5")]
+    pub above: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplaceKeyspaceResponse {
+    /// The keyspace that has the name now.
+    #[prost(message, optional, tag = "1")]
+    pub keyspace: ::core::option::Option<Keyspace>,
+    /// The name that the replaced keyspace has now, or empty if there is none.
+    #[prost(string, tag = "2")]
+    pub replaced: ::prost::alloc::string::String,
 }
 /// The LSM compaction strategy, which determines how the storage engine merges its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5342,6 +6713,80 @@ pub mod cluster_client {
             req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Check"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
+        /// acknowledged before the request. If one write was acknowledged or read before another began,
+        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
+        /// has no quorum. Requires cluster version 5.
+        pub async fn cut(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/holdfast.v1.Cluster/Cut");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.v1.Cluster", "Cut"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
+        pub async fn release_marks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReleaseMarksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseMarksResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/ReleaseMarks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReleaseMarks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
+        /// and takes the other name. Revisions continue above all that either keyspace has used. The
+        /// replacement continues even if the deadline passes. Requires cluster version 5.
+        pub async fn replace_keyspace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReplaceKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceKeyspaceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/ReplaceKeyspace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "ReplaceKeyspace"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5520,6 +6965,32 @@ pub mod cluster_server {
             &self,
             request: tonic::Request<super::CheckRequest>,
         ) -> std::result::Result<tonic::Response<Self::CheckStream>, tonic::Status>;
+        /// Returns one read point for each span of the keyspaces. The cut contains every write that was
+        /// acknowledged before the request. If one write was acknowledged or read before another began,
+        /// the cut never contains only the second. Writers wait for about one round trip. Fails if a range
+        /// has no quorum. Requires cluster version 5.
+        async fn cut(
+            &self,
+            request: tonic::Request<super::CutRequest>,
+        ) -> std::result::Result<tonic::Response<super::CutResponse>, tonic::Status>;
+        /// Releases the marks that cuts have kept for a holder, so that old versions can be removed.
+        async fn release_marks(
+            &self,
+            request: tonic::Request<super::ReleaseMarksRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReleaseMarksResponse>,
+            tonic::Status,
+        >;
+        /// Gives a keyspace the name of another one. The keyspace that had the name is suspended first,
+        /// and takes the other name. Revisions continue above all that either keyspace has used. The
+        /// replacement continues even if the deadline passes. Requires cluster version 5.
+        async fn replace_keyspace(
+            &self,
+            request: tonic::Request<super::ReplaceKeyspaceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReplaceKeyspaceResponse>,
+            tonic::Status,
+        >;
     }
     /// Inspects and manages the cluster, its nodes and its keyspaces.
     #[derive(Debug)]
@@ -6039,6 +7510,63 @@ pub mod cluster_server {
                         Ok(res)
                     };
                     Box::pin(fut)
+                }
+                "/holdfast.v1.Cluster/Cut" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::CutRequest;
+                        type Response = super::CutResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::cut(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_CUTREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/ReleaseMarks" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::ReleaseMarksRequest;
+                        type Response = super::ReleaseMarksResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::release_marks(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_RELEASEMARKSREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/ReplaceKeyspace" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::ReplaceKeyspaceRequest;
+                        type Response = super::ReplaceKeyspaceResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::replace_keyspace(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_REPLACEKEYSPACEREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
                 }
                 _ => {
                     Box::pin(async move {

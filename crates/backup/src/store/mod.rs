@@ -1,0 +1,81 @@
+//! The interface of a place that holds backups.
+
+mod memory;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+pub use memory::MemoryStore;
+
+/// The future result of a request to a store.
+pub type Stored<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
+
+/// Named objects. A name is a relative path with `/` between its parts.
+///
+/// A store retries temporary failures itself, for a bounded time.
+pub trait Store: Send + Sync + 'static {
+    /// Returns the location for messages, without credentials.
+    fn location(&self) -> String;
+
+    /// Creates or replaces an object, atomically and durably. After an error the object is either
+    /// unchanged or complete.
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Stored<'a, ()>;
+
+    /// Returns the bytes of an object in `range`, or fewer if the object ends earlier. The range
+    /// bounds the memory that is needed, so it must not be empty or unlimited.
+    fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes>;
+
+    /// Returns the objects and folders directly in `folder`, each sorted by name. The empty name is
+    /// the root. A folder that does not exist is empty.
+    fn list<'a>(&'a self, folder: &'a str) -> Stored<'a, Listing>;
+
+    /// Deletes an object durably. It is not an error if there is none.
+    fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()>;
+}
+
+/// The content of a folder. Names do not include the folder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// The folders in it.
+    pub folders: Vec<String>,
+    /// The objects in it.
+    pub objects: Vec<ObjectInfo>,
+}
+
+/// An object in a [`Listing`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectInfo {
+    /// Its name in the folder.
+    pub name: String,
+    /// Its length.
+    pub bytes: u64,
+}
+
+/// The failure of a request to a store. `object` is the full location of the object or folder.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// The object does not exist.
+    #[error("{object} is missing")]
+    Missing {
+        /// The location of the object.
+        object: String,
+    },
+    /// The store has no space for the object.
+    #[error("cannot write {object}: no space is left; free some, or prune old backups")]
+    Full {
+        /// The location of the object.
+        object: String,
+    },
+    /// Any other failure.
+    #[error("cannot {action} {object}: {reason}")]
+    Failed {
+        /// One of "read", "write", "list" and "delete".
+        action: &'static str,
+        /// The location of the object or folder.
+        object: String,
+        /// The cause, with the remedy if there is one.
+        reason: String,
+    },
+}

@@ -1,0 +1,1 @@
+//! Directories and object stores that hold backups.
