@@ -86,6 +86,7 @@ pub const METHODS: &[(&str, Needs, &str)] = &[
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Nothing, ""),
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Nothing, ""),
     ("holdfast.peer.v1.Peer/CreateReplica", Node, ""),
+    ("holdfast.peer.v1.Peer/Cut", Node, ""),
     ("holdfast.peer.v1.Peer/Digest", Node, ""),
     ("holdfast.peer.v1.Peer/Exchange", Node, ""),
     ("holdfast.peer.v1.Peer/Forward", Node, ""),

@@ -367,6 +367,16 @@ impl Peer for PeerService {
         Ok(Response::new(wire::CreateReplicaResponse {}))
     }
 
+    async fn cut(
+        &self,
+        request: Request<wire::CutStepRequest>,
+    ) -> Result<Response<wire::CutStepResponse>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_accepted()?;
+        Err(Status::unimplemented("cut"))
+    }
+
     async fn transfer_leadership(
         &self,
         request: Request<wire::TransferLeadershipRequest>,

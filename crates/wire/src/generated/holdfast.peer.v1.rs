@@ -150,6 +150,105 @@ pub struct LedRange {
     pub caught_up_replica_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutStepRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// The longest time that the receiver may take.
+    #[prost(uint64, tag = "2")]
+    pub timeout_ms: u64,
+    #[prost(oneof = "cut_step_request::Step", tags = "3, 4, 5, 6")]
+    pub step: ::core::option::Option<cut_step_request::Step>,
+}
+/// Nested message and enum types in `CutStepRequest`.
+pub mod cut_step_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        /// To the leader of range 0, which takes the whole cut and sends the other steps.
+        #[prost(message, tag = "3")]
+        Coordinate(super::super::super::v1::CutRequest),
+        #[prost(message, tag = "4")]
+        Prepare(super::CutPrepare),
+        #[prost(message, tag = "5")]
+        Close(super::CutClose),
+        #[prost(message, tag = "6")]
+        Open(super::CutOpen),
+    }
+}
+/// Asks which of these ranges the receiver leads with the support of a quorum, and wakes them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutPrepare {
+    #[prost(uint64, repeated, tag = "1")]
+    pub range_ids: ::prost::alloc::vec::Vec<u64>,
+}
+/// Closes the gates of these ranges.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutClose {
+    #[prost(fixed64, tag = "1")]
+    pub cut_id: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub range_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The time after which a gate opens by itself.
+    #[prost(uint64, tag = "3")]
+    pub hold_us: u64,
+    /// As in `CutRequest`.
+    #[prost(string, tag = "4")]
+    pub holder: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "5")]
+    pub keep_ms: u64,
+    #[prost(fixed64, tag = "6")]
+    pub retain_cut_id: u64,
+}
+/// Opens the gates of a cut. The response follows when their marks are committed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutOpen {
+    #[prost(fixed64, tag = "1")]
+    pub cut_id: u64,
+    /// Whether all gates of the cut have closed. Nothing is marked otherwise.
+    #[prost(bool, tag = "2")]
+    pub mark: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CutStepResponse {
+    /// Set if the step failed as a whole.
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<super::super::v1::ErrorInfo>,
+    /// coordinate: the cut. Without it and without an error, the receiver does not lead range 0.
+    #[prost(message, optional, tag = "2")]
+    pub cut: ::core::option::Option<super::super::v1::CutResponse>,
+    /// The ranges in which the step succeeded.
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<CutRange>,
+    /// The ranges in which it failed.
+    #[prost(message, repeated, tag = "4")]
+    pub failures: ::prost::alloc::vec::Vec<CutFailure>,
+    /// prepare: the time that the receiver took. open: the time for which its gates were closed.
+    #[prost(uint64, tag = "5")]
+    pub elapsed_us: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutRange {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(bool, tag = "3")]
+    pub suspended: bool,
+    /// open: the mark.
+    #[prost(message, optional, tag = "4")]
+    pub span: ::core::option::Option<super::super::v1::CutSpan>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutFailure {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// A phrase for operators.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// Whether the gate had opened by itself.
+    #[prost(bool, tag = "3")]
+    pub expired: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadMapRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub cluster_id: ::prost::bytes::Bytes,
@@ -1847,6 +1946,30 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("holdfast.peer.v1.Peer", "TransferLeadership"));
             self.inner.unary(req, path, codec).await
         }
+        /// One step of a consistent cut. From cluster version 5 on.
+        pub async fn cut(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CutStepRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CutStepResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.peer.v1.Peer/Cut",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("holdfast.peer.v1.Peer", "Cut"));
+            self.inner.unary(req, path, codec).await
+        }
         /// The receiver's copy of the map, for a node that does not find range 0.
         pub async fn read_map(
             &mut self,
@@ -2057,6 +2180,11 @@ pub mod peer_server {
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
         >;
+        /// One step of a consistent cut. From cluster version 5 on.
+        async fn cut(
+            &self,
+            request: tonic::Request<super::CutStepRequest>,
+        ) -> std::result::Result<tonic::Response<super::CutStepResponse>, tonic::Status>;
         /// The receiver's copy of the map, for a node that does not find range 0.
         async fn read_map(
             &self,
@@ -2418,6 +2546,25 @@ pub mod peer_server {
                             request: tonic::Request<Self::Request>,
                         ) -> crate::unary::Answer<'_, Self::Response> {
                             <T as Peer>::transfer_leadership(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: None,
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.peer.v1.Peer/Cut" => {
+                    struct Method;
+                    impl<T: Peer> crate::unary::Method<T> for Method {
+                        type Request = super::CutStepRequest;
+                        type Response = super::CutStepResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Peer>::cut(service, request)
                         }
                     }
                     let settings = crate::unary::Settings {

@@ -284,6 +284,33 @@ pub struct DivergenceRecord {
     #[prost(uint64, repeated, tag = "4")]
     pub agreeing_replica_ids: ::prost::alloc::vec::Vec<u64>,
 }
+/// `sys/backups/<name>`: a backup schedule. From cluster version 5 on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupScheduleRecord {
+    /// The time between backups; 0 = none is expected.
+    #[prost(uint64, tag = "1")]
+    pub interval_ms: u64,
+    /// The time since which backups are expected, milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub expected_since_ms: u64,
+    /// Absent before the first success.
+    #[prost(message, optional, tag = "3")]
+    pub last: ::core::option::Option<super::super::v1::BackupSuccess>,
+}
+/// `sys/backup-runners/<name>`: the process that runs a schedule. The key is attached to a lease.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupRunnerRecord {
+    /// 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub runner_id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub description: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub lease_id: u64,
+    /// The TTL of the lease.
+    #[prost(uint64, tag = "4")]
+    pub hold_ms: u64,
+}
 /// `sys/replacement`: the last replica that was replaced because it differed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplacementRecord {
