@@ -13,6 +13,7 @@ mod arrival;
 mod auth;
 mod check;
 mod cluster;
+mod confirm;
 mod data;
 mod hot;
 mod keyspace;
