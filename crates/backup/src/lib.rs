@@ -6,4 +6,11 @@
 //! * A backup exists if and only if its manifest does, and the manifest is written last.
 //! * Time and randomness come from the caller, so that everything here runs in simulations.
 
+mod archive;
+pub mod catalog;
+mod error;
+pub mod format;
 pub mod store;
+
+pub use archive::Archive;
+pub use error::{Error, Result};

@@ -1,0 +1,43 @@
+//! The format of backups in a store.
+//!
+//! ```text
+//! <cluster ID>/<backup ID>/000001.data …   the runs
+//! <cluster ID>/<backup ID>/MANIFEST        written last
+//! <cluster ID>/<backup ID>.verified        the backup was read back, with those that it needs
+//! ```
+//!
+//! A *run* is a sorted sequence of records of one span: versions of keys, leases, or the
+//! authentication records of an etcd keyspace. Its frames lie in *extents* of the objects, which
+//! all runs of a backup share. `frame.rs` draws the layout of an object.
+
+mod cuts;
+mod frame;
+mod key;
+mod manifest;
+mod name;
+mod reader;
+mod record;
+mod writer;
+
+pub use cuts::{PackedCut, SpanPoint, pack_cuts};
+pub use key::{Key, KeyId};
+pub use manifest::{
+    Contents, CutSummary, Extent, KeyspaceBackup, KeyspaceSummary, Manifest, Object, Run, Scope,
+    SpanBackup, Summary,
+};
+pub use name::{
+    MANIFEST, VERIFIED_SUFFIX, backup_id, backup_time_ms, cluster_name, format_time,
+    is_cluster_name, is_object_name, object_name,
+};
+pub use reader::{Objects, RunReader};
+pub use record::Record;
+pub use writer::Writer;
+
+pub(crate) use manifest::{MANIFEST_BYTES_MAX, Opened};
+
+/// The highest number of increments that follow a full backup.
+pub const INCREMENTS_MAX: u32 = 500;
+/// The size of the records in a frame. A larger value has a frame of its own.
+pub const FRAME_BYTES: usize = 256 * 1024;
+/// The highest size of an object that is written.
+pub const OBJECT_BYTES: usize = 16 * 1024 * 1024;

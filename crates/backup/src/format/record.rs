@@ -1,0 +1,63 @@
+//! The kinds of records in runs, and how they are packed into frames.
+
+use bytes::Bytes;
+use holdfast_model::{Span, position};
+use holdfast_wire::v1::{KeyVersion, SavedAuthRecord, SavedLease};
+use prost::Message;
+
+use super::FRAME_BYTES;
+use super::frame::{Kind, Packed};
+
+/// A record of a run.
+pub trait Record: Message + Default + 'static {
+    /// Returns the field that is stored in a frame of its own if it is large.
+    fn value_mut(&mut self) -> Option<&mut Bytes> {
+        None
+    }
+
+    /// Returns whether the record belongs to `span`.
+    fn is_in(&self, _span: Span) -> bool {
+        true
+    }
+}
+
+impl Record for KeyVersion {
+    fn value_mut(&mut self) -> Option<&mut Bytes> {
+        Some(&mut self.value)
+    }
+
+    fn is_in(&self, span: Span) -> bool {
+        span.contains(position(&self.key))
+    }
+}
+
+impl Record for SavedLease {}
+
+impl Record for SavedAuthRecord {
+    fn value_mut(&mut self) -> Option<&mut Bytes> {
+        Some(&mut self.content)
+    }
+}
+
+/// Packs `records` into frames. Large values are kept apart, so that a merge of many runs can look
+/// at the next key of each without holding its value.
+pub(super) fn pack<R: Record>(records: Vec<R>) -> Vec<Packed> {
+    let mut frames = Vec::new();
+    let mut plain = Vec::new();
+    for mut record in records {
+        let large = record.value_mut().filter(|value| value.len() > FRAME_BYTES);
+        let large = large.map(std::mem::take);
+        if !plain.is_empty() && plain.len() + record.encoded_len() > FRAME_BYTES {
+            frames.push(Packed::new(Kind::Records, std::mem::take(&mut plain).into()));
+        }
+        record.encode_length_delimited(&mut plain).expect("a vector grows");
+        if let Some(value) = large {
+            frames.push(Packed::new(Kind::RecordsBeforeValue, std::mem::take(&mut plain).into()));
+            frames.push(Packed::new(Kind::Value, value));
+        }
+    }
+    if !plain.is_empty() {
+        frames.push(Packed::new(Kind::Records, plain.into()));
+    }
+    frames
+}
