@@ -84,6 +84,7 @@ mod pauses;
 mod prefix;
 mod reachability;
 mod read;
+mod recovery;
 mod scan;
 mod semaphore;
 mod session;
@@ -118,6 +119,9 @@ pub use lock::{Lock, LockGuard, LockState};
 pub use operation::{Compare, Operation, Relation};
 pub use prefix::DeletePrefix;
 pub use read::{Get, GetAnswer};
+pub use recovery::{
+    RangeRecovery, Recovery, RecoveryAction, RecoveryOutcome, RecoveryPlan, Survivor, Unrecoverable,
+};
 pub use scan::{Scan, ScanBuilder, ScanPage};
 pub use semaphore::{Holder, Permit, Semaphore, SemaphoreState};
 pub use txn::{Txn, TxnAnswer, TxnResult};

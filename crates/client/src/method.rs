@@ -49,6 +49,9 @@ methods! {
     LOCK_RELEASE = "/holdfast.v1.Lock/Release": LockReleaseRequest -> LockReleaseResponse;
     LOCK_INSPECT = "/holdfast.v1.Lock/Inspect": LockInspectRequest -> LockInspectResponse;
 
+    RECOVERY_PLAN = "/holdfast.v1.Recovery/GetPlan": PlanRecoveryRequest -> RecoveryPlan;
+    RECOVERY_RECOVER = "/holdfast.v1.Recovery/Recover": RecoverRequest -> RecoverResponse;
+
     CLUSTER_INIT = "/holdfast.v1.Cluster/Init": InitRequest -> InitResponse;
     CLUSTER_MAP = "/holdfast.v1.Cluster/Map": MapRequest -> MapResponse;
     CLUSTER_CURRENT_MAP = "/holdfast.v1.Cluster/CurrentMap": MapRequest -> MapResponse;

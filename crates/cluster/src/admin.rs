@@ -68,6 +68,18 @@ impl ClusterAdmin for Admin {
         })
     }
 
+    fn plan_recovery<'a>(
+        &'a self,
+        _: &'a Call,
+        _: v1::PlanRecoveryRequest,
+    ) -> Reply<'a, v1::RecoveryPlan> {
+        Box::pin(async { Err(ApiError::Internal("recovery is not available".into())) })
+    }
+
+    fn recover<'a>(&'a self, _: &'a Call, _: v1::RecoverRequest) -> Reply<'a, v1::RecoverResponse> {
+        Box::pin(async { Err(ApiError::Internal("recovery is not available".into())) })
+    }
+
     fn maintain_node<'a>(
         &'a self,
         call: &'a Call,

@@ -17,6 +17,7 @@ mod kv;
 mod lease;
 mod lock;
 mod messages;
+mod recovery;
 mod session;
 mod transport;
 mod watch;
@@ -112,6 +113,11 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
         ))
         .add_service(Guard::new(
             v1::lease_server::LeaseServer::new(service()).max_decoding_message_size(limit),
+            limit,
+            arrivals,
+        ))
+        .add_service(Guard::new(
+            v1::recovery_server::RecoveryServer::new(service()).max_decoding_message_size(limit),
             limit,
             arrivals,
         ))

@@ -161,6 +161,8 @@ pub const METHODS: &[(&str, Needs, &str)] = &[
     ("holdfast.v1.Lock/Inspect", LOCK, "name"),
     ("holdfast.v1.Lock/KeepAlive", LOCK, "name"),
     ("holdfast.v1.Lock/Release", LOCK, "name"),
+    ("holdfast.v1.Recovery/GetPlan", Cluster, ""),
+    ("holdfast.v1.Recovery/Recover", Cluster, ""),
     ("holdfast.v1.Session/Close", WRITE, "some"),
     ("holdfast.v1.Session/KeepAlive", WRITE, "some"),
     ("holdfast.v1.Session/Open", WRITE, "some"),

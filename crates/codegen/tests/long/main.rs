@@ -17,9 +17,10 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 /// Writes the files anew.
 const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-codegen";
 
-const PROTOS: [&str; 19] = [
+const PROTOS: [&str; 20] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/backup.proto",
+    "holdfast/v1/recovery.proto",
     "holdfast/v1/auth.proto",
     "holdfast/v1/kv.proto",
     "holdfast/v1/session.proto",

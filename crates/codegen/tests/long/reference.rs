@@ -16,11 +16,12 @@ const PAGE: &str = "docs/reference/grpc.md";
 const COLUMNS_MAX: usize = 120;
 
 /// The files of the package, in the order in which the page presents them.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "holdfast/v1/kv.proto",
     "holdfast/v1/session.proto",
     "holdfast/v1/cluster.proto",
     "holdfast/v1/backup.proto",
+    "holdfast/v1/recovery.proto",
     "holdfast/v1/auth.proto",
     "holdfast/v1/common.proto",
 ];

@@ -14,6 +14,8 @@ pub(crate) enum Scope<'a> {
     NewCluster,
     Cluster,
     Node(u64),
+    /// Nodes that are permanently lost. Range 0 may be unavailable.
+    LostNodes(&'a [u64]),
     Range(u64),
     /// A keyspace that is being created, and so has no users of its own.
     NewKeyspace(&'a str),
@@ -38,6 +40,7 @@ impl AdminService {
                 self.authorizer.administer(call)?;
                 node_id(id)?;
             }
+            Scope::LostNodes(_) => self.administer_recovery(call)?,
             Scope::Range(id) => self.administer_range(call, RangeId(id)).await?,
             Scope::NewKeyspace(keyspace) => {
                 own_keyspace(keyspace)?;
@@ -52,6 +55,20 @@ impl AdminService {
             }
         }
         valid
+    }
+
+    /// Allows a recovery to the administrators of the cluster. Users that range 0 has not confirmed
+    /// in time are not trusted for this either, but waiting would not help the caller.
+    fn administer_recovery(&self, call: &Call) -> Result<(), ApiError> {
+        self.authorizer.administer(call).map_err(|error| match error {
+            ApiError::NotReady(doubt) if self.authorizer.roles.is_stale(self.clock.monotonic()) => {
+                ApiError::FailedPrecondition(format!(
+                    "{doubt}, and cannot while the system range (range 0) has no quorum; use an \
+                     administrator's certificate, or restart this node without that setting"
+                ))
+            }
+            error => error,
+        })
     }
 
     /// Allows changes to a whole keyspace to its administrators by the rules of the cluster, and to

@@ -9,6 +9,8 @@ use crate::validation::keyspace_name;
 
 /// Maximum number of nodes a cluster is founded with.
 const FOUNDING_NODES_MAX: usize = 64;
+/// Maximum number of nodes that one recovery declares lost.
+pub(crate) const LOST_NODES_MAX: usize = 256;
 /// Maximum number of replicas of a range.
 const REPLICATION_FACTOR_MAX: u32 = 9;
 
@@ -50,6 +52,28 @@ pub(crate) fn drop_keyspace(request: &v1::DropKeyspaceRequest) -> Result<(), Api
         return Err(ApiError::FailedPrecondition(text));
     }
     Ok(())
+}
+
+/// Checks a request for the plan of a recovery.
+pub(crate) fn plan_recovery(request: &v1::PlanRecoveryRequest) -> Result<(), ApiError> {
+    lost_nodes(&request.lost_node_ids)
+}
+
+/// Checks that a request for a recovery has a plan.
+pub(crate) fn recover(request: &v1::RecoverRequest) -> Result<(), ApiError> {
+    let missing = || ApiError::Invalid("plan must be set to the response of GetPlan".into());
+    lost_nodes(&request.plan.as_ref().ok_or_else(missing)?.lost_node_ids)?;
+    let given = request.without_survivor;
+    let unknown = |_| ApiError::Invalid(format!("without_survivor has the unknown value {given}"));
+    v1::WithoutSurvivor::try_from(given).map(drop).map_err(unknown)
+}
+
+fn lost_nodes(ids: &[u64]) -> Result<(), ApiError> {
+    if ids.is_empty() {
+        return Err(ApiError::Invalid("lost_node_ids must name at least one node".into()));
+    }
+    at_most("number of lost nodes", LOST_NODES_MAX, ids.len())?;
+    ids.iter().copied().try_for_each(node_id)
 }
 
 /// Checks that a move names the node that the replica leaves.

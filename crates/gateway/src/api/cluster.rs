@@ -100,6 +100,21 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::RemoveNodeRequest,
     ) -> Reply<'a, v1::RemoveNodeResponse>;
 
+    /// Returns what a recovery from the loss of nodes would keep and may lose. Works without
+    /// range 0.
+    fn plan_recovery<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::PlanRecoveryRequest,
+    ) -> Reply<'a, v1::RecoveryPlan>;
+
+    /// Carries out a recovery, or continues one, unless its plan has become worse.
+    fn recover<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::RecoverRequest,
+    ) -> Reply<'a, v1::RecoverResponse>;
+
     /// Keeps a silent node from being replaced for some time.
     fn maintain_node<'a>(
         &'a self,

@@ -49,6 +49,11 @@ changes! {
         |request| Scope::Node(request.node_id), |_| Ok(());
     remove_node(RemoveNodeRequest) -> RemoveNodeResponse:
         |request| Scope::Node(request.node_id), |_| Ok(());
+    plan_recovery(PlanRecoveryRequest) -> RecoveryPlan:
+        |request| Scope::LostNodes(&request.lost_node_ids), validation::plan_recovery;
+    recover(RecoverRequest) -> RecoverResponse:
+        |request| Scope::LostNodes(request.plan.as_ref().map_or(&[], |plan| &plan.lost_node_ids)),
+        validation::recover;
     maintain_node(MaintainNodeRequest) -> MaintainNodeResponse:
         |request| Scope::Node(request.node_id), |_| Ok(());
 }
@@ -68,6 +73,10 @@ impl Gateway {
         let noted = match scope(&request) {
             Scope::NewCluster | Scope::Cluster => auditor.note_cluster(call, method, ""),
             Scope::Node(id) => auditor.note_cluster(call, method, format_args!("node {id}")),
+            Scope::LostNodes(ids) => {
+                let ids = ids.get(..validation::LOST_NODES_MAX).unwrap_or(ids);
+                auditor.note_cluster(call, method, format_args!("nodes {ids:?}"))
+            }
             Scope::Range(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
             Scope::NewKeyspace(name) | Scope::Keyspace(name) => {
                 auditor.note_keyspace(call, method, name)

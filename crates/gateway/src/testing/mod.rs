@@ -133,6 +133,8 @@ impl ClusterAdmin for SystemRange {
         drop_keyspace: DropKeyspaceRequest -> DropKeyspaceResponse,
         finalize_upgrade: FinalizeUpgradeRequest -> FinalizeUpgradeResponse,
         move_replica: MoveReplicaRequest -> MoveReplicaResponse,
+        plan_recovery: PlanRecoveryRequest -> RecoveryPlan,
+        recover: RecoverRequest -> RecoverResponse,
         drain_node: DrainNodeRequest -> DrainNodeResponse,
         remove_node: RemoveNodeRequest -> RemoveNodeResponse,
         maintain_node: MaintainNodeRequest -> MaintainNodeResponse

@@ -1475,6 +1475,491 @@ pub mod backup_schedules_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlanRecoveryRequest {
+    /// The nodes that will never return.
+    #[prost(uint64, repeated, tag = "1")]
+    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
+}
+/// What a recovery does, and what it costs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryPlan {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cluster_id: ::prost::bytes::Bytes,
+    /// The nodes that will never return, ascending. It includes those of an unfinished recovery.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The shortest time for which any remaining node has not heard from any of them.
+    #[prost(uint64, tag = "3")]
+    pub silent_ms: u64,
+    /// The number of ranges in the cluster.
+    #[prost(uint32, tag = "4")]
+    pub range_count: u32,
+    /// The ranges that need recovery, by ID. The others lose nothing.
+    #[prost(message, repeated, tag = "5")]
+    pub ranges: ::prost::alloc::vec::Vec<RangeRecovery>,
+    /// Whether a recovery has begun and is not finished.
+    #[prost(bool, tag = "6")]
+    pub unfinished: bool,
+}
+/// The recovery of one range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RangeRecovery {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The name and the ID of its keyspace.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub keyspace_id: u64,
+    /// The span, as in `Range`.
+    #[prost(uint64, tag = "4")]
+    pub start: u64,
+    #[prost(uint64, tag = "5")]
+    pub end: u64,
+    #[prost(enumeration = "RecoveryAction", tag = "6")]
+    pub action: i32,
+    /// The remaining replica with the newest log. Unset if there is none.
+    #[prost(message, optional, tag = "7")]
+    pub survivor: ::core::option::Option<Survivor>,
+    /// Whether every acknowledged write is certain to be kept.
+    #[prost(bool, tag = "8")]
+    pub lossless: bool,
+    /// The number of revisions that remaining nodes have seen, but the survivor has not applied.
+    #[prost(uint64, tag = "9")]
+    pub lost_revisions: u64,
+}
+/// The replica from which a range is rebuilt.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Survivor {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub replica_id: u64,
+    /// The term, the leader's replica ID and the index of the last entry of its log.
+    #[prost(uint64, tag = "3")]
+    pub last_term: u64,
+    #[prost(uint64, tag = "4")]
+    pub last_leader: u64,
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// The revision that it has applied. All writes up to this revision are kept.
+    #[prost(uint64, tag = "6")]
+    pub revision: u64,
+    /// The time at which it last heard from a leader, in milliseconds since the Unix epoch, or 0 if it
+    /// is not known.
+    #[prost(uint64, tag = "7")]
+    pub kept_until_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverRequest {
+    /// The plan that the operator has confirmed, as `GetPlan` returned it.
+    #[prost(message, optional, tag = "1")]
+    pub plan: ::core::option::Option<RecoveryPlan>,
+    #[prost(enumeration = "WithoutSurvivor", tag = "2")]
+    pub without_survivor: i32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoverResponse {
+    /// True if the recovery has stopped because it would lose more than the confirmed plan said.
+    /// Confirm `plan` and repeat the request with it.
+    #[prost(bool, tag = "1")]
+    pub worse: bool,
+    /// The plan that was carried out, or the worse one.
+    #[prost(message, optional, tag = "2")]
+    pub plan: ::core::option::Option<RecoveryPlan>,
+    /// Consequences that need the operator's attention.
+    #[prost(string, repeated, tag = "3")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What a recovery does with a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RecoveryAction {
+    Unspecified = 0,
+    /// The survivor becomes the only replica. The other remaining replicas are deleted.
+    Force = 1,
+    /// The range has no survivor. It is created again, without data.
+    Recreate = 2,
+    /// An unfinished recovery has already made the survivor the only replica.
+    Finish = 3,
+    /// An earlier recovery has created the range again. It is suspended until it has been filled.
+    Fill = 4,
+}
+impl RecoveryAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RECOVERY_ACTION_UNSPECIFIED",
+            Self::Force => "RECOVERY_ACTION_FORCE",
+            Self::Recreate => "RECOVERY_ACTION_RECREATE",
+            Self::Finish => "RECOVERY_ACTION_FINISH",
+            Self::Fill => "RECOVERY_ACTION_FILL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RECOVERY_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "RECOVERY_ACTION_FORCE" => Some(Self::Force),
+            "RECOVERY_ACTION_RECREATE" => Some(Self::Recreate),
+            "RECOVERY_ACTION_FINISH" => Some(Self::Finish),
+            "RECOVERY_ACTION_FILL" => Some(Self::Fill),
+            _ => None,
+        }
+    }
+}
+/// What a recovery does with ranges that have no survivor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WithoutSurvivor {
+    /// The request fails if there are any.
+    Unspecified = 0,
+    /// They are created empty, and serve clients.
+    Empty = 1,
+    /// They are created suspended. Fill them with `Backup.Import`, and then call `Backup.Resume`.
+    Suspended = 2,
+}
+impl WithoutSurvivor {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "WITHOUT_SURVIVOR_UNSPECIFIED",
+            Self::Empty => "WITHOUT_SURVIVOR_EMPTY",
+            Self::Suspended => "WITHOUT_SURVIVOR_SUSPENDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "WITHOUT_SURVIVOR_UNSPECIFIED" => Some(Self::Unspecified),
+            "WITHOUT_SURVIVOR_EMPTY" => Some(Self::Empty),
+            "WITHOUT_SURVIVOR_SUSPENDED" => Some(Self::Suspended),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod recovery_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
+    /// accepts these methods, and they do not need the system range. They require cluster version 5.
+    #[derive(Debug, Clone)]
+    pub struct RecoveryClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> RecoveryClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RecoveryClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            RecoveryClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
+        /// node that is not named responds, and none has recently heard from a node that is.
+        pub async fn get_plan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRecoveryRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Recovery/GetPlan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Recovery", "GetPlan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
+        /// error, request a new plan and repeat the request: it continues where it stopped.
+        pub async fn recover(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecoverRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RecoverResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Recovery/Recover",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Recovery", "Recover"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod recovery_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with RecoveryServer.
+    #[async_trait]
+    pub trait Recovery: std::marker::Send + std::marker::Sync + 'static {
+        /// Reports what a recovery would keep and what it may lose. It changes nothing. Fails unless every
+        /// node that is not named responds, and none has recently heard from a node that is.
+        async fn get_plan(
+            &self,
+            request: tonic::Request<super::PlanRecoveryRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoveryPlan>, tonic::Status>;
+        /// Carries out a plan. The lost nodes are permanently refused from its first step on. After an
+        /// error, request a new plan and repeat the request: it continues where it stopped.
+        async fn recover(
+            &self,
+            request: tonic::Request<super::RecoverRequest>,
+        ) -> std::result::Result<tonic::Response<super::RecoverResponse>, tonic::Status>;
+    }
+    /// Rebuilds ranges that have lost their quorum from the replicas that remain. Any remaining node
+    /// accepts these methods, and they do not need the system range. They require cluster version 5.
+    #[derive(Debug)]
+    pub struct RecoveryServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> RecoveryServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for RecoveryServer<T>
+    where
+        T: Recovery,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/holdfast.v1.Recovery/GetPlan" => {
+                    struct Method;
+                    impl<T: Recovery> crate::unary::Method<T> for Method {
+                        type Request = super::PlanRecoveryRequest;
+                        type Response = super::RecoveryPlan;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Recovery>::get_plan(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_PLANRECOVERYREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Recovery/Recover" => {
+                    struct Method;
+                    impl<T: Recovery> crate::unary::Method<T> for Method {
+                        type Request = super::RecoverRequest;
+                        type Response = super::RecoverResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Recovery>::recover(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_RECOVERREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for RecoveryServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "holdfast.v1.Recovery";
+    impl<T> tonic::server::NamedService for RecoveryServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginRequest {
     /// The name of the user.

@@ -1,0 +1,24 @@
+//! Service `Recovery`.
+
+use holdfast_gateway::api::Gateway;
+use holdfast_wire::v1;
+use tonic::{Request, Response, Status, async_trait};
+
+use super::Service;
+
+#[async_trait]
+impl v1::recovery_server::Recovery for Service {
+    async fn get_plan(
+        &self,
+        request: Request<v1::PlanRecoveryRequest>,
+    ) -> Result<Response<v1::RecoveryPlan>, Status> {
+        self.administer(request, Gateway::plan_recovery).await
+    }
+
+    async fn recover(
+        &self,
+        request: Request<v1::RecoverRequest>,
+    ) -> Result<Response<v1::RecoverResponse>, Status> {
+        self.administer(request, Gateway::recover).await
+    }
+}
