@@ -17,7 +17,8 @@ use crate::jobs::{Job, next_compaction, next_flush, next_job};
 use crate::open::open_tree;
 use crate::options::EngineOptions;
 use crate::read::{
-    Direction, IsWanted, KeyRange, Scan, collect_changes, collect_versions, get_many,
+    Direction, IsWanted, KeyRange, Scan, VersionCursor, VersionQuery, collect_changes,
+    collect_versions, get_many,
 };
 use crate::replace::{self, Verified};
 use crate::scrub::Scrubber;
@@ -61,6 +62,9 @@ impl Engine {
     }
 
     /// Applies `batch` atomically and publishes `point`: readers see all of it or nothing.
+    ///
+    /// The versions of each data key must arrive in ascending order. A batch may have revisions that
+    /// are published already, as an import does; readers may then see a part of it.
     ///
     /// `gate` is the journal's logical end after the entries of this batch: the batch does not
     /// become durable here before the journal is durable up to there. Cost: memory operations only;
@@ -302,9 +306,31 @@ impl Engine {
         collect_versions(sources, key, limit, bytes_max)
     }
 
-    /// Sets the watermark to the replicated compacted revision: versions that only readers below it
-    /// need may be dropped, once the tables cover the log entry at `since`, which compacted them.
-    /// The watermark never moves back.
+    /// Returns a cursor over the versions of [`Family::Data`] that `query` describes, for the keys
+    /// that `selects` accepts. It pauses after examining about `records_max` records, and reads past
+    /// the caches.
+    ///
+    /// # Panics
+    /// If an interval of the data was deleted as a whole: the cursor cannot list its keys.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if versions at `query.since` may be gone.
+    pub fn version_cursor<'a>(
+        &self,
+        query: VersionQuery,
+        selects: &'a dyn Fn(&[u8]) -> bool,
+        records_max: usize,
+    ) -> Result<VersionCursor<'a>> {
+        let state = self.tree.state.load_full();
+        check_floor(&state, Family::Data, ReadPoint::default().at_revision(query.since))?;
+        let ranges = state.changed_ranges(SeqRange::to(query.upto.0));
+        assert!(ranges.is_empty(), "data that is read by versions is deleted key by key");
+        Ok(VersionCursor::new(state, query, selects, records_max))
+    }
+
+    /// Sets the watermark to the oldest revision that must stay readable: versions that only readers
+    /// below it need may be dropped, once the tables cover the log entry at `since`, which gave them
+    /// up. The watermark never moves back.
     ///
     /// Entries before that one may be applied again after a crash, and must read what they
     /// read before.

@@ -66,7 +66,7 @@ pub use formats::check_formats;
 pub use held::HeldState;
 pub use jobs::{Job, JobKind};
 pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt};
-pub use read::{IsWanted, Scan};
+pub use read::{IsWanted, Scan, VersionCursor, VersionPosition, VersionQuery};
 pub use remains::Remains;
 pub use replace::{
     Completed, Staging, Verified, abandon_dir, is_remains, remove_remains, staged_for, staging_dir,

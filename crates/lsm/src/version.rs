@@ -250,6 +250,27 @@ impl Version {
         Ok(())
     }
 
+    /// Adds streams of the data blocks that may have records of `range` in `seqs` to `out`, newest
+    /// tables first, read past the cache.
+    pub(crate) fn block_sources(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        seqs: SeqRange,
+        out: &mut Vec<Source>,
+    ) -> Result<()> {
+        let concerns =
+            |f: &FamilyProperties| range.touches(f) && seqs.overlaps(f.seq_min, f.seq_max);
+        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(concerns))
+        {
+            out.push(Source::Table(TableSource::blocks(table.clone(), range, direction, seqs)?));
+        }
+        for level in self.levels[1..].iter().filter(|level| !level.is_empty()) {
+            out.push(Source::Level(LevelSource::blocks(level, range, direction, seqs)?));
+        }
+        Ok(())
+    }
+
     /// Whether a table below `level` may hold `key`.
     pub(crate) fn has_below(&self, level: usize, family: Family, key: &[u8]) -> bool {
         let below = self.sorted.iter().filter(|(number, _)| *number > level);

@@ -102,7 +102,7 @@ impl Kept {
 }
 
 /// Returns the value; a small one is copied, so that it does not keep a whole block in memory.
-fn owned_value(source: &Source) -> Result<Option<Bytes>> {
+pub(super) fn owned_value(source: &Source) -> Result<Option<Bytes>> {
     match source.stored()? {
         Stored::Inline(value) if value.len() < SHARE_BYTES_MIN => {
             Ok(Some(Bytes::copy_from_slice(value)))

@@ -13,9 +13,6 @@ use crate::tombstone::{Fragments, successor};
 use crate::tree::TreeState;
 use crate::types::Record;
 
-/// Records read between two checks whether the result is still wanted.
-const RECORDS_UNASKED_MAX: usize = 1_024;
-
 /// A function that returns whether the caller still waits for a read.
 pub type IsWanted = Arc<dyn Fn() -> bool + Send + Sync>;
 
@@ -58,16 +55,18 @@ impl KeyRange {
 
 /// The number of records read, and the check whether to go on.
 #[derive(Default)]
-struct Passed {
-    records: usize,
-    is_wanted: Option<IsWanted>,
+pub(super) struct Passed {
+    pub(super) records: usize,
+    pub(super) is_wanted: Option<IsWanted>,
 }
 
 impl Passed {
-    fn count(&mut self) -> Result<()> {
+    pub(super) fn count(&mut self) -> Result<()> {
         self.records += 1;
         match &self.is_wanted {
-            Some(is_wanted) if self.records.is_multiple_of(RECORDS_UNASKED_MAX) && !is_wanted() => {
+            Some(is_wanted)
+                if self.records.is_multiple_of(Scan::RECORDS_UNASKED_MAX) && !is_wanted() =>
+            {
                 Err(Error::GivenUp)
             }
             _ => Ok(()),
@@ -92,6 +91,9 @@ pub struct Scan {
 }
 
 impl Scan {
+    /// Records read between two checks whether the result is still wanted.
+    pub const RECORDS_UNASKED_MAX: usize = 1_024;
+
     pub(crate) fn new(
         state: Arc<TreeState>,
         sources: Vec<Source>,

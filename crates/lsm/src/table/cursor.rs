@@ -78,7 +78,10 @@ impl Ahead {
 pub(crate) struct TableSource {
     table: Arc<Table>,
     direction: Direction,
+    /// Only blocks that may have these sequence numbers are read.
     seqs: SeqRange,
+    /// Only records with these sequence numbers are returned.
+    visible: SeqRange,
     loading: Loading,
     /// Blocks not visited yet; taken from the front going forward, from the back going backward.
     blocks: Range<usize>,
@@ -131,13 +134,7 @@ impl TableSource {
         range: &KeyRange,
         pace: Pace,
     ) -> Result<Self> {
-        let mut blocks = table.blocks(family);
-        if let Some(lower) = &range.lower {
-            blocks.start = table.seek(family, lower)?;
-        }
-        if let Some(upper) = &range.upper {
-            blocks.end = blocks.end.min(table.seek(family, upper)? + 1);
-        }
+        let blocks = blocks_within(&table, family, range)?;
         let loading = Loading::Ahead(Ahead { pace: Some(pace), ..Ahead::default() });
         let edge = range.lower.clone();
         let forward = Direction::Forward;
@@ -160,6 +157,29 @@ impl TableSource {
         Ok(source)
     }
 
+    /// Creates a stream of all records of the data blocks of `range` that may have these sequence
+    /// numbers, read past the cache; the reader checks the far end and the sequence numbers.
+    pub(crate) fn blocks(
+        table: Arc<Table>,
+        range: &KeyRange,
+        direction: Direction,
+        seqs: SeqRange,
+    ) -> Result<Self> {
+        let blocks = blocks_within(&table, Family::Data, range)?;
+        let edge = match direction {
+            Direction::Forward => range.lower.clone(),
+            Direction::Backward => range.upper.clone(),
+        };
+        let loading = Loading::Ahead(Ahead::default());
+        let mut source = Self::at(table, direction, seqs, loading, blocks, edge.clone());
+        source.visible = SeqRange::ALL;
+        source.advance()?;
+        if let Some(edge) = edge {
+            source.pass(&edge)?;
+        }
+        Ok(source)
+    }
+
     fn at(
         table: Arc<Table>,
         direction: Direction,
@@ -170,7 +190,19 @@ impl TableSource {
     ) -> Self {
         let (partition, handle, walk) = (None, Handle::default(), BlockWalk::new());
         let is_warm = false;
-        Self { table, direction, seqs, loading, blocks, partition, handle, is_warm, walk, edge }
+        Self {
+            table,
+            direction,
+            seqs,
+            visible: seqs,
+            loading,
+            blocks,
+            partition,
+            handle,
+            is_warm,
+            walk,
+            edge,
+        }
     }
 
     /// Skips records outside the near end of the range.
@@ -242,7 +274,7 @@ impl TableSource {
                 self.walk.leave();
                 return Ok(());
             }
-            if moved && self.walk.record().is_some_and(|r| self.seqs.contains(r.seq)) {
+            if moved && self.walk.record().is_some_and(|r| self.visible.contains(r.seq)) {
                 return Ok(());
             }
         }
@@ -354,6 +386,18 @@ impl TableSource {
     }
 }
 
+/// Returns the blocks of `family` that may hold keys of `range`.
+fn blocks_within(table: &Table, family: Family, range: &KeyRange) -> Result<Range<usize>> {
+    let mut blocks = table.blocks(family);
+    if let Some(lower) = &range.lower {
+        blocks.start = table.seek(family, lower)?;
+    }
+    if let Some(upper) = &range.upper {
+        blocks.end = blocks.end.min(table.seek(family, upper)? + 1);
+    }
+    Ok(blocks)
+}
+
 /// Ways to open the tables of a level.
 enum Opening {
     /// [`TableSource::new`]
@@ -362,6 +406,8 @@ enum Opening {
     Whole(Pace),
     /// [`TableSource::once`]
     Once,
+    /// [`TableSource::blocks`]
+    Blocks,
 }
 
 /// A stream over tables that do not overlap, opened one after another.
@@ -386,6 +432,27 @@ impl LevelSource {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Self> {
+        Self::within(tables, family, range, direction, seqs, Opening::Cached)
+    }
+
+    /// Creates a stream like [`TableSource::blocks`] over `tables`, which are in key order.
+    pub(crate) fn blocks(
+        tables: &Arc<[Arc<Table>]>,
+        range: &KeyRange,
+        direction: Direction,
+        seqs: SeqRange,
+    ) -> Result<Self> {
+        Self::within(tables, Family::Data, range, direction, seqs, Opening::Blocks)
+    }
+
+    fn within(
+        tables: &Arc<[Arc<Table>]>,
+        family: Family,
+        range: &KeyRange,
+        direction: Direction,
+        seqs: SeqRange,
+        opening: Opening,
+    ) -> Result<Self> {
         let is_before = |t: &Arc<Table>| {
             let lower = range.lower.as_deref().unwrap_or_default();
             (t.largest().family, t.largest().key.as_ref()) < (family, lower)
@@ -403,7 +470,7 @@ impl LevelSource {
             range: range.clone(),
             direction,
             seqs,
-            opening: Opening::Cached,
+            opening,
         };
         source.settle()?;
         Ok(source)
@@ -476,6 +543,7 @@ impl LevelSource {
                 }
                 Opening::Whole(pace) => TableSource::whole(table, family, range, pace.clone())?,
                 Opening::Once => TableSource::once(table, family, self.seqs)?,
+                Opening::Blocks => TableSource::blocks(table, range, self.direction, self.seqs)?,
             });
         }
         Ok(())
