@@ -218,10 +218,12 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         R::NotANumber | R::Overflow => ApiError::NotANumber(text),
         R::LeaseNotFound => ApiError::LeaseNotFound,
         R::LeaseExists => ApiError::AlreadyExists("the lease".into()),
-        R::LeaseFull { .. } | R::StaleConfiguration { .. } | R::TooManyAlarms { .. } => {
-            ApiError::FailedPrecondition(text)
-        }
+        R::LeaseFull { .. }
+        | R::NotSuspended
+        | R::StaleConfiguration { .. }
+        | R::TooManyAlarms { .. } => ApiError::FailedPrecondition(text),
         R::Auth(refusal) => ApiError::Auth(refusal),
+        R::Suspended => ApiError::NotReady(text),
         R::NoSpace => ApiError::DiskFull,
         R::Corrupt => ApiError::Corrupt,
         R::LockNotHeld => ApiError::LockNotHeld,

@@ -24,6 +24,12 @@ pub enum Error {
         /// The range's epoch; 0 if it was never configured.
         epoch: RangeEpoch,
     },
+    /// The parameters of a read are invalid; report it to the client.
+    #[error("{what}")]
+    Invalid {
+        /// The violated rule.
+        what: &'static str,
+    },
     /// The state changed during a read of all of it; try again.
     #[error("the state changed while it was being read")]
     Unsettled,

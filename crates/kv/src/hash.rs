@@ -2,9 +2,10 @@
 //!
 //! Covered: revision and clock; the newest version of every key in the span; sessions with their
 //! remembered answers; leases with their attachments, locks with their queues, the expiry index;
-//! the range's configuration, compacted revision, marks, alarms, users and roles. Left out, since
-//! it may differ between replicas with the same state: old versions (compaction drops them at any
-//! time), record numbers, the division of answers into chunks, and the log position of the state.
+//! the range's configuration, compacted revision, marks, suspension, alarms, users and roles. Left
+//! out, since it may differ between replicas with the same state: old versions (compaction drops
+//! them at any time), record numbers, the division of answers into chunks, and the log position of
+//! the state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -68,6 +69,9 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     }
     if !published.auth.is_fresh() {
         users(hash, &published.auth);
+    }
+    if published.backup.encoded_len() > 0 {
+        field(hash, &published.backup.encode_to_vec());
     }
     if let Some(config) = published.config {
         field(hash, &config.to_configure().encode_to_vec());

@@ -2,14 +2,15 @@
 //!
 //! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTL by
 //! range time, leases, locks with fencing tokens, client sessions, history and its marks, watch
-//! events, users and their permissions, the size of live data, and the layout of all this in the
-//! engine's families.
+//! events, users and their permissions, the size of live data, the reading and filling of a range
+//! for backups, and the layout of all this in the engine's families.
 //! Must never know: openraft, tonic, a wall clock, randomness, floating point, the network.
 //! Invariants:
 //! * The state after an entry depends only on the entries up to it: not on how they were divided
 //!   among `apply` calls, what is cached, or what compaction has dropped.
 //! * All changes of one `apply` call form one atomic engine batch.
-//! * The revision grows by one for every transaction that changes something, and never otherwise.
+//! * The revision grows by one for every transaction that changes something. Otherwise only an
+//!   import or an advance raises it.
 //! * Range time never goes back; nothing expires except by the time that entries carry.
 //! * A mutation tagged with a session is executed at most once, and its outcome is remembered until
 //!   the session's watermark passes it.
@@ -19,6 +20,7 @@
 mod apply;
 mod arena;
 pub mod auth;
+mod backup_state;
 pub mod command;
 mod decode;
 mod digest;
@@ -42,6 +44,7 @@ mod validate;
 mod working;
 
 pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
+pub use backup_state::KeptMark;
 pub use command::{Command, Envelope, Item, Operation};
 pub use digest::{Digester, StatePart, differing_parts};
 pub use entry::{Entry, record_expires_at_ms};
@@ -58,8 +61,8 @@ pub use outcome::{
 pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;
 pub use reader::{
-    At, ChangesPage, CountPage, HistoryHash, LeaseInfo, Page, Reader, ScanRequest, SessionStats,
-    SizePage, Versions,
+    At, BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest, ChangesPage, CountPage,
+    HistoryHash, LeaseInfo, Page, Reader, ScanRequest, SessionStats, SizePage, Versions,
 };
 pub use sessions::SESSION_TABLE_BYTES_MAX;
 pub use validate::{Invalid, Limits, RENEW_LEASES_MAX, TXN_DEPTH_MAX, validate};

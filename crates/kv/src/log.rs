@@ -71,8 +71,11 @@ pub struct ApplyResult {
     pub config: Option<RangeConfig>,
     /// The compacted revision, if an entry moved it.
     pub compacted: Option<Revision>,
-    /// The earliest range time at which anything that these entries put into the expiry index may
-    /// be due; none if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
+    /// Whether an entry suspended or advanced the range. All watches must end then, and no events
+    /// up to `point` may be served from memory: imports and advances emit none.
+    pub ends_watches: bool,
+    /// The earliest range time at which anything that these entries added or resumed may be due;
+    /// none if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
     pub due_ms: Option<u64>,
     /// The same for leases, locks and sessions only. See
     /// [`Reader::next_urgent_due_ms`](crate::Reader::next_urgent_due_ms).

@@ -9,7 +9,7 @@ use holdfast_env::defect;
 use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::{LogIndex, RangeEpoch, Revision, Span};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, Changes};
 use crate::auth::{AuthPart, AuthRole, AuthStore};
 use crate::command::Configure;
 use crate::decode::{Body, Decoded, decode};
@@ -19,9 +19,9 @@ use crate::prefetch::Prepared;
 use crate::progress::Progress;
 use crate::reader::{Published, Reader, SharedState, first_due_ms};
 use crate::records::{
-    ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, COMPACTED, Class,
-    CompactedRecord, Floors, MARKS, MarksRecord, RANGE_CONFIG, auth_part_from_key, auth_parts,
-    unseal,
+    ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
+    Class, CompactedRecord, Floors, MARKS, MarksRecord, RANGE_CONFIG, auth_part_from_key,
+    auth_parts, unseal,
 };
 use crate::sessions::Sessions;
 use crate::swept::Swept;
@@ -127,7 +127,11 @@ impl StateMachine {
         if let Some(value) = meta(&AUTH)? {
             published.auth = Arc::new(self.load_auth(unseal("meta", value)?, point)?);
         }
-        self.engine.set_watermark(published.compacted, point.index);
+        if let Some(value) = meta(&BACKUP)? {
+            published.backup = Arc::new(unseal("meta", value)?);
+        }
+        self.engine.set_watermark(published.backup.watermark(published.compacted), point.index);
+        self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
         self.shared.published.store(Arc::new(published));
         self.sessions = Sessions::load(&self.engine, point)?;
         self.floors = Floors::default();
@@ -314,28 +318,13 @@ impl StateMachine {
             outcomes.push(answered);
             revisions.push(at);
         }
-        let changes = applier.finish(last, memberships.last())?;
+        let mut changes = applier.finish(last, memberships.last())?;
         assert!(changes.point.revision >= base.revision, "revisions never go back");
         assert!(changes.point.clock_ms >= base.clock_ms, "range time never goes back");
         self.floors = changes.floors;
         self.unindexed += changes.unindexed;
-        self.swept = changes.swept;
-        // This comes before the batch: a reader may refuse a state that is still readable, but must
-        // never read one that is not.
-        if let Some(published) = changes.published {
-            self.shared.published.store(Arc::new(published));
-        }
-        self.publish_counters();
-        // Before the write: a reader that sees these entries must not see an older count.
-        self.shared.live.set(changes.tally.known());
-        self.engine.write(changes.batch, changes.point, gate)?;
-        if let Some(config) = changes.config {
-            self.tell_span(config, changes.point.index);
-        }
-        if let Some(compacted) = changes.compacted {
-            holdfast_env::sometimes!(HISTORY_COMPACTED);
-            self.engine.set_watermark(compacted, changes.point.index);
-        }
+        self.swept = std::mem::take(&mut changes.swept);
+        self.write(&mut changes, gate)?;
         (self.progress.lag_ms, self.progress.tally) = (changes.lag_ms, changes.tally);
         self.progress.advance(positions.into_iter(), memberships, changes.point);
         self.progress.forget_before(self.engine.durable_point());
@@ -347,11 +336,42 @@ impl StateMachine {
             grants: changes.grants,
             config: changes.config,
             compacted: changes.compacted,
+            ends_watches: changes.ends_watches,
             due_ms: changes.due_ms,
             urgent_due_ms: changes.urgent_due_ms,
             point: changes.point,
             lag_ms: changes.lag_ms,
         })
+    }
+
+    /// Takes the batch and the published state out of `changes`, and makes them visible.
+    fn write(&self, changes: &mut Changes, gate: u64) -> Result<()> {
+        // This comes before the batch: a reader may refuse a state that is still readable, but must
+        // never read one that is not.
+        let published = changes.published.take().map(Arc::new);
+        if let Some(published) = &published {
+            // Imported versions become visible one by one, even if the batch resumes the range.
+            if published.backup.is_suspended || changes.has_imported {
+                self.shared.is_suspended.store(true, Ordering::Release);
+            }
+            self.shared.published.store(published.clone());
+        }
+        self.publish_counters();
+        // Before the write: a reader that sees these entries must not see an older count.
+        self.shared.live.set(changes.tally.known());
+        self.engine.write(std::mem::take(&mut changes.batch), changes.point, gate)?;
+        if let Some(config) = changes.config {
+            self.tell_span(config, changes.point.index);
+        }
+        if changes.compacted.is_some() {
+            holdfast_env::sometimes!(HISTORY_COMPACTED);
+        }
+        if let Some(published) = published {
+            let watermark = published.backup.watermark(published.compacted);
+            self.engine.set_watermark(watermark, changes.point.index);
+            self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
+        }
+        Ok(())
     }
 
     /// Raises the floors once enough has been removed from the expiry index.

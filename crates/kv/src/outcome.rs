@@ -1,7 +1,7 @@
 //! The outcome of an item of a command: one [`Outcome`] each, the same on every replica.
 
 use bytes::Bytes;
-use holdfast_model::{LeaseId, RangeEpoch, Revision};
+use holdfast_model::{LeaseId, RangeEpoch, Revision, Span};
 
 use crate::auth::{AuthAnswer, AuthRefusal};
 use crate::command::EtcdAlarmKind;
@@ -51,6 +51,31 @@ pub enum Outcome {
     EtcdAuth(AuthAnswer),
     /// The range's configuration was set.
     Configured(RangeConfig),
+    /// The range was marked, or marks were released.
+    Marked {
+        /// The range's revision at this command.
+        revision: Revision,
+        /// Range time at this command, milliseconds.
+        clock_ms: u64,
+        /// The range's span.
+        span: Span,
+    },
+    /// The state of the range after a `Suspend`, `Import`, `Advance` or `Resume`, which may have
+    /// been ignored.
+    Filled {
+        /// Whether the range is suspended.
+        suspended: bool,
+        /// The cursor of the last import.
+        cursor: Bytes,
+        /// The range's revision.
+        revision: Revision,
+        /// Range time, milliseconds.
+        clock_ms: u64,
+        /// Whether the range is known to have no live keys, leases, locks, users or roles. Only
+        /// `Suspend` examines this. It gives up after some 250,000 records of deleted keys, which
+        /// replicas drop at different times.
+        is_empty: bool,
+    },
     /// The operation was a no-op.
     Noop,
     /// The state of the range does not allow the item; nothing changed.
@@ -396,6 +421,13 @@ pub enum Refusal {
     /// it is cleared.
     #[error("a corruption alarm is active: the data of a replica is corrupt")]
     Corrupt,
+    /// The range is suspended. Nothing was executed, and a session does not remember this refusal.
+    /// It does not tell whether an earlier attempt was executed.
+    #[error("the range is suspended because its keyspace is being restored or was replaced")]
+    Suspended,
+    /// An import requires a suspended range.
+    #[error("the range is not suspended; suspend it before importing")]
+    NotSuspended,
     /// The limit of raised alarms is reached.
     #[error("the limit of {limit} active alarms has been reached")]
     TooManyAlarms {

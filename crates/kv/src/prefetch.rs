@@ -14,8 +14,8 @@ use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
 use holdfast_model::LeaseId;
 
 use crate::command::{
-    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Item, Operation, SessionTag,
-    Txn, TxnOperation, TxnStep,
+    Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Import, Item, Operation,
+    SessionTag, Txn, TxnOperation, TxnStep,
 };
 use crate::decode::{Body, Decoded};
 use crate::entry::unread_record;
@@ -328,10 +328,28 @@ impl<'a> Look<'a> {
                     self.need(Need::Due(class, floors.of(class), clock_ms, most))
                 })
             }
+            Operation::Import(import) => self.import(import),
+            // It scans the range to find out whether that is empty.
+            Operation::Suspend(_) => {
+                self.again.has_value |= self.is_answered;
+                Ok(())
+            }
             // All other operations need only records in memory: sessions, and the few about
             // the range itself.
             _ => Ok(()),
         }
+    }
+
+    fn import(&mut self, import: &Import) -> Result<()> {
+        // Apply may have to search the tables for deletions of the keys.
+        self.again.has_value = true;
+        self.again.keys += import.versions.len();
+        self.known.data.reserve(import.versions.len().min(WALK_MAX));
+        import.leases.iter().try_for_each(|lease| self.lease_of(lease.id))?;
+        import.versions.iter().try_for_each(|version| {
+            self.version(&version.key, false)?;
+            self.lease_of(version.lease_id)
+        })
     }
 
     /// Whether a put or delete needs the value of its key: to compare it, or for the answer. That

@@ -15,6 +15,7 @@
 //! meta     "truth"                                `command::Configure`
 //! meta     "compacted"                            CompactedRecord
 //! meta     "marks"                                MarksRecord
+//! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
 //! meta     "etcd/auth/role/" ‖ name               AuthRoleRecord
@@ -46,6 +47,8 @@ pub(crate) const RANGE_CONFIG: Bytes = Bytes::from_static(b"truth");
 pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
 /// `meta`: the marks of history.
 pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
+/// `meta`: kept marks and suspension.
+pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
 /// `meta`: the authentication state of an etcd keyspace, without its users and roles.

@@ -13,10 +13,11 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use holdfast_lsm::{Batch, Engine, Family, ReadPoint, Record, StandIn};
+use holdfast_lsm::{Batch, Engine, Family, IsWanted, ReadPoint, Record, Scan, StandIn};
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, Revision};
 use prost::Message;
@@ -158,6 +159,8 @@ impl Lengths {
 #[derive(Clone, Copy)]
 struct Order {
     ordinal: u32,
+    /// Whether it was imported, and so has no event.
+    is_imported: bool,
     /// The preceding write of the same key in this call.
     before: Option<usize>,
 }
@@ -237,6 +240,8 @@ pub(crate) struct Working<'a> {
     completed: RefCell<Option<Entry>>,
     /// `None` if live data is not counted.
     scanned: Option<RefCell<Lengths>>,
+    /// Ends scans of the engine early; see [`Working::limit_scans`].
+    scan_limit: Option<IsWanted>,
 }
 
 impl<'a> Working<'a> {
@@ -277,6 +282,7 @@ impl<'a> Working<'a> {
             undo: None,
             completed: RefCell::default(),
             scanned: counts.then(RefCell::default),
+            scan_limit: None,
         }
     }
 
@@ -371,7 +377,7 @@ impl<'a> Working<'a> {
             }
         }
         let point = self.base.at_revision(self.base.revision.min(revision));
-        let stored = self.engine.scan(Family::Data, interval(start, end), point, false)?;
+        let stored = self.stored(Family::Data, start, end, point)?;
         let scanned = self.scanned.as_ref().filter(|_| point.revision == self.base.revision);
         merge(stored, overlay, |key, value| {
             visit(match value {
@@ -386,17 +392,63 @@ impl<'a> Working<'a> {
         })
     }
 
+    /// Returns the engine's live records of `[start, end)`.
+    fn stored(&self, family: Family, start: &Bytes, end: &Bytes, at: ReadPoint) -> Result<Scan> {
+        let scan = self.engine.scan(family, interval(start, end), at, false)?;
+        Ok(scan.while_wanted(self.scan_limit.clone()))
+    }
+
+    /// Makes scans fail with [`Error::GivenUp`] once they have read about `records_max` records
+    /// together, deleted ones included. That differs between replicas, so it must not affect the
+    /// state.
+    pub fn limit_scans(&mut self, records_max: Option<usize>) {
+        self.scan_limit = records_max.map(|records_max| -> IsWanted {
+            let left = Room::new(records_max);
+            Arc::new(move || left.takes(Scan::RECORDS_UNASKED_MAX))
+        });
+    }
+
+    /// Whether `key`, which does not exist, was deleted at or after `revision`. Deletions before
+    /// this call are examined only with `asks_engine`; `revision` must not be compacted then.
+    pub fn is_deleted_since(
+        &self,
+        key: &Bytes,
+        revision: Revision,
+        asks_engine: bool,
+    ) -> Result<bool> {
+        if let Some(write) = self.latest.get(key).and_then(|at| self.writes.get(*at)) {
+            return Ok(write.entry.revision >= revision);
+        }
+        if !asks_engine || revision > self.base.revision {
+            return Ok(false);
+        }
+        let newest = self.engine.versions(key, self.base, 1, 1)?;
+        Ok(newest.first().is_some_and(|deletion| deletion.revision >= revision))
+    }
+
+    /// Records a version under its own revision, without an event. It must be newer than all
+    /// versions of its key.
+    pub fn import(&mut self, kind: EventKind, entry: Entry) {
+        self.revision = self.revision.max(entry.revision);
+        self.push(Event { kind, entry, previous: Previous::OnDemand }, 0, true);
+    }
+
     /// Records one change of a key under `entry.revision`. A removal needs only the key and
     /// revision of `entry`.
     pub fn write(&mut self, kind: EventKind, entry: Entry, ordinal: u32, previous: Previous) {
         assert!(entry.revision > self.base.revision, "a change is newer than what is applied");
-        if kind == EventKind::Put {
-            self.swept.fill(&entry.key);
-        }
         let previous = self.held_in_events.previous(previous);
-        let before = self.latest.insert(entry.key.clone(), self.writes.len());
-        self.writes.push(Event { kind, entry, previous });
-        self.orders.push(Order { ordinal, before });
+        self.push(Event { kind, entry, previous }, ordinal, false);
+    }
+
+    #[inline]
+    fn push(&mut self, write: Event, ordinal: u32, is_imported: bool) {
+        if write.kind == EventKind::Put {
+            self.swept.fill(&write.entry.key);
+        }
+        let before = self.latest.insert(write.entry.key.clone(), self.writes.len());
+        self.writes.push(write);
+        self.orders.push(Order { ordinal, is_imported, before });
     }
 
     /// Returns the change of the live data by this call; nothing if it is not counted. Reads the
@@ -504,7 +556,7 @@ impl<'a> Working<'a> {
             .range((family, start.clone())..(family, end.clone()))
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect();
-        let stored = self.engine.scan(family, interval(&start, &end), self.base, false)?;
+        let stored = self.stored(family, &start, &end, self.base)?;
         let is_left = |found: &holdfast_lsm::Result<(Bytes, Record)>| {
             found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
         };
@@ -607,6 +659,10 @@ impl<'a> Working<'a> {
                 None if cleared.iter().any(|interval| interval.contains(family, &key)) => {}
                 None => batch.delete(family, key, index, 0),
             }
+        }
+        if self.orders.iter().any(|order| order.is_imported) {
+            let mut orders = self.orders.iter();
+            self.writes.retain(|_| orders.next().is_some_and(|order| !order.is_imported));
         }
         (batch, self.writes)
     }

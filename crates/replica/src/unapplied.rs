@@ -24,6 +24,8 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::LockAcquire(_)
         | Operation::LockRelease(_)
         | Operation::Expire(_) => Some(TTL_MIN.as_secs() * 1_000),
+        // Anything may have expired while the range was suspended.
+        Operation::Resume(_) => Some(0),
         Operation::Delete(_)
         | Operation::DeleteRange(_)
         | Operation::Renew(_)
@@ -36,6 +38,11 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Etcd(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        | Operation::Mark(_)
+        | Operation::ReleaseMarks(_)
+        | Operation::Suspend(_)
+        | Operation::Import(_)
+        | Operation::Advance(_)
         | Operation::Noop(()) => None,
     };
     command.items.iter().filter_map(|item| item.operation.as_ref()).filter_map(of_operation).min()

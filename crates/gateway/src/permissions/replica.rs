@@ -467,6 +467,12 @@ impl Caller<'_> {
             O::EtcdAlarm(_) | O::Compact(_) => self.may(&AuthAccess::Admin),
             // In a keyspace with users, apply decides, by the state that it changes.
             O::EtcdAuth(_) => self.may_in_cluster(Verb::Admin, Keys::None),
+            O::Mark(_)
+            | O::ReleaseMarks(_)
+            | O::Suspend(_)
+            | O::Resume(_)
+            | O::Import(_)
+            | O::Advance(_) => self.may_in_cluster(Verb::Admin, Keys::None),
             // The range proposes these itself; they do not come through a gateway.
             O::Expire(_) | O::Configure(_) | O::Noop(()) => self.may(&AuthAccess::Admin),
         }

@@ -65,7 +65,11 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         }
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
+        kv::Outcome::Expired { .. }
+        | kv::Outcome::Configured(_)
+        | kv::Outcome::Marked { .. }
+        | kv::Outcome::Filled { .. }
+        | kv::Outcome::Noop => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }

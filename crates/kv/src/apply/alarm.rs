@@ -88,6 +88,12 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        | Operation::Mark(_)
+        | Operation::ReleaseMarks(_)
+        | Operation::Suspend(_)
+        | Operation::Resume(_)
+        | Operation::Import(_)
+        | Operation::Advance(_)
         | Operation::Noop(()) => false,
     }
 }

@@ -37,7 +37,7 @@ impl Applier<'_> {
         Ok(Outcome::EtcdAuth(answer))
     }
 
-    fn store_auth(&mut self, part: &AuthPart) {
+    pub(super) fn store_auth(&mut self, part: &AuthPart) {
         self.auth_changed = true;
         let (key, record) = match part {
             AuthPart::State => (AUTH, Some(seal(&AuthRecord::of(&self.auth)))),

@@ -266,7 +266,7 @@ impl Applier<'_> {
     }
 
     /// Updates the expiry index after a change of a key's expiry or lease.
-    fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
+    pub(super) fn reindex(&mut self, key: &Bytes, old: (u64, LeaseId), new: (u64, LeaseId)) {
         let ((old_ms, _), (new_ms, lease)) = (old, new);
         if old_ms != 0 && old_ms != new_ms && !defect!(EXPIRY_INDEX_KEPT) {
             self.work.unindex(&Due::new(old_ms, Subject::Key(key.clone())));

@@ -11,7 +11,7 @@ use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 use holdfast_model::{LeaseId, RangeEpoch};
 
 use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
-use crate::command::{LeaseGrant, LeaseRevoke, Renew};
+use crate::command::{LeaseGrant, LeaseRevoke, Renew, SavedLease};
 use crate::records::{
     Attachment, Due, LeaseRecord, Subject, attachment_from_key, attachment_key, attachments_of,
     lease_key, seal,
@@ -44,6 +44,28 @@ impl Applier<'_> {
         let revision = self.work.revision;
         let ttl_ms = grant.ttl_ms;
         Ok(Outcome::Lease(LeaseOutcome { id, ttl_ms, expires_at_ms, keys_removed: 0, revision }))
+    }
+
+    /// Stores a lease of a backup, or replaces the TTL and owner of an existing one.
+    pub(super) fn import_lease(&mut self, saved: &SavedLease) -> OrStop<()> {
+        let id = LeaseId(saved.id);
+        let what = "a lease to import is outside the span of the range";
+        self.own_lease(id).map_err(|_| Refusal::Malformed { what })?;
+        let old = self.lease(id)?;
+        if let Some(old) = &old {
+            self.work.unindex(&Due::new(old.indexed_ms, Subject::Lease(id)));
+        }
+        let expires_at_ms = self.work.clock_ms.saturating_add(saved.ttl_ms);
+        let record = LeaseRecord {
+            ttl_ms: saved.ttl_ms,
+            expires_at_ms,
+            indexed_ms: expires_at_ms,
+            attached: old.map_or(0, |old| old.attached),
+            owner: saved.owner.clone(),
+        };
+        self.work.index(&Due::new(expires_at_ms, Subject::Lease(id)), LeaseId(0));
+        self.set_lease(id, Some(&record));
+        Ok(())
     }
 
     pub(super) fn renew(&mut self, renew: &Renew) -> OrStop<Outcome> {
@@ -145,14 +167,19 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Returns the lease if it exists and has not expired.
+    /// Returns the lease if it exists and has not expired. None expires in a suspended range.
     pub(super) fn live_lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
         let clock_ms = self.work.clock_ms;
-        Ok(self.lease(id)?.filter(|record| record.expires_at_ms > clock_ms))
+        let is_suspended = self.backup.is_suspended;
+        Ok(self.lease(id)?.filter(|record| record.expires_at_ms > clock_ms || is_suspended))
     }
 
     fn lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
-        self.work.record(Family::Lease, &lease_key(id))
+        let record: Option<LeaseRecord> = self.work.record(Family::Lease, &lease_key(id))?;
+        Ok(record.map(|record| LeaseRecord {
+            expires_at_ms: self.backup.lease_expiry_ms(record.expires_at_ms, record.ttl_ms),
+            ..record
+        }))
     }
 
     fn set_lease(&mut self, id: LeaseId, record: Option<&LeaseRecord>) {

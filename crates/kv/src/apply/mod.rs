@@ -11,9 +11,11 @@
 
 mod alarm;
 mod auth;
+mod backup;
 mod data;
 mod etcd;
 mod expire;
+mod import;
 mod lease;
 mod lock;
 mod range;
@@ -29,6 +31,7 @@ use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_model::{RangeEpoch, Revision};
 
 use crate::auth::AuthStore;
+use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, User};
 use crate::live::Tally;
 use crate::progress::{applied_record, membership_record};
@@ -86,6 +89,11 @@ pub(crate) struct Applier<'a> {
     alarms_changed: bool,
     auth: Arc<AuthStore>,
     auth_changed: bool,
+    backup: Cow<'a, Arc<BackupState>>,
+    backup_changed: bool,
+    /// Whether an entry has suspended or advanced the range.
+    ends_watches: bool,
+    has_imported: bool,
     grants: Vec<LockGrant>,
     /// Whether callers get the outcomes. If not, no entry is read for an answer.
     pub is_answered: bool,
@@ -113,6 +121,8 @@ pub(crate) struct Changes {
     pub grants: Vec<LockGrant>,
     pub config: Option<RangeConfig>,
     pub compacted: Option<Revision>,
+    pub ends_watches: bool,
+    pub has_imported: bool,
     /// Set if something that readers see besides the engine has changed.
     pub published: Option<Published>,
     /// The earliest entry added to the expiry index.
@@ -147,6 +157,10 @@ impl<'a> Applier<'a> {
             alarms_changed: false,
             auth: published.auth.clone(),
             auth_changed: false,
+            backup: Cow::Borrowed(&published.backup),
+            backup_changed: false,
+            ends_watches: false,
+            has_imported: false,
             grants: Vec::new(),
             is_answered: true,
             index: 0,
@@ -165,6 +179,7 @@ impl<'a> Applier<'a> {
         membership: Option<&(LogPosition, Bytes)>,
     ) -> Result<Changes> {
         self.store_marks();
+        self.store_backup();
         self.sessions.store(&mut self.work);
         let revision = self.work.revision;
         let clock_ms = self.work.clock_ms;
@@ -181,12 +196,13 @@ impl<'a> Applier<'a> {
         let is_some = |earliest_ms: &u64| *earliest_ms != u64::MAX;
         let due_ms = Some(self.work.earliest_due_ms).filter(is_some);
         let urgent_due_ms = Some(self.work.earliest_urgent_ms).filter(is_some);
-        let Self { config, compacted, marks, alarms, auth, .. } = self;
+        let Self { config, compacted, marks, alarms, auth, backup, .. } = self;
         let changed = self.marks_changed
             || self.config_changed
             || self.compacted_changed
             || self.alarms_changed
-            || self.auth_changed;
+            || self.auth_changed
+            || self.backup_changed;
         let swept = std::mem::take(&mut self.work.swept);
         let (batch, events) = self.work.into_batch(last.index.0);
         Ok(Changes {
@@ -198,6 +214,8 @@ impl<'a> Applier<'a> {
             grants: self.grants,
             config: config.filter(|_| self.config_changed),
             compacted: self.compacted_changed.then_some(compacted),
+            ends_watches: self.ends_watches,
+            has_imported: self.has_imported,
             published: changed.then(|| Published {
                 since: last.index,
                 config,
@@ -205,6 +223,7 @@ impl<'a> Applier<'a> {
                 marks: marks.into_owned(),
                 alarms,
                 auth,
+                backup: backup.into_owned(),
             }),
             due_ms,
             urgent_due_ms,
@@ -226,6 +245,7 @@ impl<'a> Applier<'a> {
         if envelope.stamp_ms > self.work.clock_ms {
             self.work.clock_ms = envelope.stamp_ms;
             self.mark();
+            self.expire_marks();
         }
         let answers = if self.is_answered { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
@@ -288,6 +308,12 @@ impl<'a> Applier<'a> {
 
     /// Applies an operation that is not part of a session.
     fn outside_session(&mut self, operation: Operation, user: Option<&User>) -> OrStop<Outcome> {
+        if let Some(outcome) = self.backup_operation(&operation) {
+            return outcome;
+        }
+        if self.backup.is_suspended {
+            return self.while_suspended(&operation);
+        }
         // Permission to change users depends on the current users, not on the command's
         // auth revision.
         if let Operation::EtcdAuth(auth) = &operation {

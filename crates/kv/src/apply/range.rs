@@ -83,6 +83,12 @@ impl Applier<'_> {
         if revision > self.work.revision {
             return Err(Refusal::FutureRevision { newest: self.work.revision }.into());
         }
+        self.compact_to(revision);
+        Ok(Outcome::Compacted { oldest: revision })
+    }
+
+    /// Raises the compacted revision.
+    pub(super) fn compact_to(&mut self, revision: Revision) {
         self.compacted = revision;
         self.compacted_changed = true;
         let record = CompactedRecord { revision: revision.0 };
@@ -92,7 +98,6 @@ impl Applier<'_> {
         let given_up = given_up.min(self.marks.len().saturating_sub(1));
         self.marks.to_mut().drain(..given_up);
         self.marks_changed |= given_up > 0;
-        Ok(Outcome::Compacted { oldest: revision })
     }
 
     /// Records the revision that is current at this entry's time, before the entry changes it.

@@ -56,7 +56,8 @@ impl Applier<'_> {
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
         let name = user.map(|user| &user.name);
-        let admitted = self.check_user(user).and_then(|()| {
+        let served = if self.backup.is_suspended { Err(Refusal::Suspended) } else { Ok(()) };
+        let admitted = served.and_then(|()| self.check_user(user)).and_then(|()| {
             let client = tag.client_id().ok_or(Refusal::SessionExpired)?;
             self.sessions.touch(client, name, tag.watermark, &mut self.work)?;
             Ok(client)
@@ -348,6 +349,8 @@ fn refused(refusal: &Refusal) -> (u32, u64) {
         | Refusal::Compacted { .. }
         | Refusal::FutureRevision { .. }
         | Refusal::TooManyAlarms { .. }
+        | Refusal::Suspended
+        | Refusal::NotSuspended
         | Refusal::Auth(_)
         | Refusal::StaleConfiguration { .. } => (code::MALFORMED, 0),
     }

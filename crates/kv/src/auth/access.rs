@@ -81,6 +81,12 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        | Operation::Mark(_)
+        | Operation::ReleaseMarks(_)
+        | Operation::Suspend(_)
+        | Operation::Resume(_)
+        | Operation::Import(_)
+        | Operation::Advance(_)
         | Operation::Noop(()) => {}
     }
     leases

@@ -74,7 +74,11 @@ impl AuthStore {
         Ok(AuthAnswer::Done)
     }
 
-    fn enable(&mut self, token_key: &Bytes, touched: &mut BTreeSet<AuthPart>) -> Checked {
+    pub(super) fn enable(
+        &mut self,
+        token_key: &Bytes,
+        touched: &mut BTreeSet<AuthPart>,
+    ) -> Checked {
         if self.is_enabled() {
             return Ok(());
         }
@@ -276,7 +280,7 @@ fn place_of(permissions: &[AuthPermission], key: &Bytes, end: &Bytes) -> Result<
 }
 
 /// Whether a permission is for keys that can exist.
-fn is_for_some_key(permission: &AuthPermission) -> bool {
+pub(super) fn is_for_some_key(permission: &AuthPermission) -> bool {
     let AuthPermission { key, range_end, .. } = permission;
     !key.is_empty() && (range_end.is_empty() || range_end.as_ref() == [0] || key < range_end)
 }

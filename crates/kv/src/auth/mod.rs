@@ -5,7 +5,8 @@
 //! Invariants:
 //! * The revision starts at 1, grows by one with every change of users and roles, and never
 //!   otherwise: a command that was authorized at the current revision was authorized by the current
-//!   rules. Enabling does not change it, as in etcd; no command was authorized before that.
+//!   rules. Enabling does not change it, as in etcd; no command was authorized before that. For
+//!   the same reason an import, which precedes enabling, only raises it to the saved one.
 //! * A refused change changes nothing.
 //! * While authentication is enabled, `root` keeps existing and keeps its role, so that there is
 //!   always an administrator.
@@ -15,6 +16,7 @@ mod access;
 mod change;
 mod keys;
 mod refusal;
+mod saved;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -12,6 +12,7 @@
 
 mod alarm;
 mod auth;
+mod backup;
 mod data;
 mod etcd;
 mod lease;
@@ -28,6 +29,11 @@ pub use alarm::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind};
 pub use auth::{
     AUTH_TOKEN_KEY_BYTES, AuthEnable, AuthName, AuthPermission, AuthRoleGrant, AuthRoleRevoke,
     AuthUserAdd, AuthUserChangePassword, AuthUserRole, AuthVerb, EtcdAuth, EtcdAuthChange,
+};
+pub use backup::{
+    Advance, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KEPT_MARKS_MAX, KeyVersion,
+    MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, ReleaseMarks, Resume,
+    SavedAuthRecord, SavedLease, Suspend,
 };
 pub use data::{Condition, Delete, DeleteRange, Increment, Put};
 pub use etcd::{
@@ -208,7 +214,8 @@ pub struct Item {
     /// The operation. Decodes to `None` if this build does not know it.
     #[prost(
         oneof = "Operation",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
+                23, 24, 25, 26, 27, 28"
     )]
     pub operation: Option<Operation>,
 }
@@ -279,11 +286,35 @@ pub enum Operation {
     /// Lists, raises or clears alarms of an etcd keyspace.
     #[prost(message, tag = "22")]
     EtcdAlarm(EtcdAlarm),
+    /// Returns the read point, and can keep the history from there on.
+    #[prost(message, tag = "23")]
+    Mark(Mark),
+    /// Drops kept marks.
+    #[prost(message, tag = "24")]
+    ReleaseMarks(ReleaseMarks),
+    /// Makes the range refuse clients.
+    #[prost(message, tag = "25")]
+    Suspend(Suspend),
+    /// Makes the range serve clients again.
+    #[prost(message, tag = "26")]
+    Resume(Resume),
+    /// Stores versions under their own revisions. It is boxed to keep other operations small.
+    #[prost(message, tag = "27")]
+    Import(Box<Import>),
+    /// Raises the revision and the compacted revision.
+    #[prost(message, tag = "28")]
+    Advance(Advance),
 }
 
 impl From<EtcdTxn> for Operation {
     fn from(txn: EtcdTxn) -> Self {
         Self::Etcd(txn)
+    }
+}
+
+impl From<Import> for Operation {
+    fn from(import: Import) -> Self {
+        Self::Import(Box::new(import))
     }
 }
 
@@ -317,6 +348,11 @@ operation_from!(
     Configure,
     EtcdAuth,
     EtcdAlarm,
+    Mark,
+    ReleaseMarks,
+    Suspend,
+    Resume,
+    Advance,
 );
 
 #[cfg(test)]

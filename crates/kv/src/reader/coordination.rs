@@ -38,7 +38,7 @@ impl Reader {
 
     fn read_lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
         let record = self.engine.get(Family::Lease, &lease_key(id), newest())?;
-        record.map(|record| lease_info(id, record.value)).transpose()
+        record.map(|record| self.decode_lease(id, record.value)).transpose()
     }
 
     /// Returns the user who granted a lease; empty if there is none, or no such lease.
@@ -67,7 +67,9 @@ impl Reader {
 
     fn read_lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
         Ok(match self.engine.get_cached(Family::Lease, &lease_key(id), newest())? {
-            Cached::Answer(Some(record)) => Cached::Answer(Some(lease_info(id, record.value)?)),
+            Cached::Answer(Some(record)) => {
+                Cached::Answer(Some(self.decode_lease(id, record.value)?))
+            }
             Cached::Answer(None) => Cached::Answer(None),
             Cached::NeedsIo => Cached::NeedsIo,
         })
@@ -83,8 +85,19 @@ impl Reader {
 
     fn read_leases(&self, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
         let mut leases = Vec::new();
+        let mut last = after;
+        while leases.len() < limit {
+            let Some((id, record)) = self.lease_after(last)? else { break };
+            leases.push(self.lease_info(id, &record));
+            last = id;
+        }
+        Ok(leases)
+    }
+
+    /// Returns the first lease after `after`, without reading through the attachments in between.
+    pub(super) fn lease_after(&self, after: LeaseId) -> Result<Option<(LeaseId, LeaseRecord)>> {
         let mut next = after.0.checked_add(1);
-        while let Some(from) = next.filter(|_| leases.len() < limit) {
+        while let Some(from) = next {
             let bounds = (Bound::Included(lease_key(LeaseId(from))), Bound::Unbounded);
             let mut scan = self.engine.scan(Family::Lease, bounds, newest(), false)?;
             let Some((key, record)) = scan.next().transpose()? else { break };
@@ -92,11 +105,22 @@ impl Reader {
             let id = LeaseId(bytes.map_or(u64::MAX, |bytes| u64::from_be_bytes(*bytes)));
             // An attachment of an ending lease has no lease record before it.
             if key.len() == 8 {
-                leases.push(lease_info(id, record.value)?);
+                return Ok(Some((id, unseal("lease", record.value)?)));
             }
             next = id.0.checked_add(1);
         }
-        Ok(leases)
+        Ok(None)
+    }
+
+    fn decode_lease(&self, id: LeaseId, value: Bytes) -> Result<LeaseInfo> {
+        Ok(self.lease_info(id, &unseal("lease", value)?))
+    }
+
+    fn lease_info(&self, id: LeaseId, record: &LeaseRecord) -> LeaseInfo {
+        let LeaseRecord { ttl_ms, expires_at_ms, attached, .. } = *record;
+        let backup = &self.shared.published.load().backup;
+        let expires_at_ms = backup.lease_expiry_ms(expires_at_ms, ttl_ms);
+        LeaseInfo { id, ttl_ms, expires_at_ms, attached }
     }
 
     /// Returns at most `limit` keys attached to a lease, after `after` (empty: from the first).
@@ -194,14 +218,4 @@ impl Reader {
         }
         Ok(state_of(&lock))
     }
-}
-
-fn lease_info(id: LeaseId, value: Bytes) -> Result<LeaseInfo> {
-    let record: LeaseRecord = unseal("lease", value)?;
-    Ok(LeaseInfo {
-        id,
-        ttl_ms: record.ttl_ms,
-        expires_at_ms: record.expires_at_ms,
-        attached: record.attached,
-    })
 }

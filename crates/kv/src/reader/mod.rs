@@ -7,7 +7,9 @@
 //!   read at an explicit revision hides nothing.
 //! * Nothing outside the span is shown.
 //! * The replicated compacted revision decides what can be read, never what the engine still holds.
+//!   Only backups read below it, as far as the replicated kept marks reach.
 
+mod backup;
 mod coordination;
 mod etcd;
 mod history;
@@ -16,7 +18,7 @@ mod pages;
 mod size;
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
@@ -24,6 +26,7 @@ use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, IsWanted, ReadPoint, Record};
 use holdfast_model::{LogIndex, RangeEpoch, Revision};
 
+pub use backup::{BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest};
 pub use coordination::LeaseInfo;
 pub use history::{ChangesPage, Versions};
 pub use history_hash::HistoryHash;
@@ -32,6 +35,7 @@ pub use size::SizePage;
 
 use crate::apply::compactable;
 use crate::auth::AuthStore;
+use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
 use crate::live::LiveGauge;
 use crate::progress::at_least_one;
@@ -54,6 +58,7 @@ pub(crate) struct Published {
     /// By kind and member.
     pub alarms: Vec<EtcdAlarm>,
     pub auth: Arc<AuthStore>,
+    pub backup: Arc<BackupState>,
 }
 
 /// An index that no state reaches.
@@ -71,6 +76,9 @@ impl Published {
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
     pub floors: ArcSwap<Floors>,
+    /// Set before the state that suspends the range is visible, and cleared after the one that
+    /// resumes it.
+    pub is_suspended: AtomicBool,
     pub sessions: AtomicU64,
     pub session_answers: AtomicU64,
     pub session_bytes: AtomicU64,
@@ -238,11 +246,12 @@ impl Reader {
     }
 
     /// Returns the revision to which the range's history allows to compact at range time `now_ms`,
-    /// for the leader to propose as `Compact`. None if there is nothing to drop.
+    /// for the leader to propose as `Compact`. None if there is nothing to drop, or the range
+    /// is suspended.
     pub fn compactable(&self, now_ms: u64) -> Option<Revision> {
         let point = self.point();
         let published = self.shared.published.load();
-        let history = published.config?.history;
+        let history = published.config.filter(|_| !published.backup.is_suspended)?.history;
         compactable(history, &published.marks, point, published.compacted, now_ms)
     }
 
@@ -348,13 +357,16 @@ impl Reader {
     }
 
     /// Returns the earliest range time at which an `Expire` has something to handle; none if
-    /// nothing ever expires.
+    /// nothing ever expires. In a suspended range, only kept marks expire.
     ///
     /// # Errors
     /// As [`Reader::lease`].
     pub fn next_due_ms(&self) -> Result<Option<u64>> {
         let floors = **self.shared.floors.load();
-        let mut first: Option<u64> = None;
+        let mut first = self.shared.published.load().backup.next_due_ms();
+        if self.is_suspended() {
+            return Ok(first);
+        }
         for class in Class::ALL {
             let due = self.shared.noted(first_due_ms(&self.engine, class, floors.of(class)))?;
             first = first.into_iter().chain(due).min();
@@ -367,6 +379,9 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn next_urgent_due_ms(&self) -> Result<Option<u64>> {
+        if self.is_suspended() {
+            return Ok(None);
+        }
         let floors = **self.shared.floors.load();
         let class = Class::Urgent;
         self.shared.noted(first_due_ms(&self.engine, class, floors.of(class)))

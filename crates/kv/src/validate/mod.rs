@@ -1,6 +1,7 @@
 //! Checks of commands before they are proposed: sizes, counts and contradictions.
 
 mod auth;
+mod backup;
 mod etcd;
 
 use std::time::Duration;
@@ -175,7 +176,13 @@ impl Limits {
             Operation::SessionOpen(open) => client(&open.client),
             Operation::SessionKeepAlive(keep) => client(&keep.client),
             Operation::SessionClose(close) => client(&close.client),
-            Operation::Expire(_)
+            Operation::Mark(mark) => backup::mark(mark),
+            Operation::Import(import) => self.import(import),
+            Operation::Advance(advance) => backup::floor(advance.floor),
+            Operation::ReleaseMarks(_)
+            | Operation::Suspend(_)
+            | Operation::Resume(_)
+            | Operation::Expire(_)
             | Operation::Compact(_)
             | Operation::Configure(_)
             | Operation::EtcdAlarm(_)

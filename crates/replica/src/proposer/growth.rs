@@ -94,6 +94,7 @@ pub fn grows(command: &Command) -> bool {
         Operation::Put(_)
         | Operation::Increment(_)
         | Operation::LeaseGrant(_)
+        | Operation::Import(_)
         | Operation::LockAcquire(_) => true,
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
@@ -112,6 +113,11 @@ pub fn grows(command: &Command) -> bool {
         | Operation::Configure(_)
         | Operation::EtcdAuth(_)
         | Operation::EtcdAlarm(_)
+        | Operation::Mark(_)
+        | Operation::ReleaseMarks(_)
+        | Operation::Suspend(_)
+        | Operation::Resume(_)
+        | Operation::Advance(_)
         | Operation::Noop(()) => false,
     };
     command.items.iter().filter_map(|item| item.operation.as_ref()).any(operation_grows)

@@ -74,6 +74,12 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::Alarms(alarms) => format!("alarms {alarms:?}"),
         Outcome::EtcdAuth(answer) => format!("users: {}", users(answer)),
         Outcome::Configured(config) => format!("configured {} epoch {}", config.span, config.epoch),
+        Outcome::Marked { revision, clock_ms, .. } => format!("marked {revision} at {clock_ms}"),
+        Outcome::Filled { suspended, cursor, revision, is_empty, .. } => {
+            let state = if *suspended { "suspended" } else { "serving" };
+            let empty = if *is_empty { ", empty" } else { "" };
+            format!("{state} at {revision}, cursor \"{}\"{empty}", text(cursor))
+        }
         Outcome::Noop => "nothing".into(),
         Outcome::Refused(refusal) => format!("refused: {refusal}"),
     }

@@ -1,0 +1,210 @@
+//! Kept marks, and the suspension, advance and resumption of a range.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_lsm::Family;
+use holdfast_model::Revision;
+
+use super::{Applier, OrStop};
+use crate::backup_state::{BackupState, KeptMark};
+use crate::command::{
+    Advance, KEPT_MARKS_MAX, MARK_KEEP_MS_MAX, Mark, Operation, REVISION_MAX, ReleaseMarks, Resume,
+    Suspend,
+};
+use crate::records::{BACKUP, seal};
+use crate::working::Visit;
+use crate::{Error, Outcome, Refusal, Result};
+
+/// Maximum number of records that are read to find out whether a range is empty.
+const EMPTINESS_RECORDS_MAX: usize = 256 << 10;
+
+impl Applier<'_> {
+    /// Applies an operation of this module or an import; `None` for any other one.
+    pub(super) fn backup_operation(&mut self, operation: &Operation) -> Option<OrStop<Outcome>> {
+        Some(match operation {
+            Operation::Mark(mark) => self.keep_mark(mark),
+            Operation::ReleaseMarks(release) => self.release_marks(release),
+            Operation::Suspend(suspend) => self.suspend(suspend),
+            Operation::Resume(resume) => Ok(self.resume(resume)),
+            Operation::Advance(advance) => self.advance(advance),
+            Operation::Import(import) => self.import(import),
+            _ => return None,
+        })
+    }
+
+    /// Applies any other operation in a suspended range.
+    pub(super) fn while_suspended(&mut self, operation: &Operation) -> OrStop<Outcome> {
+        match operation {
+            Operation::Configure(configure) => self.configure(configure),
+            Operation::Noop(()) => Ok(Outcome::Noop),
+            Operation::Expire(_) => Ok(Outcome::Expired { keys: 0, more: false }),
+            _ => Err(Refusal::Suspended.into()),
+        }
+    }
+
+    fn keep_mark(&mut self, mark: &Mark) -> OrStop<Outcome> {
+        let marked = self.marked()?;
+        if mark.holder.is_empty() {
+            return Ok(marked);
+        }
+        let expires_at_ms = self.work.clock_ms.saturating_add(mark.keep_ms.min(MARK_KEEP_MS_MAX));
+        let is_same = |kept: &KeptMark| kept.holder == mark.holder && kept.cut == mark.cut;
+        self.drop_marks(|kept| {
+            kept.holder == mark.holder && !is_same(kept) && !is_retained(kept, mark.retain_cut)
+        });
+        if mark.keep_ms == 0 {
+            return Ok(marked);
+        }
+        let revision = self.work.revision.0;
+        let kept = &mut self.backup_mut().kept;
+        match kept.iter_mut().find(|kept| is_same(kept)) {
+            // The caller may have received the outcome of either command.
+            Some(same) => same.expires_at_ms = same.expires_at_ms.max(expires_at_ms),
+            None => {
+                // A copy, which does not keep the log entry in memory.
+                let holder = Bytes::copy_from_slice(&mark.holder);
+                kept.push(KeptMark { holder, cut: mark.cut, revision, expires_at_ms });
+            }
+        }
+        kept.drain(..kept.len().saturating_sub(KEPT_MARKS_MAX));
+        self.work.earliest_due_ms = self.work.earliest_due_ms.min(expires_at_ms);
+        Ok(marked)
+    }
+
+    fn release_marks(&mut self, release: &ReleaseMarks) -> OrStop<Outcome> {
+        let marked = self.marked()?;
+        self.drop_marks(|kept| {
+            (release.holder.is_empty() || kept.holder == release.holder)
+                && !is_retained(kept, release.retain_cut)
+        });
+        Ok(marked)
+    }
+
+    fn marked(&self) -> OrStop<Outcome> {
+        let span = self.configured()?.span;
+        Ok(Outcome::Marked { revision: self.work.revision, clock_ms: self.work.clock_ms, span })
+    }
+
+    /// Drops the kept marks whose time has passed.
+    pub(super) fn expire_marks(&mut self) {
+        let clock_ms = self.work.clock_ms;
+        self.drop_marks(|kept| kept.expires_at_ms <= clock_ms);
+    }
+
+    fn drop_marks(&mut self, is_dropped: impl Fn(&KeptMark) -> bool) {
+        if self.backup.kept.iter().any(&is_dropped) {
+            self.backup_mut().kept.retain(|kept| !is_dropped(kept));
+        }
+    }
+
+    fn suspend(&mut self, suspend: &Suspend) -> OrStop<Outcome> {
+        if self.obeys(suspend.order) && !self.backup.is_suspended {
+            self.backup_mut().is_suspended = true;
+            self.ends_watches = true;
+        }
+        let is_empty = self.is_answered && self.is_empty()?;
+        Ok(self.filled(is_empty))
+    }
+
+    fn resume(&mut self, resume: &Resume) -> Outcome {
+        if self.obeys(resume.order) && self.backup.is_suspended {
+            let clock_ms = self.work.clock_ms;
+            let backup = self.backup_mut();
+            backup.is_suspended = false;
+            backup.cursor = Bytes::new();
+            backup.resumed_at_ms = clock_ms;
+            // Anything may have become due meanwhile, so the leader has to look.
+            self.work.earliest_due_ms = self.work.earliest_due_ms.min(clock_ms);
+            self.work.earliest_urgent_ms = self.work.earliest_urgent_ms.min(clock_ms);
+        }
+        self.filled(false)
+    }
+
+    fn advance(&mut self, advance: &Advance) -> OrStop<Outcome> {
+        if advance.floor > REVISION_MAX {
+            return Err(Refusal::Malformed { what: "revision floor exceeds 2^62" }.into());
+        }
+        if !self.obeys(advance.order) {
+            return Ok(self.filled(false));
+        }
+        let floor = Revision(advance.floor);
+        let is_new = floor > self.compacted;
+        // A repetition must not drop the marks that were made since the first one.
+        self.drop_marks(|kept| is_new || kept.revision < floor.0);
+        if is_new {
+            let has_no_deletions = self.backup.has_no_deletions(self.work.revision);
+            self.work.revision = self.work.revision.max(floor);
+            if has_no_deletions {
+                self.backup_mut().undeleted_revision = self.work.revision.0;
+            }
+            self.compact_to(floor);
+            self.ends_watches = true;
+        }
+        Ok(self.filled(false))
+    }
+
+    /// Stores the order of a command; returns false if the command is outdated.
+    fn obeys(&mut self, order: u64) -> bool {
+        if order > self.backup.order {
+            self.backup_mut().order = order;
+        }
+        order == 0 || order == self.backup.order
+    }
+
+    pub(super) fn filled(&self, is_empty: bool) -> Outcome {
+        Outcome::Filled {
+            suspended: self.backup.is_suspended,
+            cursor: self.backup.cursor.clone(),
+            revision: self.work.revision,
+            clock_ms: self.work.clock_ms,
+            is_empty,
+        }
+    }
+
+    /// Whether the range is known to have no live keys, leases, locks, users or roles.
+    fn is_empty(&mut self) -> Result<bool> {
+        if self.auth.users().next().is_some() || self.auth.roles().next().is_some() {
+            return Ok(false);
+        }
+        self.work.limit_scans(Some(EMPTINESS_RECORDS_MAX));
+        let found = self.has_records();
+        self.work.limit_scans(None);
+        match found {
+            Err(Error::GivenUp) => Ok(false),
+            found => found.map(|has_records| !has_records),
+        }
+    }
+
+    fn has_records(&self) -> Result<bool> {
+        // Lease IDs and lock names are shorter than this.
+        let end = Bytes::from(vec![u8::MAX; holdfast_model::limits::NAME_BYTES_MAX + 1]);
+        for family in [Family::Lease, Family::Lock] {
+            if !self.work.records(family, (Bytes::new(), end.clone()), 1)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        let mut is_found = false;
+        self.work.scan(&Bytes::new(), &Bytes::new(), self.work.revision, |entry| {
+            is_found = !entry.is_expired(self.work.clock_ms) && self.owns(&entry.key);
+            Ok(if is_found { Visit::Stop } else { Visit::On })
+        })?;
+        Ok(is_found)
+    }
+
+    pub(super) fn backup_mut(&mut self) -> &mut BackupState {
+        self.backup_changed = true;
+        Arc::make_mut(self.backup.to_mut())
+    }
+
+    /// Stores the state if it has changed.
+    pub(super) fn store_backup(&mut self) {
+        if self.backup_changed {
+            self.work.set(Family::Meta, BACKUP, Some(seal(&**self.backup)));
+        }
+    }
+}
+
+fn is_retained(kept: &KeptMark, retain_cut: u64) -> bool {
+    retain_cut != 0 && kept.cut == retain_cut
+}

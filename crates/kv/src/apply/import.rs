@@ -1,0 +1,111 @@
+//! The import of leases, versions and users into a suspended range.
+//!
+//! Versions keep their revisions, so they may be older than the engine's read point. The engine
+//! requires only that the versions of each key arrive in ascending order. That is checked against
+//! the key's newest version, which may be a deletion. Replicas drop deletions below the compacted
+//! revision at different times, so a version that might be older than such a deletion is refused
+//! without looking.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_model::{LeaseId, Revision};
+
+use super::data::lease_of;
+use super::{Applier, OrStop};
+use crate::command::{Import, KeyVersion};
+use crate::validate::Limits;
+use crate::{Entry, EventKind, Outcome, Refusal};
+
+const FOREIGN_KEY: &str = "a key to import is outside the span of the range";
+const NOT_ASCENDING: &str = "a version to import is not newer than the last version of its key";
+const COMPACTED: &str = "a version to import is older than the compacted revision of a range that \
+                         was in use; import into a new keyspace";
+
+impl Applier<'_> {
+    pub(super) fn import(&mut self, import: &Import) -> OrStop<Outcome> {
+        self.configured()?;
+        // In this order, a caller can ask any range for its cursor without changing it.
+        if import.after != self.backup.cursor {
+            return Ok(self.filled(false));
+        }
+        if !self.backup.is_suspended {
+            return Err(Refusal::NotSuspended.into());
+        }
+        let malformed = |_| Refusal::Malformed { what: "import breaks a limit or a rule" };
+        Limits::default().import(import).map_err(malformed)?;
+        let mut touched = BTreeSet::new();
+        let auth = match import.auth.is_empty() {
+            true => None,
+            false => Some(self.auth.with_saved(&import.auth, &import.token_key, &mut touched)?),
+        };
+        let had_no_deletions = self.backup.has_no_deletions(self.work.revision);
+        let savepoint = self.work.savepoint();
+        if let Err(stop) = self.import_records(import, had_no_deletions) {
+            self.work.roll_back(savepoint);
+            return Err(stop);
+        }
+        self.work.keep(savepoint);
+        if let Some(auth) = auth {
+            self.auth = Arc::new(auth);
+            touched.iter().for_each(|part| self.store_auth(part));
+        }
+        let has_deletions = import.versions.iter().any(KeyVersion::is_deletion);
+        let revision = self.work.revision.0;
+        let backup = self.backup_mut();
+        // A copy, which does not keep the log entry in memory.
+        backup.cursor = Bytes::copy_from_slice(&import.cursor);
+        // No range reaches the highest revision, whereas an import may leave it at revision 1.
+        backup.undeleted_revision =
+            if had_no_deletions && !has_deletions { revision } else { u64::MAX };
+        self.has_imported = true;
+        Ok(self.filled(false))
+    }
+
+    fn import_records(&mut self, import: &Import, had_no_deletions: bool) -> OrStop<()> {
+        for lease in &import.leases {
+            self.import_lease(lease)?;
+        }
+        for version in &import.versions {
+            self.import_version(version, had_no_deletions)?;
+        }
+        Ok(())
+    }
+
+    fn import_version(&mut self, version: &KeyVersion, had_no_deletions: bool) -> OrStop<()> {
+        let key = &version.key;
+        let revision = Revision(version.revision);
+        if !self.owns(key) {
+            return Err(Refusal::Malformed { what: FOREIGN_KEY }.into());
+        }
+        if !had_no_deletions && revision < self.compacted {
+            return Err(Refusal::Malformed { what: COMPACTED }.into());
+        }
+        let old = self.work.newest(key)?;
+        let is_outdated = match &old {
+            Some(old) => old.entry.revision >= revision,
+            None => self.work.is_deleted_since(key, revision, !had_no_deletions)?,
+        };
+        if is_outdated {
+            return Err(Refusal::Malformed { what: NOT_ASCENDING }.into());
+        }
+        let entry = Entry {
+            key: key.clone(),
+            value: version.value.clone(),
+            revision,
+            create_revision: Revision(version.create_revision),
+            version: version.version,
+            lease: LeaseId(version.lease_id),
+            expires_at_ms: version.expires_at_ms,
+        };
+        let old_lease = lease_of(old.as_ref());
+        let old_expiry = old.map_or(0, |old| old.entry.expires_at_ms);
+        self.check_lease(entry.lease, old_lease)?;
+        self.reindex(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
+        self.reattach(key, old_lease, entry.lease)?;
+        let kind = if version.is_deletion() { EventKind::Delete } else { EventKind::Put };
+        self.work.import(kind, entry);
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! Users, roles and authentication settings as records of a backup.
+//!
+//! ```text
+//! name             content
+//! "role/" ‖ name   AuthRoleRecord
+//! "user/" ‖ name   AuthUserRecord
+//! "~settings"      SavedSettings: absent if the keyspace never had users or roles
+//! ```
+//! Contents are encoded as in `records.rs`. The settings sort last, because authentication can be
+//! enabled only once `root` exists. The key that signs tokens is never saved.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use holdfast_model::limits::NAME_BYTES_MAX;
+use prost::Message;
+
+use super::{
+    AUTH_BYTES_MAX, AUTH_HASH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX,
+    AuthPart, AuthRefusal, AuthRole, AuthStore, AuthUser,
+};
+use crate::Refusal;
+use crate::command::{AuthPermission, AuthVerb, REVISION_MAX, SavedAuthRecord};
+use crate::records::{AuthRoleRecord, AuthUserRecord, seal, unseal};
+
+const ROLE: &[u8] = b"role/";
+const USER: &[u8] = b"user/";
+const SETTINGS: &[u8] = b"~settings";
+
+const INVALID: Refusal = Refusal::Malformed { what: "an auth record to import is invalid" };
+const ENABLED: Refusal = Refusal::Malformed {
+    what: "users cannot be imported into a keyspace that has authentication enabled",
+};
+
+#[derive(Clone, PartialEq, Message)]
+struct SavedSettings {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(bool, tag = "2")]
+    is_enabled: bool,
+}
+
+impl AuthStore {
+    /// Returns the records whose names sort after `after`, in that order.
+    pub(crate) fn saved<'a>(
+        &'a self,
+        after: &'a [u8],
+    ) -> impl Iterator<Item = SavedAuthRecord> + 'a {
+        let record = move |kind: &[u8], name: &str, content: &dyn Fn() -> Bytes| {
+            let name = Bytes::from([kind, name.as_bytes()].concat());
+            (name > after).then(|| SavedAuthRecord { name, content: content() })
+        };
+        let roles = self.roles().filter_map(move |(name, role)| {
+            record(ROLE, name, &|| seal(&AuthRoleRecord::of(role)))
+        });
+        let users = self.users().filter_map(move |(name, user)| {
+            record(USER, name, &|| seal(&AuthUserRecord::of(user)))
+        });
+        let settings = SavedSettings { revision: self.revision, is_enabled: self.is_enabled() };
+        let settings = record(SETTINGS, "", &|| seal(&settings)).filter(|_| !self.is_fresh());
+        roles.chain(users).chain(settings)
+    }
+
+    /// Returns the store with these records added, and adds the parts to be stored to `touched`.
+    ///
+    /// Authentication must be disabled. No command has been authorized then, so the revision only
+    /// has to reach the saved one, and the one from which each user's tokens are valid.
+    pub(crate) fn with_saved(
+        &self,
+        records: &[SavedAuthRecord],
+        token_key: &Bytes,
+        touched: &mut BTreeSet<AuthPart>,
+    ) -> Result<Self, Refusal> {
+        if self.is_enabled() {
+            return Err(ENABLED);
+        }
+        let mut store = self.clone();
+        let mut enables = false;
+        for SavedAuthRecord { name, content } in records {
+            // A copy, which does not keep the log entry in memory.
+            let content = Bytes::copy_from_slice(content);
+            if let Some(name) = name.strip_prefix(ROLE) {
+                let name = name_from(name)?;
+                store.set_role(name, Some(role_from(content)?));
+                touched.insert(AuthPart::Role(name.to_owned()));
+            } else if let Some(name) = name.strip_prefix(USER) {
+                let name = name_from(name)?;
+                let user = user_from(content)?;
+                store.revision = store.revision.max(user.tokens_from);
+                store.set_user(name, Some(user));
+                touched.insert(AuthPart::User(name.to_owned()));
+            } else if name == SETTINGS {
+                let settings: SavedSettings = unseal("meta", content).map_err(|_| INVALID)?;
+                store.revision = store.revision.max(settings.revision);
+                enables = settings.is_enabled;
+            } else {
+                return Err(INVALID);
+            }
+        }
+        store.check_limits()?;
+        if enables {
+            store.enable(token_key, touched)?;
+        }
+        touched.insert(AuthPart::State);
+        Ok(store)
+    }
+
+    fn check_limits(&self) -> Result<(), Refusal> {
+        let sizes = [
+            ("users", AUTH_USERS_MAX as u64, self.users.len() as u64),
+            ("roles", AUTH_ROLES_MAX as u64, self.roles.len() as u64),
+            ("total size of users and roles in bytes", AUTH_BYTES_MAX, self.bytes),
+        ];
+        match sizes.into_iter().find(|(_, limit, size)| size > limit) {
+            Some((what, limit, _)) => Err(AuthRefusal::Full { what, limit }.into()),
+            None if self.revision > REVISION_MAX => Err(INVALID),
+            None => Ok(()),
+        }
+    }
+}
+
+fn name_from(bytes: &[u8]) -> Result<&str, Refusal> {
+    let name = std::str::from_utf8(bytes).ok();
+    name.filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len())).ok_or(INVALID)
+}
+
+fn role_from(content: Bytes) -> Result<AuthRole, Refusal> {
+    let AuthRoleRecord { permissions } = unseal("meta", content).map_err(|_| INVALID)?;
+    let is_known = |permission: &AuthPermission| {
+        AuthVerb::try_from(permission.verb).is_ok() && super::change::is_for_some_key(permission)
+    };
+    let is_valid = permissions.len() <= AUTH_ROLE_PERMISSIONS_MAX
+        && permissions.iter().all(is_known)
+        && permissions.is_sorted_by(|a, b| (&a.key, &a.range_end) < (&b.key, &b.range_end));
+    is_valid.then(|| AuthRole::new(permissions)).ok_or(INVALID)
+}
+
+fn user_from(content: Bytes) -> Result<AuthUser, Refusal> {
+    let user = unseal::<AuthUserRecord>("meta", content).map_err(|_| INVALID)?.user();
+    let is_valid = user.password_hash.len() <= AUTH_HASH_BYTES_MAX
+        && user.roles.is_sorted_by(|a, b| a < b)
+        && user.roles.iter().all(|role| name_from(role.as_bytes()).is_ok());
+    is_valid.then_some(user).ok_or(INVALID)
+}

@@ -1,0 +1,77 @@
+//! The replicated state of a range for backups and restores: kept marks and suspension.
+//!
+//! Invariants:
+//! * A mark is kept at the current revision, which is never below the compacted one. So the oldest
+//!   revision that must stay readable never moves back.
+//! * The record is absent until a command has changed the state.
+
+use bytes::Bytes;
+use holdfast_model::Revision;
+use prost::Message;
+
+/// A mark that keeps the history from its revision on for a backup. Clients do not see that
+/// history below the compacted revision.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KeptMark {
+    /// The backup schedule that keeps it.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub holder: Bytes,
+    /// The ID of its cut.
+    #[prost(uint64, tag = "2")]
+    pub cut: u64,
+    /// The oldest revision that it keeps readable.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Range time at which it expires, milliseconds.
+    #[prost(uint64, tag = "4")]
+    pub expires_at_ms: u64,
+}
+
+/// The state, which is also its record.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct BackupState {
+    /// In the order in which they were made, and thus by revision.
+    #[prost(message, repeated, tag = "1")]
+    pub kept: Vec<KeptMark>,
+    #[prost(bool, tag = "2")]
+    pub is_suspended: bool,
+    /// The highest order of a command that suspended, advanced or resumed the range.
+    #[prost(uint64, tag = "3")]
+    pub order: u64,
+    /// The cursor of the last import since the range was suspended.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub cursor: Bytes,
+    /// Range time at which the range was last resumed; 0 if it never was.
+    #[prost(uint64, tag = "5")]
+    pub resumed_at_ms: u64,
+    /// A revision at which the range was known never to have stored a deletion.
+    #[prost(uint64, tag = "6")]
+    pub undeleted_revision: u64,
+}
+
+impl BackupState {
+    /// Returns the oldest revision that the engine must keep readable.
+    pub fn watermark(&self, compacted: Revision) -> Revision {
+        self.kept.first().map_or(compacted, |oldest| compacted.min(Revision(oldest.revision)))
+    }
+
+    /// Returns the range time at which the next kept mark expires.
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.kept.iter().map(|mark| mark.expires_at_ms).min()
+    }
+
+    /// Whether a range at `revision` is known never to have stored a deletion. A deletion by a
+    /// client or by expiry makes a revision, so it need not update this state.
+    pub fn has_no_deletions(&self, revision: Revision) -> bool {
+        revision.0 == self.undeleted_revision.max(1)
+    }
+
+    /// Returns the expiry of a lease with this record. Resuming renews all leases in this way,
+    /// without rewriting their records.
+    pub fn lease_expiry_ms(&self, stored_ms: u64, ttl_ms: u64) -> u64 {
+        match self.resumed_at_ms {
+            0 => stored_ms,
+            resumed_at_ms => stored_ms.max(resumed_at_ms.saturating_add(ttl_ms)),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Operations for backups and restores: marks that keep history, and the filling of a range.
+//!
+//! They belong to cluster version 5, and must not be proposed before all nodes have reached it.
+//! None of them is subject to the users or alarms of an etcd keyspace, or runs in a session.
+//!
+//! [`Suspend`], [`Resume`] and [`Advance`] carry an *order*. The range stores the highest one and
+//! ignores a command with a lower one, so a late command of a deposed coordinator has no effect.
+//! A command with an equal order is applied: give a step that undoes another one a higher order.
+//! Order 0 is unconditional.
+
+use std::fmt;
+
+use bytes::Bytes;
+use prost::Message;
+
+/// Longest time for which a mark is kept, milliseconds: one day.
+pub const MARK_KEEP_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// Longest name of the holder of a mark, bytes.
+pub const MARK_HOLDER_BYTES_MAX: usize = 255;
+/// Maximum number of kept marks of a range. A further one evicts the oldest.
+pub const KEPT_MARKS_MAX: usize = 128;
+/// Maximum number of leases, versions and auth records of one [`Import`] together.
+pub const IMPORT_RECORDS_MAX: usize = 10_000;
+/// Longest cursor of an [`Import`], bytes.
+pub const IMPORT_CURSOR_BYTES_MAX: usize = 8 << 10;
+/// Highest revision that can be imported or advanced to. Later ones still fit etcd's signed 64
+/// bits.
+pub const REVISION_MAX: u64 = 1 << 62;
+
+/// Returns the range's read point as [`Outcome::Marked`](crate::Outcome::Marked), and can keep the
+/// history from there on for a backup. It makes no revision, and also works in a suspended range.
+#[derive(Clone, PartialEq, Message)]
+pub struct Mark {
+    /// The backup schedule that keeps the mark. If it is empty, nothing is stored or dropped.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub holder: Bytes,
+    /// The ID of the cut. If the holder has a mark of this cut already, that keeps its revision.
+    #[prost(uint64, tag = "2")]
+    pub cut: u64,
+    /// Range time for which the mark is kept, up to [`MARK_KEEP_MS_MAX`].
+    #[prost(uint64, tag = "3")]
+    pub keep_ms: u64,
+    /// The only other cut whose mark the holder keeps; 0 for none.
+    #[prost(uint64, tag = "4")]
+    pub retain_cut: u64,
+}
+
+/// Drops kept marks. Its outcome is [`Outcome::Marked`](crate::Outcome::Marked).
+#[derive(Clone, PartialEq, Message)]
+pub struct ReleaseMarks {
+    /// The holder whose marks are dropped; empty for all holders.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub holder: Bytes,
+    /// The cut whose marks stay; 0 for none.
+    #[prost(uint64, tag = "2")]
+    pub retain_cut: u64,
+}
+
+/// Makes the range refuse clients, and stops expiry and the compaction of history. It also works
+/// before the range is configured. Suspending a suspended range changes only its order.
+#[derive(Clone, PartialEq, Message)]
+pub struct Suspend {
+    /// The command is ignored if this is neither 0 nor at least the range's order.
+    #[prost(uint64, tag = "1")]
+    pub order: u64,
+}
+
+/// Makes a suspended range serve clients again. Its leases begin their TTL again, and its import
+/// cursor is cleared. Resuming a range that is not suspended changes only its order.
+#[derive(Clone, PartialEq, Message)]
+pub struct Resume {
+    /// As in [`Suspend`].
+    #[prost(uint64, tag = "1")]
+    pub order: u64,
+}
+
+/// Raises the revision and the compacted revision to a floor, and drops the kept marks. Later
+/// revisions and fencing tokens are above the floor. The range need not be suspended. Repeating it
+/// changes nothing.
+#[derive(Clone, PartialEq, Message)]
+pub struct Advance {
+    /// The floor, up to [`REVISION_MAX`]. It lowers nothing.
+    #[prost(uint64, tag = "1")]
+    pub floor: u64,
+    /// As in [`Suspend`].
+    #[prost(uint64, tag = "2")]
+    pub order: u64,
+}
+
+/// Stores leases, versions and auth records in a suspended range: all of them or none.
+///
+/// The range's revision rises to the highest imported one. No watch events are emitted. A version
+/// below the compacted revision is accepted only if the range was never written by a client and
+/// has no deletions, because a newer deletion of its key may have been forgotten otherwise.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub struct Import {
+    /// The command is ignored unless this equals the range's cursor, which is empty at first.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after: Bytes,
+    /// The range's new cursor. It must sort after `after`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: Bytes,
+    /// Stored first. One that has the ID of an existing lease replaces its TTL and owner.
+    #[prost(message, repeated, tag = "4")]
+    pub leases: Vec<SavedLease>,
+    /// In any order of keys. Each is newer than all versions of its key, and its lease exists.
+    #[prost(message, repeated, tag = "5")]
+    pub versions: Vec<KeyVersion>,
+    /// Accepted only while the keyspace's authentication is disabled. In the order of their names,
+    /// the record that enables it comes last.
+    #[prost(message, repeated, tag = "6")]
+    pub auth: Vec<SavedAuthRecord>,
+    /// [`AUTH_TOKEN_KEY_BYTES`](super::AUTH_TOKEN_KEY_BYTES) random bytes unless `auth` is empty.
+    /// They become the key that signs tokens if `auth` enables authentication.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub token_key: Bytes,
+}
+
+/// One version of a key.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct KeyVersion {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The value; empty for a deletion.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: Bytes,
+    /// The revision that wrote or deleted the key.
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    /// Revision at which the key was created; 0 for a deletion.
+    #[prost(uint64, tag = "4")]
+    pub create_revision: u64,
+    /// Number of writes since the key was created. 0 means that this revision deleted the key.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    /// The lease that the key is attached to; 0 for none.
+    #[prost(uint64, tag = "6")]
+    pub lease_id: u64,
+    /// Range time at which the key expires, milliseconds; 0 for never.
+    #[prost(uint64, tag = "7")]
+    pub expires_at_ms: u64,
+}
+
+impl KeyVersion {
+    /// Whether this revision deleted the key.
+    pub fn is_deletion(&self) -> bool {
+        self.version == 0
+    }
+}
+
+/// A lease, without its keys.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SavedLease {
+    /// Its ID.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Its time to live, milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    /// The user who granted it; empty if there is none.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub owner: Bytes,
+}
+
+/// A user, a role or the authentication settings of an etcd keyspace. It can contain a password
+/// hash, but never the key that signs tokens.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct SavedAuthRecord {
+    /// Identifies the record, and orders it among the others.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: Bytes,
+    /// Opaque to other crates.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub content: Bytes,
+}
+
+// Debug output, since it may be logged, leaves out keys and hashes.
+
+impl fmt::Debug for Import {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Import")
+            .field("leases", &self.leases.len())
+            .field("versions", &self.versions.len())
+            .field("auth", &self.auth.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for SavedAuthRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SavedAuthRecord").field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,339 @@
+//! Pages of versions, leases and users for backups, and the range's marks and suspension.
+//!
+//! A cursor names a logical position, so it is valid at every replica:
+//! ```text
+//! versions  1 ‖ revision 8 ‖ key    the versions of this key after the revision are next
+//! leases    2 ‖ lease 8             the lease that was examined last
+//! auth      3 ‖ name                the record that was returned last
+//! ```
+
+use std::ops::Bound;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_lsm::{Change, ReadPoint, VersionPosition, VersionQuery};
+use holdfast_model::{History, LeaseId, RangeEpoch, Revision, Span, position as position_of};
+
+use super::{Published, Reader};
+use crate::backup_state::KeptMark;
+use crate::command::{KeyVersion, SavedAuthRecord, SavedLease};
+use crate::{Entry, Error, Result};
+
+/// The size at which a page ends at the latest, bytes.
+pub const BACKUP_PAGE_BYTES_MAX: usize = 4 << 20;
+/// Bytes that a record counts besides its variable parts: at least what its encoding adds.
+const RECORD_BYTES: usize = 64;
+/// Maximum number of stored records that one page of versions examines.
+const VERSIONS_EXAMINED_MAX: usize = 200_000;
+/// Maximum number of leases that one page examines.
+const LEASES_EXAMINED_MAX: usize = 10_000;
+
+const BAD_CURSOR: Error =
+    Error::Invalid { what: "the cursor is not from a previous page of the same part" };
+
+/// The kind of records of a [`BackupPage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupPart {
+    /// Versions of keys, including those that have expired but are not deleted yet.
+    Versions = 1,
+    /// The leases that exist now, by ID.
+    Leases = 2,
+    /// The roles, users and authentication settings that an etcd keyspace has now.
+    Auth = 3,
+}
+
+/// The parameters of a [`BackupPage`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupRequest {
+    /// The kind of records.
+    pub part: BackupPart,
+    /// Only keys and leases in this span are returned. The range must own its start.
+    pub span: Span,
+    /// Only keys with this prefix are returned.
+    pub prefix: Bytes,
+    /// Versions after this revision are returned, including deletions. `None` means `upto`.
+    pub since: Option<Revision>,
+    /// Versions up to this revision are returned. `None` means the newest applied revision.
+    pub upto: Option<Revision>,
+    /// Whether each key's newest version at or before `since` is returned too, unless it is a
+    /// deletion.
+    pub with_base: bool,
+    /// The `next` of the previous page; empty for the first page.
+    pub cursor: Bytes,
+    /// The size at which the page ends; capped at [`BACKUP_PAGE_BYTES_MAX`], which is also the
+    /// meaning of 0. A page can exceed it by one record.
+    pub bytes_max: usize,
+    /// Whether `since` may be below the compacted revision, as far as a kept mark reaches.
+    pub uses_kept_marks: bool,
+}
+
+impl BackupRequest {
+    /// Returns a request for the first page of a full backup of `span` at the newest revision.
+    pub fn new(part: BackupPart, span: Span) -> Self {
+        Self {
+            part,
+            span,
+            prefix: Bytes::new(),
+            since: None,
+            upto: None,
+            with_base: true,
+            cursor: Bytes::new(),
+            bytes_max: 0,
+            uses_kept_marks: false,
+        }
+    }
+}
+
+/// One page of a backup. Only the list of the requested part has records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupPage {
+    /// By key and then by revision, both ascending.
+    pub versions: Vec<KeyVersion>,
+    /// By ID.
+    pub leases: Vec<SavedLease>,
+    /// By name.
+    pub auth: Vec<SavedAuthRecord>,
+    /// The cursor of the next page; empty after the last page. Other pages can have no records.
+    pub next: Bytes,
+    /// The `since` that was used.
+    pub since: Revision,
+    /// The `upto` that was used.
+    pub upto: Revision,
+    /// The part of the requested span that the range owns, and that was read.
+    pub span: Span,
+    /// The newest read point of the replica.
+    pub point: ReadPoint,
+    /// The size of the records as `bytes_max` counts it, bytes.
+    pub bytes: usize,
+}
+
+impl Reader {
+    /// Whether the range is suspended. Reads do not check this: the caller must refuse clients.
+    /// Cost: one atomic load.
+    pub fn is_suspended(&self) -> bool {
+        self.shared.is_suspended.load(Ordering::Acquire)
+    }
+
+    /// Returns the kept marks, the oldest first. Those below [`Reader::compacted`] hold disk space.
+    pub fn kept_marks(&self) -> Vec<KeptMark> {
+        self.shared.published.load().backup.kept.clone()
+    }
+
+    /// Returns the newest revision that is known to be at least `age_ms` old at range time
+    /// `now_ms`; `None` unless the range retains its history by duration.
+    ///
+    /// An age within that duration never fails. If a client has compacted the history further, or
+    /// the range was advanced, the result is the compacted revision.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if history does not reach back that far; [`Error::WrongSpan`].
+    pub fn revision_aged(&self, age_ms: u64, now_ms: u64) -> Result<Option<Revision>> {
+        let point = self.point();
+        let published = self.shared.published.load();
+        let config = published.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
+        let History::Duration(kept) = config.history else { return Ok(None) };
+        let horizon_ms = now_ms.max(point.clock_ms).checked_sub(age_ms);
+        if horizon_ms.is_some_and(|horizon_ms| point.clock_ms <= horizon_ms) {
+            return Ok(Some(point.revision));
+        }
+        let mark = published.marks.iter().rev().find(|mark| Some(mark.clock_ms) <= horizon_ms);
+        let revision = Revision(mark.map_or(0, |mark| mark.revision));
+        let oldest = published.compacted;
+        if revision < oldest && u128::from(age_ms) > kept.as_millis() {
+            return Err(Error::Compacted { oldest });
+        }
+        // Marks are published before the state that they belong to.
+        Ok(Some(revision.max(oldest).min(point.revision)))
+    }
+
+    /// Returns one page of a backup, also of a suspended range. Waits for the disk. Versions are
+    /// read past the caches. The work per page is bounded, so a page can be empty.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] unless history or a kept mark reaches back to `since`;
+    /// [`Error::Future`] if this replica has not applied `upto`; [`Error::WrongSpan`];
+    /// [`Error::Invalid`]. Others: the replica stops.
+    pub fn backup_page(&self, request: &BackupRequest) -> Result<BackupPage> {
+        let mut restarts = 0;
+        loop {
+            let is_current = request.since.or(request.upto).is_none();
+            match self.read_backup_page(request) {
+                Err(Error::Compacted { .. }) if is_current && restarts < super::RESTARTS_MAX => {
+                    restarts += 1;
+                }
+                page => return self.shared.noted(page),
+            }
+        }
+    }
+
+    fn read_backup_page(&self, request: &BackupRequest) -> Result<BackupPage> {
+        // Load the point first: what is published after it can only refuse more.
+        let point = self.point();
+        let published = self.shared.published.load_full();
+        let mut page = empty_page(request, &published, point)?;
+        let position = match request.cursor.first() {
+            None => None,
+            Some(part) if *part == request.part as u8 => Some(request.cursor.slice(1..)),
+            Some(_) => return Err(BAD_CURSOR),
+        };
+        let bytes_max = match request.bytes_max {
+            0 => BACKUP_PAGE_BYTES_MAX,
+            bytes => bytes.min(BACKUP_PAGE_BYTES_MAX),
+        };
+        let next = match request.part {
+            BackupPart::Versions => {
+                check_history(request, &published, page.since)?;
+                self.fill_versions(&mut page, request, position, bytes_max)?
+            }
+            BackupPart::Leases => self.fill_leases(&mut page, position, bytes_max)?,
+            BackupPart::Auth => fill_auth(&mut page, &published, position, bytes_max),
+        };
+        if let Some(next) = next {
+            page.next = [&[request.part as u8], next.as_slice()].concat().into();
+        }
+        Ok(page)
+    }
+
+    /// The engine checks its own floor on the state that it then reads, so a compaction or a
+    /// release of marks after [`check_history`] cannot make the page incomplete.
+    fn fill_versions(
+        &self,
+        page: &mut BackupPage,
+        request: &BackupRequest,
+        position: Option<Bytes>,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>> {
+        let first = VersionPosition { key: request.prefix.clone(), after: Revision(0) };
+        let from = position.map(version_position).transpose()?;
+        let query = VersionQuery {
+            from: from.filter(|from| from.key >= first.key).unwrap_or(first),
+            end: prefix_end(&request.prefix),
+            since: page.since,
+            upto: page.upto,
+            with_base: request.with_base,
+        };
+        let span = page.span;
+        let is_in_span = |key: &[u8]| span == Span::ALL || span.contains(position_of(key));
+        let cursor = self.engine.version_cursor(query, &is_in_span, VERSIONS_EXAMINED_MAX)?;
+        let mut cursor = cursor.while_wanted(self.is_wanted.clone());
+        while page.bytes < bytes_max {
+            let Some(change) = cursor.next_version()? else { break };
+            let is_increment = page.since < page.upto;
+            if change.value.is_none() && is_increment && defect!(INCREMENT_SKIPS_DELETIONS) {
+                continue;
+            }
+            let version = key_version(change)?;
+            page.bytes += version.key.len() + version.value.len() + RECORD_BYTES;
+            page.versions.push(version);
+        }
+        Ok(cursor.position().map(|next| [&next.after.0.to_be_bytes(), &next.key[..]].concat()))
+    }
+
+    fn fill_leases(
+        &self,
+        page: &mut BackupPage,
+        position: Option<Bytes>,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>> {
+        let id = |bytes: Bytes| bytes[..].try_into().map(u64::from_be_bytes);
+        let mut last = LeaseId(position.map_or(Ok(0), id).map_err(|_| BAD_CURSOR)?);
+        for examined in 1..=LEASES_EXAMINED_MAX {
+            self.check_wanted(examined)?;
+            let Some((id, record)) = self.lease_after(last)? else { return Ok(None) };
+            last = id;
+            if page.span.contains(id.position()) {
+                // A copy, which does not keep the block in memory.
+                let owner = Bytes::copy_from_slice(&record.owner);
+                page.bytes += owner.len() + RECORD_BYTES;
+                page.leases.push(SavedLease { id: id.0, ttl_ms: record.ttl_ms, owner });
+            }
+            if page.bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(Some(last.0.to_be_bytes().to_vec()))
+    }
+}
+
+/// Returns a page without records, with the span and the revisions that `request` stands for.
+fn empty_page(
+    request: &BackupRequest,
+    published: &Published,
+    point: ReadPoint,
+) -> Result<BackupPage> {
+    let config = published.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
+    let Span { start, end } = request.span;
+    if !config.span.contains(start) {
+        return Err(Error::WrongSpan { epoch: config.epoch });
+    }
+    // The top of the ring is 0.
+    let end = end.wrapping_sub(1).min(config.span.end.wrapping_sub(1)).wrapping_add(1);
+    let span = Span::new(start, end).ok_or(Error::Invalid { what: "the span is empty" })?;
+    let upto = request.upto.unwrap_or(point.revision);
+    let since = request.since.unwrap_or(upto);
+    if request.upto.is_some() && since > upto {
+        return Err(Error::Invalid { what: "`since` must not be greater than `upto`" });
+    }
+    if since.max(upto) > point.revision {
+        return Err(Error::Future { newest: point.revision });
+    }
+    let (versions, leases, auth) = (Vec::new(), Vec::new(), Vec::new());
+    let next = Bytes::new();
+    Ok(BackupPage { versions, leases, auth, next, since, upto, span, point, bytes: 0 })
+}
+
+/// Refuses a read from `since` on unless the replicated state says that its history is kept.
+fn check_history(request: &BackupRequest, published: &Published, since: Revision) -> Result<()> {
+    let oldest = match request.uses_kept_marks {
+        true => published.backup.watermark(published.compacted),
+        false => published.compacted,
+    };
+    if since < oldest { Err(Error::Compacted { oldest }) } else { Ok(()) }
+}
+
+fn fill_auth(
+    page: &mut BackupPage,
+    published: &Published,
+    position: Option<Bytes>,
+    bytes_max: usize,
+) -> Option<Vec<u8>> {
+    for record in published.auth.saved(&position.unwrap_or_default()) {
+        if page.bytes >= bytes_max {
+            return page.auth.last().map(|last| last.name.to_vec());
+        }
+        page.bytes += record.name.len() + record.content.len() + RECORD_BYTES;
+        page.auth.push(record);
+    }
+    None
+}
+
+fn version_position(bytes: Bytes) -> Result<VersionPosition> {
+    let after = bytes.first_chunk().ok_or(BAD_CURSOR)?;
+    Ok(VersionPosition { after: Revision(u64::from_be_bytes(*after)), key: bytes.slice(8..) })
+}
+
+/// Returns the bound after all keys with `prefix`.
+fn prefix_end(prefix: &[u8]) -> Bound<Bytes> {
+    let Some(last) = prefix.iter().rposition(|byte| *byte != u8::MAX) else {
+        return Bound::Unbounded;
+    };
+    Bound::Excluded([&prefix[..last], &[prefix[last] + 1]].concat().into())
+}
+
+fn key_version(change: Change) -> Result<KeyVersion> {
+    let Change { key, revision, value, .. } = change;
+    let Some(record) = value else {
+        return Ok(KeyVersion { key, revision: revision.0, ..KeyVersion::default() });
+    };
+    let entry = Entry::decode(key, revision, record)?;
+    Ok(KeyVersion {
+        key: entry.key,
+        value: entry.value,
+        revision: revision.0,
+        create_revision: entry.create_revision.0,
+        version: entry.version,
+        lease_id: entry.lease.0,
+        expires_at_ms: entry.expires_at_ms,
+    })
+}

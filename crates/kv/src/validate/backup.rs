@@ -1,0 +1,69 @@
+//! Checks of marks, imports and advances before they are proposed.
+
+use holdfast_model::limits::NAME_BYTES_MAX;
+
+use super::{Checked, Limits, at_least, at_most, lease, millis, rule, too_large, too_small};
+use crate::command::{
+    AUTH_TOKEN_KEY_BYTES, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KeyVersion,
+    MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, SavedLease,
+};
+
+impl Limits {
+    /// Checks everything about an import that does not depend on the state of the range.
+    pub(crate) fn import(&self, import: &Import) -> Checked {
+        let records = import.leases.len() + import.versions.len() + import.auth.len();
+        at_most("number of records to import", IMPORT_RECORDS_MAX, records)?;
+        at_most("import cursor size in bytes", IMPORT_CURSOR_BYTES_MAX, import.cursor.len())?;
+        if import.cursor <= import.after {
+            return rule("the cursor of an import must sort after the previous cursor");
+        }
+        if !import.auth.is_empty() {
+            at_least("token key size in bytes", AUTH_TOKEN_KEY_BYTES, import.token_key.len())?;
+            at_most("token key size in bytes", AUTH_TOKEN_KEY_BYTES, import.token_key.len())?;
+        }
+        import.leases.iter().try_for_each(|saved| self.saved_lease(saved))?;
+        import.versions.iter().try_for_each(|version| self.key_version(version))
+    }
+
+    /// The shortest TTL does not apply: the lease may be from a cluster with other settings.
+    fn saved_lease(&self, saved: &SavedLease) -> Checked {
+        lease(saved.id)?;
+        at_most("lease owner size in bytes", NAME_BYTES_MAX, saved.owner.len())?;
+        within("lease TTL in milliseconds", millis(self.lease_ttl_max), saved.ttl_ms)
+    }
+
+    fn key_version(&self, version: &KeyVersion) -> Checked {
+        self.key(&version.key)?;
+        self.value(&version.value)?;
+        within("revision", REVISION_MAX, version.revision)?;
+        if !version.is_deletion() {
+            return within("create revision", version.revision, version.create_revision);
+        }
+        let fields = [version.create_revision, version.lease_id, version.expires_at_ms];
+        if fields != [0; 3] || !version.value.is_empty() {
+            return rule("a deletion (version 0) must have only a key and a revision");
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn mark(mark: &Mark) -> Checked {
+    at_most("mark holder size in bytes", MARK_HOLDER_BYTES_MAX, mark.holder.len())?;
+    if mark.keep_ms > MARK_KEEP_MS_MAX {
+        return too_large("time to keep a mark in milliseconds", MARK_KEEP_MS_MAX, mark.keep_ms);
+    }
+    Ok(())
+}
+
+pub(super) fn floor(floor: u64) -> Checked {
+    if floor > REVISION_MAX { too_large("revision floor", REVISION_MAX, floor) } else { Ok(()) }
+}
+
+/// Checks a number from 1 to `limit`.
+fn within(what: &'static str, limit: u64, given: u64) -> Checked {
+    match given {
+        0 => too_small(what, 1, given),
+        given if given > limit => too_large(what, limit, given),
+        _ => Ok(()),
+    }
+}
