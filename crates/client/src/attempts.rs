@@ -106,6 +106,8 @@ pub(crate) struct Attempts {
     pub(crate) limit: Limit,
     kind: Kind,
     waits: bool,
+    /// Time limit of the first attempt, if another may follow.
+    first: Duration,
     pub(crate) count: u32,
     /// Grows with each attempt, including one that is followed by the next at once.
     pauses: Pauses,
@@ -132,6 +134,7 @@ impl Attempts {
             limit: plan.limit,
             kind: plan.kind,
             waits: plan.waits,
+            first: if plan.prefer == Prefer::Nearest { PATIENCE_NEAREST } else { PATIENCE },
             count: 0,
             pauses: PAUSES.at_once(),
             timeouts: 0,
@@ -145,6 +148,11 @@ impl Attempts {
         }
     }
 
+    /// Sets the time limit of the first attempt, for a request that is expected to be slow.
+    pub(crate) fn beginning_with(self, first: Duration) -> Self {
+        Self { first, ..self }
+    }
+
     /// Time limit of the next attempt, whose request has `bytes`; `is_only`: no other follows,
     /// because only one node may answer.
     pub(crate) fn patience(&self, bytes: usize, is_only: bool) -> Duration {
@@ -154,11 +162,7 @@ impl Attempts {
             return left;
         }
         let mib = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        let first = match self.prefer {
-            Prefer::Leader | Prefer::Endpoint => PATIENCE,
-            Prefer::Nearest => PATIENCE_NEAREST,
-        };
-        let with = |per_mib: Duration| first.saturating_add(per_mib.saturating_mul(mib));
+        let with = |per_mib: Duration| self.first.saturating_add(per_mib.saturating_mul(mib));
         let longest = with(PATIENCE_PER_MIB_MAX).min(left / 2);
         left.min(self.doubled(with(PATIENCE_PER_MIB)).max(longest))
     }

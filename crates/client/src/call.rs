@@ -35,6 +35,8 @@ pub(crate) enum Target<'a> {
 pub(crate) enum Prefer {
     Leader,
     Nearest,
+    /// The followers in turn, and the leader only if none of them is healthy.
+    Follower,
     /// The endpoints, which the user has chosen, before the addresses that nodes advertise.
     Endpoint,
 }
@@ -167,6 +169,8 @@ macro_rules! answers {
 }
 
 answers!(
+    BackupReadResponse,
+    FillResponse,
     GetResponse,
     PutResponse,
     DeleteResponse,
@@ -208,6 +212,15 @@ macro_rules! headerless {
 
 headerless!(
     StatusResponse,
+    MapResponse,
+    CutResponse,
+    ReleaseMarksResponse,
+    ReplaceKeyspaceResponse,
+    ClaimScheduleResponse,
+    ListSchedulesResponse,
+    ForgetScheduleResponse,
+    ExportUsersResponse,
+    ImportUsersResponse,
     InitResponse,
     TransferLeaderResponse,
     CreateKeyspaceResponse,
@@ -455,6 +468,13 @@ impl Inner {
         let count = range.replicas.len();
         let turn = self.cache.pool.next_turn();
         let in_turn = (0..count).filter_map(|i| range.replicas.get((turn + i) % count));
+        if attempts.prefer == Prefer::Follower {
+            let leader = range.leader().map(|peer| peer.node);
+            let mut followers = in_turn.clone().filter(|peer| Some(peer.node) != leader);
+            if let Some(follower) = followers.find(is_good) {
+                return Some(follower.connection.clone());
+            }
+        }
         let healthy = |peer: &&Peer| !peer.connection.is_suspect();
         let found = in_turn.clone().find(is_good).or_else(|| in_turn.clone().find(healthy));
         // Any node of the cluster forwards the request, and may reach replicas that we cannot.

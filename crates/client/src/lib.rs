@@ -32,6 +32,7 @@
 //! | tie keys to the life of a process | [`Client::grant_lease`] |
 //! | coordinate processes | [`Client::lock`], [`Client::semaphore`], [`Client::election`] |
 //! | manage keyspaces and nodes | [`Client::cluster`] |
+//! | build a backup tool | [`Client::backups`] |
 //!
 //! # Terms
 //!
@@ -58,6 +59,7 @@
 //! Source: the comments in `proto/holdfast/v1` (sessions, errors, outcomes).
 
 mod attempts;
+mod backup;
 mod batch;
 mod begun;
 mod call;
@@ -96,6 +98,7 @@ mod types;
 mod watch;
 mod write;
 
+pub use backup::Backups;
 pub use batch::{Batch, BatchAnswer, BatchGet, BatchGetAnswer};
 pub use client::{Client, ClientBuilder};
 pub use cluster::{

@@ -52,6 +52,18 @@ methods! {
     RECOVERY_PLAN = "/holdfast.v1.Recovery/GetPlan": PlanRecoveryRequest -> RecoveryPlan;
     RECOVERY_RECOVER = "/holdfast.v1.Recovery/Recover": RecoverRequest -> RecoverResponse;
 
+    BACKUP_READ = "/holdfast.v1.Backup/Read": BackupReadRequest -> BackupReadResponse;
+    BACKUP_SUSPEND = "/holdfast.v1.Backup/Suspend": FillRequest -> FillResponse;
+    BACKUP_IMPORT = "/holdfast.v1.Backup/Import": ImportRequest -> FillResponse;
+    BACKUP_ADVANCE = "/holdfast.v1.Backup/Advance": AdvanceRequest -> FillResponse;
+    BACKUP_RESUME = "/holdfast.v1.Backup/Resume": FillRequest -> FillResponse;
+    SCHEDULE_CLAIM = "/holdfast.v1.BackupSchedules/Claim":
+        ClaimScheduleRequest -> ClaimScheduleResponse;
+    SCHEDULE_LIST = "/holdfast.v1.BackupSchedules/List":
+        ListSchedulesRequest -> ListSchedulesResponse;
+    SCHEDULE_FORGET = "/holdfast.v1.BackupSchedules/Forget":
+        ForgetScheduleRequest -> ForgetScheduleResponse;
+
     CLUSTER_INIT = "/holdfast.v1.Cluster/Init": InitRequest -> InitResponse;
     CLUSTER_MAP = "/holdfast.v1.Cluster/Map": MapRequest -> MapResponse;
     CLUSTER_CURRENT_MAP = "/holdfast.v1.Cluster/CurrentMap": MapRequest -> MapResponse;
@@ -67,11 +79,18 @@ methods! {
         RemoveNodeRequest -> RemoveNodeResponse;
     CLUSTER_MAINTAIN_NODE = "/holdfast.v1.Cluster/MaintainNode":
         MaintainNodeRequest -> MaintainNodeResponse;
+    CLUSTER_CUT = "/holdfast.v1.Cluster/Cut": CutRequest -> CutResponse;
+    CLUSTER_RELEASE_MARKS = "/holdfast.v1.Cluster/ReleaseMarks":
+        ReleaseMarksRequest -> ReleaseMarksResponse;
+    AUTH_EXPORT = "/holdfast.v1.Auth/Export": ExportUsersRequest -> ExportUsersResponse;
+    AUTH_IMPORT = "/holdfast.v1.Auth/Import": ImportUsersRequest -> ImportUsersResponse;
     AUTH_LOGIN = "/holdfast.v1.Auth/Login": LoginRequest -> LoginResponse;
     KEYSPACE_CREATE = "/holdfast.v1.Cluster/CreateKeyspace":
         CreateKeyspaceRequest -> CreateKeyspaceResponse;
     KEYSPACE_ALTER = "/holdfast.v1.Cluster/AlterKeyspace":
         AlterKeyspaceRequest -> AlterKeyspaceResponse;
+    KEYSPACE_REPLACE = "/holdfast.v1.Cluster/ReplaceKeyspace":
+        ReplaceKeyspaceRequest -> ReplaceKeyspaceResponse;
     KEYSPACE_DROP = "/holdfast.v1.Cluster/DropKeyspace":
         DropKeyspaceRequest -> DropKeyspaceResponse;
 }

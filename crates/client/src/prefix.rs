@@ -17,6 +17,7 @@ use crate::mutate::SESSIONS_MAX;
 use crate::options::awaitable;
 use crate::session::Ticket;
 use crate::streams::shared_position;
+use crate::types::ReadPoint;
 
 /// Maximum number of deadlines that one step of a removal may use up while it is in progress.
 const LATE_MAX: u32 = 3;
@@ -36,7 +37,12 @@ impl Client {
     /// # }
     /// ```
     pub fn delete_prefix(&self, prefix: impl Into<Bytes>) -> DeletePrefix {
-        DeletePrefix { client: self.clone(), prefix: prefix.into(), progress: Progress::default() }
+        DeletePrefix {
+            client: self.clone(),
+            prefix: prefix.into(),
+            progress: Callback(None),
+            points: Callback(None),
+        }
     }
 }
 
@@ -46,16 +52,19 @@ impl Client {
 pub struct DeletePrefix {
     client: Client,
     prefix: Bytes,
-    progress: Progress,
+    /// Called with the number of keys deleted so far.
+    progress: Callback<u64>,
+    /// Called with each revision that deleted keys.
+    points: Callback<ReadPoint>,
 }
 
-/// Called with the number of keys deleted so far.
-#[derive(Clone, Default)]
-struct Progress(Option<Arc<dyn Fn(u64) + Send + Sync>>);
+/// A function of the caller, if it has set one.
+#[derive(Clone)]
+struct Callback<T>(Option<Arc<dyn Fn(T) + Send + Sync>>);
 
-impl fmt::Debug for Progress {
+impl<T> fmt::Debug for Callback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "Progress(set)" } else { "Progress(none)" })
+        f.write_str(if self.0.is_some() { "Callback(set)" } else { "Callback(none)" })
     }
 }
 
@@ -72,7 +81,16 @@ impl DeletePrefix {
 
     /// Calls `progress` with the number of keys deleted so far, after every step except the last.
     pub fn on_progress(mut self, progress: impl Fn(u64) + Send + Sync + 'static) -> Self {
-        self.progress = Progress(Some(Arc::new(progress)));
+        self.progress = Callback(Some(Arc::new(progress)));
+        self
+    }
+
+    /// Calls `deleted` with each revision at which a range has deleted keys, as soon as its step is
+    /// acknowledged. The history before these revisions has the values that were deleted.
+    ///
+    /// A step whose outcome is unknown reports nothing, and neither do servers of version 0.1.0.
+    pub fn on_revision(mut self, deleted: impl Fn(ReadPoint) + Send + Sync + 'static) -> Self {
+        self.points = Callback(Some(Arc::new(deleted)));
         self
     }
 
@@ -95,10 +113,13 @@ impl DeletePrefix {
                 }
             };
             deleted = deleted.saturating_add(answer.deleted);
+            if let Callback(Some(report)) = &self.points {
+                answer.points.iter().for_each(|point| report(point.into()));
+            }
             if !answer.more {
                 return Ok(deleted);
             }
-            if let Progress(Some(progress)) = &self.progress {
+            if let Callback(Some(progress)) = &self.progress {
                 progress(deleted);
             }
         }

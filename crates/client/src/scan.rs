@@ -327,15 +327,10 @@ impl Scan {
         if self.is_done {
             self.pages = None;
         }
-        let point = |point: &v1::ReadPoint| ReadPoint {
-            range: RangeId(point.range_id),
-            revision: holdfast_model::Revision(point.revision),
-            clock_ms: point.clock_ms,
-        };
         ScanPage {
             entries: page.entries.into_iter().map(Entry::from).collect(),
             resume_token: page.resume_token,
-            points: page.points.iter().map(point).collect(),
+            points: page.points.iter().map(ReadPoint::from).collect(),
             staleness: page.staleness.map(Staleness::from),
         }
     }

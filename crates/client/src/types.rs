@@ -52,6 +52,16 @@ impl From<ReadPoint> for v1::ReadPoint {
     }
 }
 
+impl From<&v1::ReadPoint> for ReadPoint {
+    fn from(point: &v1::ReadPoint) -> Self {
+        Self {
+            range: RangeId(point.range_id),
+            revision: Revision(point.revision),
+            clock_ms: point.clock_ms,
+        }
+    }
+}
+
 impl From<&v1::Header> for ReadPoint {
     fn from(header: &v1::Header) -> Self {
         Self {
