@@ -214,6 +214,8 @@ pub enum Verb {
     Lock,
     /// Changes the keyspace itself.
     Admin,
+    /// Reads all of the keyspace for a backup. `Admin` includes it.
+    Backup,
     /// Any of these: users who may do something in a keyspace may learn whether it exists.
     Any,
 }
@@ -241,9 +243,11 @@ pub enum Access<'a> {
     Observe,
     /// Changes the cluster: founding, nodes, users.
     Administer,
+    /// Runs a backup schedule, which everyone may who can back up some keyspace.
+    ScheduleBackups,
     /// Does something in a keyspace.
     In {
-        /// The keyspace, as the caller named it; empty = `default`.
+        /// The keyspace, as the caller named it; empty = `default`, `*` = all that can exist.
         keyspace: &'a str,
         /// The kind of access.
         verb: Verb,

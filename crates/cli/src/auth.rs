@@ -85,11 +85,10 @@ fn change_of_user(command: &AuthUser) -> Result<Change> {
 
 fn change_of_role(command: &AuthRole) -> Change {
     let permission = |role: &String, verbs: Verbs, pattern: &String, prefix: &Option<String>| {
-        let Verbs { read, write, watch, lock, admin } = verbs;
+        let Verbs { read, write, watch, lock, backup, admin } = verbs;
         let keyspace = pattern.clone();
         let prefix = prefix.clone().unwrap_or_default().into();
-        let permission =
-            Permission { keyspace, prefix, read, write, watch, lock, admin, backup: false };
+        let permission = Permission { keyspace, prefix, read, write, watch, lock, admin, backup };
         v1::RolePermission { role: role.clone(), permission: Some(permission) }
     };
     match command {
@@ -231,9 +230,9 @@ fn table(users: &[v1::User], roles: &[v1::Role]) -> Table {
 }
 
 fn allowed(permission: &Permission) -> Vec<&'static str> {
-    let Permission { read, write, watch, lock, admin, .. } = *permission;
+    let Permission { read, write, watch, lock, backup, admin, .. } = *permission;
     let verbs = [(read, "read"), (write, "write"), (watch, "watch"), (lock, "lock")];
-    let verbs = verbs.into_iter().chain([(admin, "admin")]);
+    let verbs = verbs.into_iter().chain([(backup, "backup"), (admin, "admin")]);
     verbs.filter_map(|(is_allowed, verb)| is_allowed.then_some(verb)).collect()
 }
 

@@ -255,7 +255,7 @@ fn has_role(record: &AuthRecord, name: &str) -> Result<(), ApiError> {
 
 /// Refuses a permission that could never apply.
 fn checked(permission: Permission) -> Result<Permission, ApiError> {
-    let Permission { keyspace, prefix, read, write, watch, lock, admin, backup: _ } = &permission;
+    let Permission { keyspace, prefix, read, write, watch, lock, admin, backup } = &permission;
     let beginning = keyspace.strip_suffix('*').unwrap_or(keyspace);
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
     if keyspace.is_empty() || !beginning.bytes().all(letter) {
@@ -266,13 +266,15 @@ fn checked(permission: Permission) -> Result<Permission, ApiError> {
     }
     at_most("keyspace name size in bytes", NAME_BYTES_MAX, beginning.len())?;
     at_most("prefix size in bytes", KEY_BYTES_MAX, prefix.len())?;
-    if !(*read || *write || *watch || *lock || *admin) {
-        let text = "a permission must allow at least one of read, write, watch, lock and admin";
+    if !(*read || *write || *watch || *lock || *admin || *backup) {
+        let text =
+            "a permission must allow at least one of read, write, watch, lock, backup and admin";
         return Err(ApiError::Invalid(text.into()));
     }
-    if *admin && !prefix.is_empty() {
-        let text = "admin applies to whole keyspaces; grant it without a prefix";
-        return Err(ApiError::Invalid(text.into()));
+    if (*admin || *backup) && !prefix.is_empty() {
+        let verb = if *admin { "admin" } else { "backup" };
+        let text = format!("{verb} applies to whole keyspaces; grant it without a prefix");
+        return Err(ApiError::Invalid(text));
     }
     Ok(permission)
 }

@@ -18,7 +18,7 @@ const RECIPE: Needs = Verbs(&[Verb::Read, Verb::Write, Verb::Watch]);
 const WATCH: Needs = Verbs(&[Verb::Watch]);
 const LOCK: Needs = Verbs(&[Verb::Lock]);
 const ADMIN: Needs = Verbs(&[Verb::Admin]);
-const BACKUP: Needs = Verbs(&[Verb::Admin]);
+const BACKUP: Needs = Verbs(&[Verb::Backup]);
 const ANY: Needs = Verbs(&[Verb::Any]);
 
 /// The right to call a method.

@@ -213,6 +213,7 @@ impl User {
         match access {
             Access::Observe => true,
             Access::Administer => allowed.any(Allowed::is_of_cluster),
+            Access::ScheduleBackups => allowed.any(|one| one.has(Verb::Backup)),
             Access::In { keyspace, verb, keys } => {
                 let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE } else { keyspace };
                 let covers = |one: &Allowed| one.covers(keys) || one.covers_queue(keys, verb);
@@ -234,14 +235,15 @@ impl Allowed {
     }
 
     fn has(&self, verb: Verb) -> bool {
-        let Permission { read, write, watch, lock, admin, .. } = self.permission;
+        let Permission { read, write, watch, lock, admin, backup, .. } = self.permission;
         match verb {
             Verb::Read => read,
             Verb::Write => write,
             Verb::Watch => watch,
             Verb::Lock => lock,
             Verb::Admin => admin,
-            Verb::Any => read || write || watch || lock || admin,
+            Verb::Backup => backup || admin,
+            Verb::Any => read || write || watch || lock || admin || backup,
         }
     }
 

@@ -122,9 +122,10 @@ pub enum AuthRole {
     Grant {
         /// Name of the role.
         name: String,
-        /// Comma-separated permissions: read, write, watch, lock, admin. `all` stands for the first
-        /// four. `admin` allows managing the keyspace itself; on the keyspace `*` it also allows
-        /// managing nodes and users.
+        /// Comma-separated permissions: read, write, watch, lock, backup, admin. `all` stands for
+        /// the first four. `backup` allows backing up the whole keyspace. `admin` allows that and
+        /// managing the keyspace itself; on the keyspace `*` it also allows managing nodes and
+        /// users.
         #[arg(value_parser = verbs, value_name = "PERMISSIONS")]
         verbs: Verbs,
         /// Name of a keyspace, or a name prefix followed by `*`.

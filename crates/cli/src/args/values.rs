@@ -49,6 +49,8 @@ pub struct Verbs {
     pub watch: bool,
     /// Use locks.
     pub lock: bool,
+    /// Back up the keyspace.
+    pub backup: bool,
     /// Change the keyspace itself.
     pub admin: bool,
 }
@@ -62,13 +64,15 @@ pub fn verbs(text: &str) -> Result<Verbs, String> {
             "write" => verbs.write = true,
             "watch" => verbs.watch = true,
             "lock" => verbs.lock = true,
+            "backup" => verbs.backup = true,
             "admin" => verbs.admin = true,
             "all" => {
                 verbs = Verbs { read: true, write: true, watch: true, lock: true, ..verbs };
             }
             other => {
                 return Err(format!(
-                    "unknown permission {other:?}; expected read, write, watch, lock, admin or all"
+                    "unknown permission {other:?}; expected read, write, watch, lock, backup, \
+                     admin or all"
                 ));
             }
         }
@@ -85,7 +89,8 @@ mod tests {
         let some = |read, write, admin| Ok(Verbs { read, write, admin, ..Verbs::default() });
         assert_eq!(verbs("read"), some(true, false, false));
         assert_eq!(verbs("admin, write"), some(false, true, true));
-        let most = Verbs { read: true, write: true, watch: true, lock: true, admin: false };
+        let most = Verbs { read: true, write: true, watch: true, lock: true, ..Verbs::default() };
+        assert_eq!(verbs("backup"), Ok(Verbs { backup: true, ..Verbs::default() }));
         assert_eq!(verbs("all"), Ok(most));
         assert_eq!(verbs("admin,all"), Ok(Verbs { admin: true, ..most }));
         assert!(verbs("").is_err() && verbs("read,").is_err() && verbs("delete").is_err());

@@ -87,6 +87,12 @@ impl AdminService {
         let change = request
             .change
             .ok_or_else(|| ApiError::Invalid("the request does not specify a change".into()))?;
+        if let Change::Grant(v1::RolePermission { permission: Some(granted), .. }) = &change
+            && granted.backup
+        {
+            // An older node would drop the permission when it writes the role again.
+            self.topology.require_backups("the backup permission")?;
+        }
         let password = match &change {
             Change::AddUser(add) => add.password.as_str(),
             Change::SetPassword(set) => set.password.as_str(),
@@ -164,6 +170,7 @@ fn of_permission(of: &v1::RolePermission) -> String {
         (permission.write, " write"),
         (permission.watch, " watch"),
         (permission.lock, " lock"),
+        (permission.backup, " backup"),
         (permission.admin, " admin"),
     ];
     let verbs: String =

@@ -20,6 +20,9 @@ use crate::memory::Room;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
 
+/// The first cluster version that has backups.
+pub(crate) const BACKUPS_VERSION: u32 = 5;
+
 /// This node and its view of the cluster.
 pub(crate) struct Topology {
     pub local: Arc<dyn LocalNode>,
@@ -147,6 +150,23 @@ impl Topology {
         let own = replica.membership().position.map(|at| (at.term.0, at.index.0));
         let id = replica.options().replica;
         Some(known.membership_log) > own && known.replicas.iter().all(|other| other.id != id)
+    }
+
+    /// Refuses `what` unless all nodes have reached the cluster version that has backups.
+    pub(crate) fn require_backups(&self, what: &str) -> Result<(), ApiError> {
+        if self.local.common_version() >= BACKUPS_VERSION {
+            return Ok(());
+        }
+        let needs = format!("{what} requires cluster version {BACKUPS_VERSION}");
+        Err(match self.local.version() >= BACKUPS_VERSION {
+            // As for a moment after a start. Another node may know more.
+            true => ApiError::NotReady(format!(
+                "{needs}, and this node has not heard from all nodes that they have reached it"
+            )),
+            false => ApiError::FailedPrecondition(format!(
+                "{needs}: finish the upgrade first (`holdfast cluster upgrade --finalize`)"
+            )),
+        })
     }
 
     /// The header of an answer that does not come from a single range.
