@@ -112,8 +112,8 @@ const OTHER_CRYPTOGRAPHY: [&str; 9] = [
     "wolfcrypt-rs",
 ];
 /// Libraries that are there for the encryption of connections, and bring all others for that.
-const FOR_ENCRYPTION: [&str; 5] =
-    ["rcgen", "rustls", "rustls-pki-types", "tokio-rustls", "x509-parser"];
+const FOR_ENCRYPTION: [&str; 6] =
+    ["rcgen", "ring", "rustls", "rustls-pki-types", "tokio-rustls", "x509-parser"];
 /// Maximum number of libraries for that.
 const FOR_ENCRYPTION_MAX: usize = 24;
 
@@ -165,7 +165,7 @@ fn encryption_needs_few_libraries() {
     let compiled = left_without(&packages, &[]);
     let others = left_without(&packages, &FOR_ENCRYPTION);
     let brought: Vec<&str> = compiled.difference(&others).copied().collect();
-    assert!(brought.contains(&"ring"), "{brought:?}");
+    assert!(brought.contains(&"untrusted"), "{brought:?}");
     assert!(brought.len() <= FOR_ENCRYPTION_MAX, "{} libraries: {brought:?}", brought.len());
 }
 

@@ -49,7 +49,7 @@ const LAYERS: [(&str, u32); 37] = [
 ];
 
 /// Dependencies between own crates that the layers would allow and the table's last column forbids.
-const FORBIDDEN: [(&str, &[&str]); 22] = [
+const FORBIDDEN: [(&str, &[&str]); 23] = [
     ("runtime", &["lsm", "journal"]),
     ("client", &["kv", "lsm", "journal"]),
     ("kv", &["journal", "wire", "runtime"]),
@@ -62,6 +62,7 @@ const FORBIDDEN: [(&str, &[&str]); 22] = [
     ("inspect", &["client", "runtime", "wire", "access", "replica"]),
     ("transfer", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("admin", &["access", "kv", "lsm", "journal", "ring", "placement"]),
+    ("backup", &["access", "terminal", "kv", "lsm", "journal", "ring", "placement"]),
     ("local", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("bench", &["access", "gateway", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("grpc", &["replica", "lsm", "journal", "ring"]),
@@ -87,7 +88,7 @@ const FORBIDDEN: [(&str, &[&str]); 22] = [
 ];
 
 /// External libraries, and the only crates that may use them; `tidy` is exempt.
-const CONFINED: [(&str, &[&str]); 9] = [
+const CONFINED: [(&str, &[&str]); 10] = [
     ("openraft", &["replica"]),
     (
         "tonic",
@@ -99,7 +100,7 @@ const CONFINED: [(&str, &[&str]); 9] = [
     ("tonic-prost-build", &["codegen"]),
     ("tonic-reflection", &["grpc"]),
     ("axum", &["console", "etcd", "rest"]),
-    ("clap", &["terminal", "inspect", "transfer", "admin", "bench", "cli", "server"]),
+    ("clap", &["terminal", "inspect", "transfer", "admin", "stores", "bench", "cli", "server"]),
     (
         "anyhow",
         &[
@@ -118,8 +119,9 @@ const CONFINED: [(&str, &[&str]); 9] = [
         ],
     ),
     ("tokio-rustls", &["runtime"]),
+    ("object_store", &["stores"]),
     // Servers use `env::lock`, which reports whether a panic left something half changed.
-    ("parking_lot", &["env", "client", "server", "checkers", "testkit"]),
+    ("parking_lot", &["env", "client", "backup", "server", "checkers", "testkit"]),
 ];
 
 /// Crates that stay synchronous and do not use the network.
