@@ -11,6 +11,7 @@
 mod args;
 mod arrival;
 mod auth;
+mod backup;
 mod check;
 mod cluster;
 mod confirm;

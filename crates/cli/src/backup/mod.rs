@@ -1,0 +1,3 @@
+//! `holdfast backup`: creates, lists, verifies and prunes backups.
+
+pub mod store;
