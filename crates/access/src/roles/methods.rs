@@ -96,6 +96,7 @@ pub const METHODS: &[(&str, Needs, &str)] = &[
     ("holdfast.peer.v1.Peer/Join", Node, ""),
     ("holdfast.peer.v1.Peer/OfferSnapshot", Node, ""),
     ("holdfast.peer.v1.Peer/ReadMap", Node, ""),
+    ("holdfast.peer.v1.Peer/Recover", Node, ""),
     ("holdfast.peer.v1.Peer/Report", Node, ""),
     ("holdfast.peer.v1.Peer/SendSnapshot", Node, ""),
     ("holdfast.peer.v1.Peer/Status", Node, ""),

@@ -17,7 +17,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 /// Writes the files anew.
 const COMMAND: &str = "BLESS=1 cargo test --profile quick -p holdfast-codegen";
 
-const PROTOS: [&str; 20] = [
+const PROTOS: [&str; 21] = [
     "holdfast/v1/common.proto",
     "holdfast/v1/backup.proto",
     "holdfast/v1/recovery.proto",
@@ -26,6 +26,7 @@ const PROTOS: [&str; 20] = [
     "holdfast/v1/session.proto",
     "holdfast/v1/cluster.proto",
     "holdfast/system/v1/system.proto",
+    "holdfast/peer/v1/recovery.proto",
     "holdfast/peer/v1/peer.proto",
     "etcd/mvccpb/kv.proto",
     "etcd/authpb/auth.proto",
