@@ -20,7 +20,11 @@ use holdfast_wire::peer::v1::{
     HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest,
     ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
-use holdfast_wire::system::v1::{FoundingPlan, ReplicaDescriptor};
+use holdfast_wire::peer::v1::{
+    EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
+    ReplicaSurvey,
+};
+use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
 use holdfast_wire::v1::{self, MapResponse};
 
 use crate::versions::Versions;
@@ -45,6 +49,8 @@ pub struct SystemDeps {
     pub transport: Arc<dyn OtherNodes>,
     /// The replicas.
     pub registry: Arc<dyn LocalReplicas>,
+    /// The same replicas, for a recovery.
+    pub recovering: Arc<dyn RecoveringReplicas>,
     /// The node's copy of the cluster map.
     pub map: Arc<MapCache>,
     /// Threads that may wait for a disk.
@@ -133,6 +139,33 @@ pub trait LocalReplicas: Send + Sync + 'static {
     fn journal_bytes(&self) -> (u64, u64);
 }
 
+/// The replicas of this node during a recovery. A change must be awaited to its end, and can be
+/// repeated after an error. Errors are texts for operators.
+pub trait RecoveringReplicas: Send + Sync + 'static {
+    /// Describes every replica, except for [`ReplicaSurvey::distrusted`].
+    fn survey(&self) -> BoxFuture<'_, Vec<ReplicaSurvey>>;
+
+    /// Returns the highest replica of each range that was removed from this node.
+    fn removed(&self) -> Vec<RemovedReplica>;
+
+    /// Restarts the replicas that the stored fence holds, so that no earlier message reaches them.
+    /// Each is restarted once until [`RecoveringReplicas::end_hold`].
+    fn hold(&self) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Notes that the fence is released.
+    fn end_hold(&self);
+
+    /// Makes a replica the only member of its range. Returns the entry of that membership; `None`
+    /// if its log is older than `range` says.
+    fn force(&self, range: ForcedRange) -> BoxFuture<'_, Result<Option<EntryId>, String>>;
+
+    /// Creates the only replica of a range, and returns the entry of its membership.
+    fn create_empty(&self, range: EmptyRange) -> BoxFuture<'_, Result<EntryId, String>>;
+
+    /// Destroys a replica and notes it as removed, whether or not it exists.
+    fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
+}
+
 /// The room for data on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
@@ -170,6 +203,19 @@ pub trait NodeFiles: Send + Sync + 'static {
 
     /// The peer addresses of all nodes that this one has met or heard of.
     fn known_addresses(&self) -> Vec<String>;
+
+    /// The latest start of all nodes that this one has met or heard of.
+    fn known_nodes(&self) -> Vec<KnownNode>;
+
+    /// The nodes that recoveries have declared lost, and the fence of an unfinished one. Cost: a
+    /// reference count.
+    fn recovery(&self) -> Arc<RecoveryRecord>;
+
+    /// Replaces that record durably; the node then acts by it. Calls must not overlap.
+    ///
+    /// # Errors
+    /// A disk operation failed: the node acts by the old record until it restarts.
+    fn store_recovery(&self, record: RecoveryRecord) -> Result<(), String>;
 
     /// Replaces the copy of the map for the next start.
     ///
@@ -252,6 +298,10 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// it answers, or is not known.
     fn silence(&self, node: NodeId) -> Option<Duration>;
 
+    /// The time since `node` last responded to this node or was accepted by it, at most that since
+    /// this node started. The map need not have it.
+    fn unheard_for(&self, node: NodeId) -> Duration;
+
     /// The time for which `node` has answered without a break; `None` if it does not.
     fn connected_for(&self, node: NodeId) -> Option<Duration>;
 
@@ -308,6 +358,10 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Asks the node at `address` to take this empty node in.
     fn join(&self, address: &str, request: JoinRequest) -> Asked<JoinResponse>;
 
+    /// Asks the node at `address` to execute a step of a recovery. Errors are empty if it does not
+    /// know the request.
+    fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse>;
+
     /// Asks `node` for its report. The connection is kept for the next one if it has answered.
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
 
@@ -344,6 +398,12 @@ pub trait SystemHandler: Send + Sync + 'static {
 
     /// Takes in an empty node, or says why not.
     fn join(&self, request: JoinRequest) -> BoxFuture<'static, JoinResponse>;
+
+    /// Executes a step of a recovery. An error says why it was refused or has failed.
+    fn recover(
+        &self,
+        request: RecoverRequest,
+    ) -> BoxFuture<'static, Result<RecoverResponse, String>>;
 
     /// Returns this node's report.
     fn report(&self) -> NodeReport;

@@ -43,6 +43,7 @@ mod loops;
 mod moves;
 mod nodes;
 mod quotas;
+mod recovery;
 mod shared;
 mod skew;
 mod system;
@@ -57,12 +58,13 @@ pub use bootstrap::Bootstrap;
 pub use consistency::Verdicts;
 pub use deps::{
     Asked, CertificateExpiry, CheckOptions, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach,
-    Slots, Space, SystemDeps, SystemHandler,
+    RecoveringReplicas, Slots, Space, SystemDeps, SystemHandler,
 };
 pub use health::{Health, RangeView};
 pub use leaders::Transfers;
 pub use moves::{MoveFigures, MoveStatus};
 pub use quotas::{LimitedKeyspace, Quotas};
+pub use recovery::Participant;
 pub use shared::fitness::Fitness;
 pub use shared::own_node::{OwnNode, Phase};
 pub use shared::voters::other_voters;

@@ -20,6 +20,7 @@ use crate::moves::{
 };
 use crate::nodes::{NodeAdmission, RecordUpdater};
 use crate::quotas::{LiveDataCounter, Quotas};
+use crate::recovery::Participant;
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
@@ -46,6 +47,8 @@ pub struct System {
     pub quotas: Arc<Quotas>,
     /// The transfers of leadership.
     pub transfers: Arc<Transfers>,
+    /// This node's part in a recovery.
+    pub participant: Arc<Participant>,
     /// The status of moves.
     pub moves: Arc<MoveStatus>,
     /// The results of consistency checks.
@@ -70,6 +73,7 @@ impl System {
         let (deps, shared) = (&all_deps, &services);
         let waits = Arc::new(Waits::default());
         let moves = Arc::new(MoveStatus::new(deps, shared, &waits));
+        let participant = Arc::new(Participant::new(deps, shared));
         let digests = Arc::new(DigestReader::new(deps));
         let verdicts = Arc::new(Verdicts::new(deps, shared));
         let quotas = Arc::new(Quotas::new(deps, shared));
@@ -88,6 +92,7 @@ impl System {
             creator: Arc::new(ReplicaCreator::new(deps, shared)),
             quotas,
             moves,
+            participant,
             verdicts,
             digests,
             waits,
@@ -138,6 +143,13 @@ impl SystemHandler for Arc<System> {
     fn join(&self, request: wire::JoinRequest) -> BoxFuture<'static, wire::JoinResponse> {
         let system = self.clone();
         Box::pin(async move { system.admission.on_join(request).await })
+    }
+
+    fn recover(
+        &self,
+        request: wire::RecoverRequest,
+    ) -> BoxFuture<'static, Result<wire::RecoverResponse, String>> {
+        Box::pin(self.participant.clone().execute(request))
     }
 
     fn report(&self) -> wire::NodeReport {

@@ -39,6 +39,8 @@ pub(crate) const USERS: u32 = 4;
 pub(crate) const LIMITS: u32 = 4;
 /// The first version in which each user and role has its own record.
 pub(crate) const USER_RECORDS: u32 = 5;
+/// The first version in which nodes store the plan of a recovery, and refuse its lost nodes.
+pub(crate) const RECOVERY: u32 = 5;
 /// The first version in which range 0 shows that a record of differing replicas was deleted.
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.

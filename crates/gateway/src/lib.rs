@@ -59,4 +59,4 @@ pub use forward::{ForwardError, ForwardHandler, ForwardSender};
 pub use holdfast_access::lingering::Lingering;
 pub use holdfast_access::{audit, auth, excerpt, limits, origin, roles, users};
 pub use map::MapCache;
-pub use router::answer_by;
+pub use router::{ShownRevisions, answer_by};

@@ -1,6 +1,7 @@
 //! Small files of a data directory: a checked envelope around one protobuf message.
 //!
-//! Owns: the format of `IDENTITY`, `MAP`, `FOUNDING` and `REMOVED`, and their durable replacement.
+//! Owns: the format of `IDENTITY`, `MAP`, `FOUNDING`, `REMOVED` and `RECOVERY`, and their durable
+//! replacement.
 //! Must never know: what the messages mean.
 //! Invariants:
 //! * A file is replaced as a whole and durably, or not at all.
@@ -8,7 +9,8 @@
 //!
 //! ```text
 //!  offset  bytes  field
-//!       0      4  magic: "HFID" identity, "HFMP" map, "HFFD" founding plan, "HFRM" removed
+//!       0      4  magic: "HFID" identity, "HFMP" map, "HFFD" founding plan, "HFRM" removed,
+//!                 "HFRC" recovery
 //!       4      4  version, 1
 //!       8      8  length of the payload
 //!      16      8  xxh3-64 of the payload, seeded with bytes 0..16 taken as two u64 (xor)
@@ -48,6 +50,8 @@ pub enum Kind {
     Founding,
     /// The replicas that must not be created here again.
     Removed,
+    /// The nodes that were declared lost, and the plan of an unfinished recovery.
+    Recovery,
 }
 
 impl Kind {
@@ -57,6 +61,7 @@ impl Kind {
             Self::Map => *b"HFMP",
             Self::Founding => *b"HFFD",
             Self::Removed => *b"HFRM",
+            Self::Recovery => *b"HFRC",
         }
     }
 
@@ -67,6 +72,7 @@ impl Kind {
             Self::Map => "MAP",
             Self::Founding => "FOUNDING",
             Self::Removed => "REMOVED",
+            Self::Recovery => "RECOVERY",
         }
     }
 }
@@ -211,7 +217,7 @@ pub fn store(
     let bytes = seal(kind, message);
     let replaced = match kind {
         Kind::Identity => replace_in_reserve(disk, &path, &bytes),
-        Kind::Map | Kind::Founding | Kind::Removed => disk.replace(&path, &bytes),
+        Kind::Map | Kind::Founding | Kind::Removed | Kind::Recovery => disk.replace(&path, &bytes),
     };
     replaced.map_err(|source| SealedError::Io { file: kind.file_name(), source })
 }

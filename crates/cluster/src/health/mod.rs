@@ -239,6 +239,7 @@ impl Health {
     /// with a full disk can still be used: others lead its ranges, and it accepts deletes.
     pub fn problems(&self) -> Vec<String> {
         let found = [
+            self.own.unfinished_recovery(),
             self.want_of_room(),
             self.standstill(),
             self.hang(),

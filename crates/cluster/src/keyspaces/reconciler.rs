@@ -159,7 +159,7 @@ impl KeyspaceReconciler {
                 }
             }
             let leads = self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if !leads || self.own.phase() != Phase::Serving {
+            if !leads || self.own.phase() != Phase::Serving || self.own.recoveries().is_none() {
                 under_way.clear();
                 busy.clear();
                 self.leaderless.clear();
@@ -353,7 +353,7 @@ impl KeyspaceReconciler {
             return Err("the node is not connected".into());
         }
         holdfast_runtime::stall_point("node requests replicas").await;
-        let request = CreateReplicaRequest { cluster_id, replicas };
+        let request = CreateReplicaRequest { cluster_id, replicas, from_node: 0 };
         self.transport.create_replicas(node, request)?.await
     }
 }

@@ -10,10 +10,12 @@ use holdfast_kv::LiveData;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_wire::peer::v1 as wire;
-use holdfast_wire::system::v1::{FoundingPlan, ReplicaDescriptor};
+use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, ReplicaDescriptor};
 use holdfast_wire::v1::{MapResponse, Node};
 
-use crate::deps::{Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, Slots, Space};
+use crate::deps::{
+    Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, RecoveringReplicas, Slots, Space,
+};
 
 /// The cluster of the other nodes.
 pub(super) const CLUSTER: ClusterId = ClusterId(7);
@@ -72,7 +74,13 @@ impl NodeFiles for Files {
         Ok(())
     }
 
+    fn recovery(&self) -> Arc<wire::RecoveryRecord> {
+        Arc::default()
+    }
+
     never_called! {
+        known_nodes() -> Vec<KnownNode>;
+        store_recovery(wire::RecoveryRecord) -> Result<(), String>;
         begin_founding(&FoundingPlan) -> Result<(), String>;
         end_founding() -> Result<(), String>;
     }
@@ -157,6 +165,8 @@ impl OtherNodes for Network {
         is_connected(NodeId) -> bool;
         is_away(NodeId) -> bool;
         silence(NodeId) -> Option<Duration>;
+        unheard_for(NodeId) -> Duration;
+        recover(&str, wire::RecoverRequest) -> Asked<wire::RecoverResponse>;
         connected_for(NodeId) -> Option<Duration>;
         free_slots() -> Slots;
         can_lead_more(NodeId) -> BoxFuture<'_, bool>;
@@ -199,6 +209,18 @@ impl LocalReplicas for NoReplicas {
         room() -> wire::Room;
         space() -> Space;
         journal_bytes() -> (u64, u64);
+    }
+}
+
+impl RecoveringReplicas for NoReplicas {
+    never_called! {
+        survey() -> BoxFuture<'_, Vec<wire::ReplicaSurvey>>;
+        removed() -> Vec<RemovedReplica>;
+        hold() -> BoxFuture<'_, Result<(), String>>;
+        end_hold();
+        force(wire::ForcedRange) -> BoxFuture<'_, Result<Option<wire::EntryId>, String>>;
+        create_empty(wire::EmptyRange) -> BoxFuture<'_, Result<wire::EntryId, String>>;
+        discard(GroupId) -> BoxFuture<'_, Result<(), String>>;
     }
 }
 

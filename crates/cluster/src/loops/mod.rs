@@ -40,6 +40,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         is_client_address_set: false,
         transport: network,
         registry: Arc::new(NoReplicas),
+        recovering: Arc::new(NoReplicas),
         map: Arc::new(MapCache::new(ClusterMap::default())),
         pool: Pool::inline(),
         balance_leaders: false,

@@ -5,6 +5,7 @@
 //!   names the candidates, nothing more.
 //! * The evidence is deleted only once the replica is gone and its id is noted, so that no late
 //!   request brings the replica back.
+//! * Evidence from before or during a recovery is void: the replica may be its range's survivor.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,6 +83,7 @@ impl ReplicaCleanup {
                 let _ = self.registry.destroy(*group).await;
             }
         }
+        let Some(recoveries) = self.own.recoveries() else { return };
         // By the records alone: the remains of a replica need neither run nor be registered.
         let candidates = records.removed_from(self.own.id()).into_iter();
         let read = candidates.map(|group| async move { (group, self.judge(group).await) });
@@ -103,7 +105,9 @@ impl ReplicaCleanup {
         if !condemned.is_empty() {
             holdfast_runtime::stall_point("node destroys replicas").await;
         }
-        self.destroy_condemned(condemned).await;
+        if self.own.recoveries() == Some(recoveries) {
+            self.destroy_condemned(condemned, recoveries).await;
+        }
     }
 
     /// Reads the evidence against a replica from range 0 itself. Returns what follows from it, and
@@ -122,12 +126,15 @@ impl ReplicaCleanup {
         Ok((verdict, entry.revision.0))
     }
 
-    async fn destroy_condemned(&self, condemned: Vec<Condemned>) {
+    async fn destroy_condemned(&self, condemned: Vec<Condemned>, recoveries: u64) {
         // All at once, before the first is destroyed: they share a write.
         let noted = condemned.iter().map(|(group, _)| self.registry.note_removed(*group));
         let noted = join_all(noted).await;
         let destroyed = condemned.into_iter().zip(noted);
         let destroyed = destroyed.map(|((group, revision), noted)| async move {
+            if self.own.recoveries() != Some(recoveries) {
+                return;
+            }
             let gone = remove(&*self.registry, group, noted).await;
             let ended = match gone {
                 Ok(()) => self.forget(group, revision).await,

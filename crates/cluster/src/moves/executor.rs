@@ -247,7 +247,8 @@ impl MoveExecutor {
     /// Returns the ranges that are led here; none while replicas cannot move. A leader whose
     /// content differs from that of the others is about to hand over, and adds no replica before.
     fn movable(&self, records: &layout::Records) -> BTreeMap<RangeId, Arc<Hosted>> {
-        if self.own.phase() != Phase::Serving || !records.allows_moves() {
+        let is_serving = self.own.phase() == Phase::Serving && self.own.recoveries().is_some();
+        if !is_serving || !records.allows_moves() {
             return BTreeMap::new();
         }
         let hosted = self.registry.hosted();

@@ -264,7 +264,7 @@ impl<'a> LocalRange<'a> {
     ) -> Result<(), String> {
         let descriptor = newcomer(&self.hosted.descriptor, range, replica, node);
         let cluster_id = descriptor.cluster_id.clone();
-        let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor] };
+        let request = CreateReplicaRequest { cluster_id, replicas: vec![descriptor], from_node: 0 };
         let creating = self.executor.transport.create_replicas(node, request)?;
         // The node goes on after a timeout, and the next attempt finds the replica.
         let created = holdfast_runtime::timeout(CREATE_TIMEOUT, creating).await;

@@ -128,7 +128,9 @@ impl MovePlanner {
     /// Whether this node leads range 0, as far as it knows.
     fn is_planner(&self) -> bool {
         let hosted = self.registry.hosted();
-        self.own.phase() == Phase::Serving && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
+        self.own.phase() == Phase::Serving
+            && self.own.recoveries().is_some()
+            && hosted.get(&RangeId(0)).is_some_and(|h| h.leads())
     }
 
     async fn plan_once(&self, tenure: &mut Tenure) {

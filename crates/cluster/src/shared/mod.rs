@@ -36,7 +36,7 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(deps: &SystemDeps) -> Self {
         let own = Arc::new(OwnNode::new(deps));
-        let system_range = Arc::new(SystemRange::new());
+        let system_range = Arc::new(SystemRange::new(&own));
         let roles = Arc::new(Roles::new(deps.auth_staleness_max));
         Self {
             follower: Arc::new(Follower::new(deps, &own, &system_range, &roles)),

@@ -59,6 +59,24 @@ impl OwnNode {
         self.phase.store(phase as u8, Ordering::Release);
     }
 
+    /// Returns why the cluster cannot be changed, while this node stores the fence of a recovery.
+    pub(crate) fn unfinished_recovery(&self) -> Option<String> {
+        let record = self.files.recovery();
+        let lost = record.fence.as_ref()?.lost_node_ids.iter().map(u64::to_string);
+        let lost = lost.collect::<Vec<_>>().join(",");
+        Some(format!(
+            "a recovery is in progress; if it was interrupted, continue it with `holdfast cluster \
+             recover --lost {lost}`"
+        ))
+    }
+
+    /// Returns a number that changes with every recovery; `None` during one. A decision about
+    /// replicas is valid only while this stays the same.
+    pub(crate) fn recoveries(&self) -> Option<u64> {
+        let record = self.files.recovery();
+        record.fence.is_none().then_some(record.attempt)
+    }
+
     /// This node's cluster; 0 before it belongs to one.
     pub(crate) fn cluster(&self) -> ClusterId {
         self.files.membership().map(|(cluster, _)| cluster).unwrap_or_default()

@@ -25,6 +25,7 @@ use prost::Message;
 use self::layout::{CLUSTER, Records};
 use self::store::SystemStore;
 use self::transaction::Transaction;
+use crate::shared::own_node::OwnNode;
 
 /// Attempts to make a decision while others make theirs.
 pub(crate) const ATTEMPTS_MAX: usize = 16;
@@ -41,11 +42,12 @@ pub(crate) struct SystemRange {
     /// cycle would keep everything that a dropped node owned in memory.
     kv: OnceLock<Weak<dyn Kv>>,
     copy: ArcSwap<Records>,
+    own: Arc<OwnNode>,
 }
 
 impl SystemRange {
-    pub(crate) fn new() -> Self {
-        Self { kv: OnceLock::new(), copy: ArcSwap::default() }
+    pub(crate) fn new(own: &Arc<OwnNode>) -> Self {
+        Self { kv: OnceLock::new(), copy: ArcSwap::default(), own: own.clone() }
     }
 
     /// Sets the gateway through which range 0 is reached.
@@ -120,6 +122,10 @@ impl SystemRange {
         transaction: Transaction,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
+        // A forced range 0 may have forgotten IDs, until the recovery has raised its counters.
+        if let Some(recovery) = self.own.unfinished_recovery() {
+            return Err(ApiError::NotReady(recovery));
+        }
         let too_early = || ApiError::NotReady("the cluster is still bootstrapping".into());
         let known = records.cluster.as_ref().ok_or_else(too_early)?;
         let Transaction { cluster, compares, steps } = transaction;

@@ -45,6 +45,7 @@ use crate::topology::{Locator, Target, Topology, not_hosted};
 use crate::validation::Validator;
 use leaderless::Leaderless;
 use seen_revisions::SeenRevisions;
+pub use seen_revisions::ShownRevisions;
 
 pub(crate) use backoff::Backoff;
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! Only reads that come too early have to wait for that.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
@@ -26,6 +27,25 @@ const SEEN_WAIT: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct SeenRevisions {
     points: Mutex<BTreeMap<RangeId, Point>>,
+}
+
+/// The newest revisions that a gateway has passed on from other nodes. It does not keep the gateway
+/// alive.
+#[derive(Clone, Debug)]
+pub struct ShownRevisions(Arc<SeenRevisions>);
+
+impl ShownRevisions {
+    /// Returns the revision of each range, unless this node's own replica has been seen to reach it.
+    pub fn all(&self) -> Vec<(RangeId, Revision)> {
+        self.0.points.lock().iter().map(|(range, point)| (*range, point.revision)).collect()
+    }
+}
+
+impl crate::api::Gateway {
+    /// Returns a view of the revisions that clients were shown, for the plan of a recovery.
+    pub fn shown_revisions(&self) -> ShownRevisions {
+        ShownRevisions(self.services.router.seen.clone())
+    }
 }
 
 impl SeenRevisions {

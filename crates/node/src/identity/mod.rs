@@ -11,6 +11,7 @@
 //! * The record of a node only advances: by meeting the node, or by hearing of it.
 //! Source: `sealed` draws the file.
 
+mod fence;
 mod past;
 
 use std::collections::BTreeMap;
@@ -21,10 +22,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Disk, Entropy};
 use holdfast_model::{ClusterId, NodeId, StoreId};
+use holdfast_wire::peer::v1::RecoveryRecord;
 use holdfast_wire::system::v1::{Identity as Record, KnownNode, Start};
 use past::ReportedStart;
 
 use crate::sealed::{self, Kind, SealedError};
+
+pub use fence::Fence;
 
 /// Maximum number of nodes taken over at once from what a peer has heard.
 const HEARD_MAX: usize = 4_096;
@@ -149,6 +153,7 @@ pub struct Identity {
     boot_id: u64,
     /// By node: the boot id of the connected start, and the durable end of its journal.
     heard: Mutex<BTreeMap<NodeId, (u64, HeardEnd)>>,
+    fence: Fence,
 }
 
 impl Identity {
@@ -168,12 +173,27 @@ impl Identity {
                 ..Record::default()
             },
         };
+        let fence = Fence::open(&*disk, &dir)?;
         record.boot_counter += 1;
         sealed::store(&*disk, &dir, Kind::Identity, &record)?;
         let record = Mutex::new(record);
         let heard = Mutex::default();
         let saving = Mutex::default();
-        Ok(Self { disk, dir, record, saving, boot_id: entropy.u64(), heard })
+        Ok(Self { disk, dir, record, saving, boot_id: entropy.u64(), heard, fence })
+    }
+
+    /// Returns the nodes and ranges that recoveries have closed this node to.
+    pub fn fence(&self) -> &Fence {
+        &self.fence
+    }
+
+    /// Replaces the record of recoveries, durably. Blocks for two syncs.
+    ///
+    /// # Errors
+    /// [`SealedError::Io`]: the old record stays in effect; try again.
+    pub fn store_fence(&self, record: RecoveryRecord) -> Result<(), SealedError> {
+        let _saving = self.saving.lock();
+        self.fence.store(&*self.disk, &self.dir, record)
     }
 
     /// Stores, durably, where the node's journal ended when this start opened it. Must be called

@@ -7,7 +7,8 @@ use holdfast_cluster::NodeFiles;
 use holdfast_cluster::versions::Versions;
 use holdfast_env::Disk;
 use holdfast_model::{ClusterId, NodeId, StoreId};
-use holdfast_wire::system::v1::FoundingPlan;
+use holdfast_wire::peer::v1::RecoveryRecord;
+use holdfast_wire::system::v1::{FoundingPlan, KnownNode};
 use holdfast_wire::v1::MapResponse;
 
 use super::data_dir;
@@ -37,6 +38,18 @@ impl NodeFiles for Files {
 
     fn known_addresses(&self) -> Vec<String> {
         self.identity.known_addresses().into_iter().map(|(_, address)| address).collect()
+    }
+
+    fn known_nodes(&self) -> Vec<KnownNode> {
+        self.identity.known()
+    }
+
+    fn recovery(&self) -> Arc<RecoveryRecord> {
+        self.identity.fence().record()
+    }
+
+    fn store_recovery(&self, record: RecoveryRecord) -> Result<(), String> {
+        self.identity.store_fence(record).map_err(text)
     }
 
     fn save_map(&self, map: &MapResponse) -> Result<(), String> {

@@ -17,7 +17,7 @@ use crate::sealed::{self, Kind};
 /// # Errors
 /// Names a file that a newer program wrote.
 pub(super) fn check(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    for kind in [Kind::Identity, Kind::Map, Kind::Founding, Kind::Removed] {
+    for kind in [Kind::Identity, Kind::Map, Kind::Founding, Kind::Removed, Kind::Recovery] {
         sealed::check_format(disk, dir, kind)?;
     }
     holdfast_journal::check_formats(disk, &dir.join("journal")).map_err(RegistryError::from)?;

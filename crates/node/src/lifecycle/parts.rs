@@ -59,7 +59,8 @@ pub(super) fn transport(prepared: &Prepared) -> Transport {
     transport.set_ports(ports::advertised(&prepared.config, main, &prepared.clients));
     // Replicas open before any node is connected, and must not take this one for the only one.
     let own = prepared.identity.membership().map(|(_, node)| node);
-    transport.clock().expect(prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own));
+    let others = prepared.map.nodes.keys().copied().filter(|id| Some(*id) != own);
+    transport.clock().expect(others.filter(|id| !prepared.identity.fence().refuses(*id)));
     transport
 }
 
@@ -87,6 +88,7 @@ pub(super) fn system(
         is_client_address_set: !prepared.config.advertise.client.is_empty(),
         transport: Arc::new(transport.clone()),
         registry: Arc::new(registry.clone()),
+        recovering: Arc::new(registry.clone()),
         map: map.clone(),
         pool: prepared.pool.clone(),
         balance_leaders: prepared.config.cluster.balance_leaders,

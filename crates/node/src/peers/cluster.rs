@@ -13,6 +13,7 @@ use holdfast_wire::peer::v1::{
     JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest, ReportRequest, Room,
     TransferLeadershipRequest, TransferLeadershipResponse,
 };
+use holdfast_wire::peer::v1::{RecoverRequest, RecoverResponse};
 use holdfast_wire::v1::{MapResponse, StatusResponse};
 use tonic::{Response, Status};
 
@@ -41,6 +42,10 @@ impl OtherNodes for Transport {
 
     fn silence(&self, node: NodeId) -> Option<Duration> {
         self.silence(node)
+    }
+
+    fn unheard_for(&self, node: NodeId) -> Duration {
+        self.unheard_for(node)
     }
 
     fn connected_for(&self, node: NodeId) -> Option<Duration> {
@@ -114,6 +119,11 @@ impl OtherNodes for Transport {
         Ok(Box::pin(async move { answered(client.join(request).await) }))
     }
 
+    fn recover(&self, address: &str, request: RecoverRequest) -> Asked<RecoverResponse> {
+        let mut client = self.dial(address)?;
+        Ok(Box::pin(async move { answered(client.recover(request).await) }))
+    }
+
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport> {
         let address = self.inner.node(node).map_err(|error| error.to_string())?.address();
         // Taken out for the time of the call, so that one without an answer is not used again.
@@ -155,6 +165,8 @@ impl OtherNodes for Transport {
 
     fn create_replicas(&self, node: NodeId, request: CreateReplicaRequest) -> Asked<()> {
         let mut client = self.dial_node(node)?;
+        let (_, own) = self.inner.identity.membership().unwrap_or_default();
+        let request = CreateReplicaRequest { from_node: own.0, ..request };
         Ok(Box::pin(async move { answered(client.create_replica(request).await).map(drop) }))
     }
 

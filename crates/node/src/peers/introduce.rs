@@ -103,7 +103,8 @@ impl Transport {
         let inner = &self.inner;
         let own = inner.identity.membership();
         if let Some((cluster, own)) = own {
-            let others = nodes.iter().filter(|(id, _)| **id != own);
+            let is_peer = |id: NodeId| id != own && !inner.identity.fence().refuses(id);
+            let others = nodes.iter().filter(|(id, _)| is_peer(**id));
             let asked = others.map(|(id, address)| inner.accepted_by(cluster, *id, address));
             // A silent node is asked again when the streams to it come up.
             let _ = holdfast_runtime::timeout(patience, join_all(asked)).await;
@@ -143,6 +144,12 @@ impl Inner {
         if verdict.wait_for(|verdict| *verdict == PeerVerdict::Accepted).await.is_err() {
             std::future::pending().await
         }
+    }
+
+    /// Returns why nothing in `response` counts, if it is from a node that was declared lost.
+    pub(super) fn lost_responder(&self, response: &HandshakeResponse) -> Option<String> {
+        let is_member = ClusterId::from_bytes(&response.cluster_id) == Some(self.cluster());
+        self.identity.fence().refusal(NodeId(response.node_id)).filter(|_| is_member)
     }
 
     /// Records that `by` refuses this node.
@@ -245,7 +252,7 @@ pub(super) async fn shake(
         .map_err(|status| status.message().to_owned())?
         .into_inner();
     let after = inner.clock.monotonic();
-    let problem = mismatch(&response, cluster, to);
+    let problem = mismatch(&response, cluster, to).or_else(|| inner.lost_responder(&response));
     if let Some(problem) = problem {
         return Err(problem);
     }

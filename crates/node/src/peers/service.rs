@@ -100,8 +100,15 @@ impl PeerService {
         Ok(node)
     }
 
+    /// Checks that no recovery has declared the sender of a request lost.
+    fn check_sender(&self, node: u64) -> Result<(), Status> {
+        let refusal = self.inner.identity.fence().refusal(NodeId(node));
+        refusal.map_or(Ok(()), |refusal| Err(Status::failed_precondition(refusal)))
+    }
+
     fn check_snapshot(&self, header: &wire::SnapshotHeader) -> Result<(), Status> {
         let own = self.check_cluster(&header.cluster_id)?;
+        self.check_sender(header.from_node)?;
         if header.to_node == own.0 {
             return Ok(());
         }
@@ -136,11 +143,13 @@ impl PeerService {
             )));
         }
         let node = peer.node;
-        if let Some(reason) = self.system.refusal(node) {
+        let lost = self.inner.identity.fence().refusal(node);
+        if let Some(reason) = lost.or_else(|| self.system.refusal(node)) {
             return Ok(reason);
         }
         match self.inner.meet(peer, request.known.clone()).await {
             Ok(()) => {
+                self.inner.note_arrival(node);
                 if let Ok(node) = self.inner.node(node) {
                     node.note_address(&request.peer_address);
                 }
@@ -169,6 +178,7 @@ impl PeerService {
                 "the request reached the wrong node: this is {own}"
             )));
         }
+        self.check_sender(hello.from_node)?;
         let node = NodeId(hello.from_node);
         if !self.inner.identity.knows(node, &hello.store_id, hello.boot_id) {
             return Err(Status::failed_precondition(
@@ -254,7 +264,17 @@ impl Peer for PeerService {
         let answer = link::hello(&self.inner, node, reactor, class);
         let handlers = (inbound.clone(), self.forward.clone());
         let heard = self.inner.identity.hear(node, hello.boot_id);
-        let frames = frames.inspect_ok(move |frame| heard.note(frame.journal_end));
+        let arrival = link::is_lead(reactor, class).then(|| self.inner.note_arrival(node));
+        let inner = self.inner.clone();
+        let frames = frames.map(move |frame| {
+            let frame = frame?;
+            if inner.identity.fence().refuses(node) {
+                return Err(Status::failed_precondition("the sender was declared lost"));
+            }
+            heard.note(frame.journal_end);
+            arrival.iter().for_each(|at| at.store(inner.now_ms(), Ordering::Relaxed));
+            Ok(frame)
+        });
         let ping = self.inner.ping(reactor, class);
         let served = Serve::new(frames, handlers, node, answer, ping);
         let reporter = link::is_lead(reactor, class).then(|| self.inner.clone());
@@ -302,6 +322,7 @@ impl Peer for PeerService {
     ) -> Result<Response<wire::ForwardResponse>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
+        self.check_sender(request.from_node)?;
         Ok(Response::new(self.forward.forward(request).await))
     }
 
@@ -311,6 +332,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::ForwardWatchStream>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
+        self.check_sender(request.from_node)?;
         Ok(Response::new(self.forward.watch(request).map(Ok).boxed()))
     }
 
@@ -327,6 +349,16 @@ impl Peer for PeerService {
     ) -> Result<Response<wire::JoinResponse>, Status> {
         self.check_accepted()?;
         Ok(Response::new(self.system.join(request.into_inner()).await))
+    }
+
+    async fn recover(
+        &self,
+        request: Request<wire::RecoverRequest>,
+    ) -> Result<Response<wire::RecoverResponse>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_accepted()?;
+        self.system.recover(request).await.map(Response::new).map_err(Status::failed_precondition)
     }
 
     async fn report(
@@ -362,6 +394,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         self.check_accepted()?;
+        self.check_sender(request.from_node)?;
         let created = self.system.create_replicas(request).await;
         created.map_err(Status::failed_precondition)?;
         Ok(Response::new(wire::CreateReplicaResponse {}))

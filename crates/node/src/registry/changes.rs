@@ -7,6 +7,7 @@
 //! * A change that hangs delays only changes of its own range.
 //! * A destroyed replica is not created again by a call that began before its destruction, and one
 //!   that was noted as removed is never created again.
+//! * No creation or destruction begins once a recovery has, except those of the recovery itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -124,6 +125,7 @@ impl Registry {
             }
         }
         let registry = self.clone();
+        let attempt = self.inner.deps.identity.fence().record().attempt;
         let creation = self.inner.range_locks.begin_creation();
         let creating = holdfast_runtime::spawn(async move {
             let _creation = creation;
@@ -136,7 +138,13 @@ impl Registry {
             }
             // Concurrently, since each creation waits for the disk and all can share its syncs.
             let created = futures_util::stream::iter(waiting)
-                .map(|(lock, group, descriptor)| registry.create_one(lock, group, descriptor))
+                .map(|(lock, group, descriptor)| {
+                    let registry = &registry;
+                    async move {
+                        registry.check_no_recovery_since(attempt)?;
+                        registry.create_one(&lock, group, descriptor).await
+                    }
+                })
                 .buffer_unordered(OPENING_MAX);
             // Waits for all of them, even after one has failed.
             created.collect::<Vec<_>>().await.into_iter().collect()
@@ -144,9 +152,18 @@ impl Registry {
         creating.await.map_err(|_| RegistryError::Stopped)?
     }
 
-    async fn create_one(
+    /// Checks that no recovery is in progress, or has begun since the record of `attempt`.
+    fn check_no_recovery_since(&self, attempt: u64) -> Result<(), RegistryError> {
+        let record = self.inner.deps.identity.fence().record();
+        match record.fence.is_none() && record.attempt == attempt {
+            true => Ok(()),
+            false => Err(RegistryError::Recovering),
+        }
+    }
+
+    pub(super) async fn create_one(
         &self,
-        _lock: RangeLock,
+        _lock: &RangeLock,
         group: GroupId,
         descriptor: ReplicaDescriptor,
     ) -> Result<(), RegistryError> {
@@ -185,7 +202,7 @@ impl Registry {
         other.map(|other| other.replica)
     }
 
-    fn check_new(
+    pub(super) fn check_new(
         &self,
         group: GroupId,
         descriptor: &ReplicaDescriptor,
@@ -254,8 +271,10 @@ impl Registry {
     /// [`RegistryError`]: call again, even after a restart, to complete the destruction.
     pub async fn destroy(&self, group: GroupId) -> Result<(), RegistryError> {
         let registry = self.clone();
+        let attempt = self.inner.deps.identity.fence().record().attempt;
         let destroying = async move {
             let lock = registry.inner.range_locks.take(group.range).await;
+            registry.check_no_recovery_since(attempt)?;
             let destroying = async move {
                 let _lock = lock;
                 registry.destroy_here(group).await
@@ -266,7 +285,7 @@ impl Registry {
         destroyed.map_err(|_| RegistryError::Slow(group))?
     }
 
-    async fn destroy_here(&self, group: GroupId) -> Result<(), RegistryError> {
+    pub(super) async fn destroy_here(&self, group: GroupId) -> Result<(), RegistryError> {
         let store = &self.inner.store;
         let pool = &self.inner.deps.pool;
         if let Some(hosted) = self.hosted().get(&group.range).filter(|h| h.group == group) {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use holdfast_cluster::{LocalReplicas, Space};
+use holdfast_cluster::{LocalReplicas, RecoveringReplicas, Space};
 use holdfast_journal::GroupId;
 use holdfast_model::{RangeId, ReplicaId};
 use holdfast_replica::Hosted;
-use holdfast_wire::peer::v1::Room;
-use holdfast_wire::system::v1::ReplicaDescriptor;
+use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange, ReplicaSurvey, Room};
+use holdfast_wire::system::v1::{RemovedReplica, ReplicaDescriptor};
 
 use super::Registry;
 
@@ -73,5 +73,35 @@ impl LocalReplicas for Registry {
 
     fn journal_bytes(&self) -> (u64, u64) {
         (self.journal().usage(), self.journal().limit())
+    }
+}
+
+impl RecoveringReplicas for Registry {
+    fn survey(&self) -> BoxFuture<'_, Vec<ReplicaSurvey>> {
+        Box::pin(self.survey())
+    }
+
+    fn removed(&self) -> Vec<RemovedReplica> {
+        self.inner.noted.record().0.highest
+    }
+
+    fn hold(&self) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.hold().await.map_err(|error| error.to_string()) })
+    }
+
+    fn end_hold(&self) {
+        self.end_hold();
+    }
+
+    fn force(&self, range: ForcedRange) -> BoxFuture<'_, Result<Option<EntryId>, String>> {
+        Box::pin(async move { self.force(&range).await.map_err(|error| error.to_string()) })
+    }
+
+    fn create_empty(&self, range: EmptyRange) -> BoxFuture<'_, Result<EntryId, String>> {
+        Box::pin(async move { self.create_empty(&range).await.map_err(|error| error.to_string()) })
+    }
+
+    fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.discard(group).await.map_err(|error| error.to_string()) })
     }
 }

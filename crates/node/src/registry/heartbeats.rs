@@ -39,7 +39,8 @@ impl Registry {
         let mut nodes: BTreeMap<NodeId, Vec<(Replica, SleepingRange)>> = BTreeMap::new();
         let hosted = self.hosted();
         let here = hosted.values().filter(|h| reactor_of(h.group.range, reactors) == reactor);
-        for hosted in here {
+        let fence = self.inner.deps.identity.fence();
+        for hosted in here.filter(|h| !fence.holds(h.group.range)) {
             for (node, range) in hosted.replica.shared_heartbeats() {
                 nodes.entry(node).or_default().push((hosted.replica.clone(), range));
             }
@@ -58,7 +59,8 @@ impl Registry {
     ) -> SharedHeartbeatResponse {
         let hosted = self.hosted();
         let is_refused = |range: &&SleepingRange| {
-            let replica = hosted.get(&RangeId(range.range_id));
+            let id = RangeId(range.range_id);
+            let replica = hosted.get(&id).filter(|_| !self.inner.deps.identity.fence().holds(id));
             let replica = replica.filter(|h| h.group.replica == ReplicaId(range.to_replica));
             replica.is_none_or(|h| !h.replica.accept_shared_heartbeat(node, **range))
         };

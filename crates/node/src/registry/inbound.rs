@@ -30,6 +30,9 @@ impl Registry {
 
     /// Returns the replica a message is for, if it is hosted here under exactly that id.
     fn addressed(&self, route: Route) -> Result<Replica, Refusal> {
+        if self.inner.deps.identity.fence().holds(route.range) {
+            return Err(busy("the range is being recovered"));
+        }
         let hosted = self.hosted();
         let replica = hosted.get(&route.range).filter(|h| h.group.replica == route.to);
         let replica = replica.ok_or_else(|| unknown_replica(route))?.replica.clone();

@@ -19,16 +19,19 @@ mod last_points;
 mod noted;
 mod opening;
 mod options;
+mod recovery;
 mod scrub;
 mod sectors;
 mod space;
 mod store;
+mod survey;
 mod totals;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -87,6 +90,20 @@ pub enum RegistryError {
     /// The replica must not be created here, or not yet.
     #[error("replica {} of range {}: {}", .0.replica.0, .0.range.0, .1)]
     Refused(GroupId, Refusal),
+    /// Only a recovery may create or destroy replicas until it is finished.
+    #[error("a recovery is in progress")]
+    Recovering,
+    /// The replica does not exist here, or is not open.
+    #[error("replica {} of range {} is not running", .0.replica.0, .0.range.0)]
+    NotRunning(GroupId),
+    /// The replica has stopped for a restart, but its data is not durable yet.
+    #[error(
+        "replica {} of range {} cannot flush its data; check that the disk responds and has free \
+         space",
+        .0.replica.0,
+        .0.range.0
+    )]
+    Unflushed(GroupId),
     /// The node is stopping.
     #[error("the node is stopping")]
     Stopped,
@@ -168,6 +185,9 @@ struct Inner {
     /// Wakes the task that frees the space of removed replicas.
     removed: Notify,
     noted: Noted,
+    /// The replicas that a recovery holds, each with the time at which it last heard a leader.
+    held: holdfast_env::lock::Mutex<BTreeMap<GroupId, Option<Duration>>>,
+    is_shut_down: AtomicBool,
     last_points: LastPoints,
     space: Space,
     /// Totals of the engines that were removed.
@@ -219,6 +239,8 @@ impl Registry {
             range_locks: Arc::default(),
             removed: Notify::new(),
             noted,
+            held: holdfast_env::lock::Mutex::default(),
+            is_shut_down: AtomicBool::new(false),
             last_points: LastPoints::default(),
             space: Space::default(),
             gone: holdfast_env::lock::Mutex::default(),
@@ -422,6 +444,7 @@ impl Registry {
     pub async fn shutdown(&self, deadline: Deadline, stopping: &Pool) {
         // Before the others are listed: those that are still closed stay so.
         self.inner.unopened.lock().clear();
+        self.inner.is_shut_down.store(true, Ordering::SeqCst);
         let hosted = self.hosted();
         let replicas = hosted.values().map(|h| h.replica.shutdown());
         let stopped = futures_util::future::join_all(replicas);

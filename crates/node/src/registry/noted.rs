@@ -79,7 +79,8 @@ impl Noted {
         Ok(())
     }
 
-    fn record(&self) -> (RemovedReplicas, u64) {
+    /// Returns all noted replicas, and the number of changes that this reflects.
+    pub(super) fn record(&self) -> (RemovedReplicas, u64) {
         let ids = self.ids.lock();
         let noted = ids.highest.iter();
         let noted = noted.map(|(range, id)| RemovedReplica { range_id: range.0, replica_id: id.0 });

@@ -42,6 +42,7 @@ fn raised(name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
         "IDENTITY" | "MAP" => bytes[4] += 1,
         "FOUNDING" => bytes = b"HFFD\x02\0\0\0".to_vec(),
         "REMOVED" => bytes = b"HFRM\x02\0\0\0".to_vec(),
+        "RECOVERY" => bytes = b"HFRC\x02\0\0\0".to_vec(),
         "MANIFEST" => bytes[8] += 1,
         "CURRENT" => seal(&mut bytes, 8, 0..24, xxh3_64_with_seed(&[0; 16], 0)),
         _ if name.ends_with(".tbl") => {
@@ -63,7 +64,7 @@ async fn a_file_of_a_newer_format_ends_the_start_by_its_name_before_anything_is_
     running.kv().await.put(put("long", vec![b'v'; 64 << 10])).await.unwrap();
     let stopped = running.stopped().await;
     let dir = stopped.data_dir();
-    let rare = ["FOUNDING", "REMOVED"];
+    let rare = ["FOUNDING", "REMOVED", "RECOVERY"];
     rare.iter().for_each(|name| std::fs::write(dir.join(name), b"").unwrap());
     let kinds = [
         "VERSION", "IDENTITY", "MAP", "witness", ".journal", "CURRENT", "MANIFEST", ".tbl", ".blob",

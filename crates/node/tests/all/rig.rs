@@ -203,6 +203,13 @@ impl SystemHandler for Services {
         Box::pin(async { wire::JoinResponse::default() })
     }
 
+    fn recover(
+        &self,
+        _: wire::RecoverRequest,
+    ) -> BoxFuture<'static, Result<wire::RecoverResponse, String>> {
+        Box::pin(async { Ok(wire::RecoverResponse::default()) })
+    }
+
     fn report(&self) -> wire::NodeReport {
         wire::NodeReport::default()
     }

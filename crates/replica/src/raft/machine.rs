@@ -256,6 +256,11 @@ impl SharedMachine {
         state.as_mut().map(work).ok_or_else(|| io::Error::other("the replica has been closed"))
     }
 
+    /// Whether the replica has been closed. Never waits for a batch.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.try_lock().is_some_and(|state| state.is_none())
+    }
+
     /// Waits for a batch that is being applied, and refuses any other.
     fn close(&self) {
         self.0.lock().take();

@@ -17,6 +17,7 @@ use super::{Inner, Replica};
 use crate::admission::Admission;
 use crate::deps::Deps;
 use crate::error::{Error, Result};
+use crate::force::{self, Force};
 use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
@@ -58,28 +59,74 @@ impl Replica {
     /// [`Error::Option`]; [`Error::Machine`], [`Error::Corrupt`]: the replica must be replaced;
     /// [`Error::Stopped`] if openraft refuses the stored state.
     pub fn open(options: ReplicaOptions, deps: Deps) -> BoxFuture<'static, Result<Self>> {
+        Self::open_with(options, deps, None)
+    }
+
+    /// Opens a replica like [`Replica::open`], as the only member of its range. Its whole log and
+    /// the commands of `force` are durable and applied when this returns.
+    ///
+    /// No other replica of the range may ever reach this one again, or commit anything.
+    ///
+    /// # Errors
+    /// Those of [`Replica::open`]. [`Error::Journal`]: open it again, in either way.
+    pub fn open_forced(
+        options: ReplicaOptions,
+        deps: Deps,
+        force: Force,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Self::open_with(options, deps, Some(force))
+    }
+
+    fn open_with(
+        options: ReplicaOptions,
+        deps: Deps,
+        force: Option<Force>,
+    ) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             options.validate()?;
             let reactor = deps.reactor.clone();
             let clock = deps.clock.clone();
             let entropy = deps.entropy.clone();
             let context = Arc::new(Context { clock, entropy });
-            let opening = open_here(options, deps, context.clone());
+            let within = context.clone();
+            let opening = async move {
+                let state = recover(&options, &deps, force).await?;
+                open_here(options, deps, state, within).await
+            };
             let opened = spawn_on(&reactor, runtime::scope(context, opening)).await;
             opened.map_err(|error| Error::Stopped(format!("while opening: {error}")))?
         })
     }
 }
 
-/// Opens the replica on the reactor, in its context.
-async fn open_here(options: ReplicaOptions, deps: Deps, context: Arc<Context>) -> Result<Replica> {
-    let (config, state) = (options.to_raft()?, open_state(&deps).await?);
-    let reader = state.reader();
+/// Reads the applied state with its health, and prepares the log for openraft.
+async fn recover(
+    options: &ReplicaOptions,
+    deps: &Deps,
+    force: Option<Force>,
+) -> Result<(StateMachine, Arc<Health>)> {
+    let state = open_state(deps).await?;
     let group = GroupId { range: options.range, replica: options.replica };
     close_gap(&deps.journal, group, state.applied().position)?;
+    let health = new_health(group, deps, &state.reader());
+    if let Some(force) = force {
+        let applied = (state.applied().position, state.reader());
+        force::append(force, (group, options.node), deps, applied, &health).await?;
+    }
+    Ok((state, health))
+}
+
+/// Opens the replica on the reactor, in its context.
+async fn open_here(
+    options: ReplicaOptions,
+    deps: Deps,
+    (state, health): (StateMachine, Arc<Health>),
+    context: Arc<Context>,
+) -> Result<Replica> {
+    let (config, reader) = (options.to_raft()?, state.reader());
+    let group = GroupId { range: options.range, replica: options.replica };
     let may_have_granted_lease =
         deps.journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE);
-    let health = new_health(group, &deps, &reader);
     let leadership = new_leadership(&options, &deps, &state, &health);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
     let network = new_network(&options, &deps, &health, &leadership);

@@ -141,6 +141,10 @@ pub(super) struct Inner {
     pub(super) is_reached: AtomicBool,
     /// The newest revision of a map that a node of this cluster has reported.
     pub(super) newest_map: AtomicU64,
+    /// Time at which the transport was created, milliseconds of the monotonic clock.
+    started_at_ms: u64,
+    /// Time of the last introduction or control frame of each node that has reached this one.
+    arrivals: Mutex<BTreeMap<NodeId, Arc<AtomicU64>>>,
 }
 
 /// Node, reactor and windows of a connection for forwarded calls.
@@ -222,7 +226,14 @@ impl Inner {
         wire::Reach { unreachable_node_ids: absent.map(|node| node.id.0).collect() }
     }
 
-    fn now_ms(&self) -> u64 {
+    /// Returns the place for the time at which something last arrived from `node`, and sets it.
+    pub(super) fn note_arrival(&self, node: NodeId) -> Arc<AtomicU64> {
+        let arrival = self.arrivals.lock().entry(node).or_default().clone();
+        arrival.store(self.now_ms(), Ordering::Relaxed);
+        arrival
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
         u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -260,6 +271,8 @@ impl Transport {
             identity_pool,
         } = deps;
         let inner = Inner {
+            started_at_ms: u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX),
+            arrivals: Mutex::default(),
             cluster_clock: Arc::new(ClusterClock::new(clock.clone(), options.clock_offset_max)),
             options,
             net,
@@ -335,13 +348,14 @@ impl Transport {
         sizes
     }
 
-    /// Keeps streams open to `nodes`, except this node, and closes those to all others.
+    /// Keeps streams open to `nodes`, except this node and lost ones, and closes all others.
     pub fn set_nodes(&self, nodes: &BTreeMap<NodeId, String>) {
         let _changing = self.inner.changing.lock();
         let own = self.inner.identity.membership().map(|(_, node)| node);
         let old = self.inner.nodes.load_full();
         let mut next = BTreeMap::new();
-        for (&id, address) in nodes.iter().filter(|(id, _)| Some(**id) != own) {
+        let is_peer = |id: NodeId| Some(id) != own && !self.inner.identity.fence().refuses(id);
+        for (&id, address) in nodes.iter().filter(|(id, _)| is_peer(**id)) {
             let node = match old.get(&id) {
                 Some(node) => {
                     node.addresses.lock().set_mapped(address);
@@ -426,6 +440,19 @@ impl Transport {
         self.since_change(node, false)
     }
 
+    /// Returns the time since `node` last responded or reached this node, at most that since the
+    /// start. Requests that were refused do not count.
+    pub fn unheard_for(&self, node: NodeId) -> Duration {
+        if self.is_connected(node) {
+            return Duration::ZERO;
+        }
+        let inner = &self.inner;
+        let arrived = inner.arrivals.lock().get(&node).map(|at| at.load(Ordering::Relaxed));
+        let since_ms = arrived.unwrap_or(inner.started_at_ms);
+        let unreached = Duration::from_millis(inner.now_ms().saturating_sub(since_ms));
+        self.silence(node).map_or(unreached, |silence| silence.min(unreached))
+    }
+
     /// Returns the time for which `node` has answered without a break; `None` if it does not.
     pub fn connected_for(&self, node: NodeId) -> Option<Duration> {
         self.since_change(node, true)
@@ -508,6 +535,10 @@ impl Transport {
             .map_err(|_| format!("{address} is not responding"))?
             .map_err(|status| format!("{address}: {}", status.message()))?
             .into_inner();
+        // Neither its map nor its version may be taken over.
+        if let Some(problem) = self.inner.lost_responder(&response) {
+            return Err(format!("{address}: {problem}"));
+        }
         match self.inner.versions.mismatch(AnnouncedVersions::from(&response)) {
             Some(problem) => Err(format!("{address}: {problem}")),
             None => Ok(response),

@@ -12,6 +12,7 @@ use holdfast_wire::peer::v1::message::Body;
 
 use super::{Inner, Transport};
 use crate::peers::conn::{Conn, Urgency};
+use crate::peers::link::PeerNode;
 use crate::peers::snapshot;
 
 /// Limit of a heartbeat or read-index request; a later answer is useless.
@@ -115,7 +116,7 @@ impl Peers for Transport {
         header: wire::SnapshotHeader,
         source: Box<dyn SnapshotSource>,
     ) -> BoxFuture<'static, Result<wire::SnapshotResult, PeerError>> {
-        let node = self.inner.node(to.node);
+        let node = self.inner.peer(to);
         let inner = self.inner.clone();
         let (cluster_id, from_node) = self.signature();
         let header = wire::SnapshotHeader { cluster_id, from_node, to_node: to.node.0, ..header };
@@ -129,7 +130,15 @@ impl Peers for Transport {
 
 impl Inner {
     fn conn(&self, to: &PeerAddress, class: Class) -> Result<Arc<Conn>, PeerError> {
-        self.node(to.node)?.conn(self.reactor_of(to.range), class)
+        self.peer(to)?.conn(self.reactor_of(to.range), class)
+    }
+
+    /// Returns the node of `to`, unless a recovery holds the range.
+    fn peer(&self, to: &PeerAddress) -> Result<Arc<PeerNode>, PeerError> {
+        if self.identity.fence().holds(to.range) {
+            return Err(PeerError::Unreachable("the range is being recovered".into()));
+        }
+        self.node(to.node)
     }
 
     fn call<T: 'static>(

@@ -1,0 +1,226 @@
+//! The changes of a recovery to this node's replicas: holding, forcing, creating and discarding.
+//!
+//! Invariants:
+//! * A replica is held by restarting it behind the fence. That ends its replication sessions and
+//!   snapshot transfers, drops the messages that it has queued, and makes a leader forget its lease.
+//! * A restarted replica takes over the engine of its predecessor, with everything in it durable:
+//!   a state machine assumes that of the engine that it opens.
+//! * A replica that could not be restarted stays listed, and stopped, until the step is repeated.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt};
+use holdfast_journal::{GroupId, LogPosition};
+use holdfast_kv::Command;
+use holdfast_kv::command::{Advance, Configure, Suspend};
+use holdfast_model::{History, RangeId, ReplicaId};
+use holdfast_replica::{Error, Force, Hosted, Replica};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange};
+
+use super::survey::entry_id;
+use super::{Registry, RegistryError, parsed};
+
+/// Replicas that are restarted at once. They wait for the disk, and share its syncs.
+const RESTARTS_MAX: usize = 64;
+/// Longest wait for a stopped replica to finish applying, and for its memtables to be flushed.
+const SETTLE_MAX: Duration = Duration::from_secs(30);
+/// Interval at which that is checked.
+const SETTLE_POLL: Duration = Duration::from_millis(10);
+
+impl Registry {
+    /// Restarts the replicas of held ranges that have not been restarted behind the stored fence.
+    ///
+    /// # Errors
+    /// [`RegistryError`]: some may still hold messages from before the fence; call again.
+    pub(super) async fn hold(&self) -> Result<(), RegistryError> {
+        let fence = self.inner.deps.identity.fence();
+        // By the journal: a replica that is being opened is not listed as running yet.
+        let mut groups = self.journal().groups();
+        groups.retain(|group| fence.holds(group.range));
+        let held = groups.into_iter().map(|group| self.hold_one(group));
+        let held = stream::iter(held).buffer_unordered(RESTARTS_MAX).collect::<Vec<_>>().await;
+        held.into_iter().collect()
+    }
+
+    async fn hold_one(&self, group: GroupId) -> Result<(), RegistryError> {
+        let _lock = self.inner.range_locks.take(group.range).await;
+        let Some(hosted) = self.running(group) else { return Ok(()) };
+        let is_known = self.inner.held.lock().contains_key(&group);
+        if is_known && !hosted.replica.has_ended() {
+            return Ok(());
+        }
+        let now = self.inner.deps.environment.clock.monotonic();
+        let heard_at = hosted.replica.heard_ago().map(|ago| now.saturating_sub(ago));
+        self.stop_for_restart(&hosted).await?;
+        self.restart(&hosted, None).await?;
+        self.inner.held.lock().entry(group).or_insert(heard_at);
+        Ok(())
+    }
+
+    /// Forgets which replicas were held, since the next recovery has to restart them again.
+    pub(super) fn end_hold(&self) {
+        self.inner.held.lock().clear();
+    }
+
+    /// Makes a replica the only member of its range, and returns the entry of that membership;
+    /// `None` if its log is older than `forced` says.
+    ///
+    /// # Errors
+    /// [`RegistryError`]: it may be done in part or completely; call again.
+    pub(super) async fn force(
+        &self,
+        forced: &ForcedRange,
+    ) -> Result<Option<EntryId>, RegistryError> {
+        let group =
+            GroupId { range: RangeId(forced.range_id), replica: ReplicaId(forced.replica_id) };
+        let _lock = self.inner.range_locks.take(group.range).await;
+        let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
+        let is_advanced = hosted.replica.reader().compacted().0 >= forced.floor;
+        if let Some(done) = alone_since(&hosted).filter(|at| is_advanced && at.term >= forced.term)
+        {
+            return Ok(Some(done));
+        }
+        let seen =
+            forced.last.map(|EntryId { term, leader, index }| LogPosition { term, leader, index });
+        // The log of a held replica can only grow.
+        let last = self.journal().log_state(group).last;
+        if last.is_none() || last < seen {
+            return Ok(None);
+        }
+        let commands = vec![Command::single(Advance { floor: forced.floor, order: 0 })];
+        self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)
+    }
+
+    /// Creates the only replica of a range without a survivor, and returns the entry of its
+    /// membership.
+    ///
+    /// # Errors
+    /// [`RegistryError`]: it may be done in part or completely; call again.
+    pub(super) async fn create_empty(&self, empty: &EmptyRange) -> Result<EntryId, RegistryError> {
+        let mut descriptor = empty.descriptor.clone().unwrap_or_default();
+        // A founder would serve the range before it is advanced.
+        descriptor.founder = false;
+        let range = parsed(&descriptor)?;
+        let group = GroupId { range: range.id, replica: ReplicaId(descriptor.replica_id) };
+        self.check_new(group, &descriptor, &range)?;
+        let history = descriptor.history.and_then(|history| History::try_from(history).ok());
+        let lock = self.inner.range_locks.take(group.range).await;
+        self.create_one(&lock, group, descriptor).await?;
+        let hosted = self.running(group).ok_or(RegistryError::NotRunning(group))?;
+        if let Some(done) = alone_since(&hosted) {
+            return Ok(done);
+        }
+        let history = history.unwrap_or_default();
+        let configure = Configure::new(range.id, range.keyspace, range.span, range.epoch, history);
+        let mut commands = vec![Command::single(configure)];
+        commands.extend(empty.suspended.then(|| Command::single(Suspend { order: 0 })));
+        commands.push(Command::single(Advance { floor: empty.floor, order: 0 }));
+        self.restart_forced(&hosted, Force { term: empty.term, commands }).await
+    }
+
+    /// Destroys a replica of a held range, and notes it as removed, whether or not it exists.
+    ///
+    /// # Errors
+    /// [`RegistryError`]: call again.
+    pub(super) async fn discard(&self, group: GroupId) -> Result<(), RegistryError> {
+        let noted = self.note_removed(group).await;
+        let _lock = self.inner.range_locks.take(group.range).await;
+        // Even if it was not noted: on a full disk, that may need the space.
+        self.destroy_here(group).await?;
+        noted
+    }
+
+    fn running(&self, group: GroupId) -> Option<Arc<Hosted>> {
+        self.hosted().get(&group.range).filter(|hosted| hosted.group == group).cloned()
+    }
+
+    async fn restart_forced(&self, old: &Hosted, force: Force) -> Result<EntryId, RegistryError> {
+        self.stop_for_restart(old).await?;
+        let hosted = match self.restart(old, Some(force)).await {
+            Ok(hosted) => hosted,
+            // Nothing was appended or applied. The replica still has data that a backup can salvage.
+            Err(error @ RegistryError::Replica(Error::Journal(_))) => {
+                self.restart(old, None).await?;
+                return Err(error);
+            }
+            Err(error) => return Err(error),
+        };
+        let (range, replica) = (old.group.range, old.group.replica);
+        tracing::warn!(%range, %replica, "made the replica the only member of its range");
+        // openraft publishes its state once its core runs.
+        let deadline = Deadline::after(SETTLE_MAX);
+        loop {
+            if let Some(done) = alone_since(&hosted) {
+                return Ok(done);
+            }
+            if deadline.has_passed() {
+                return Err(RegistryError::NotRunning(hosted.group));
+            }
+            sleep(SETTLE_POLL).await;
+        }
+    }
+
+    /// Stops a replica, and waits until everything that it has applied is durable.
+    async fn stop_for_restart(&self, hosted: &Hosted) -> Result<(), RegistryError> {
+        hosted.replica.stop().await;
+        let deadline = Deadline::after(SETTLE_MAX);
+        while !deadline.has_passed() {
+            if hosted.replica.has_released_engine() {
+                let engine = hosted.engine.clone();
+                if engine.durable_point() == engine.read_point() {
+                    return Ok(());
+                }
+                let sealed = self.inner.deps.pool.run(move || engine.seal()).await;
+                sealed.map_err(|_| RegistryError::Stopped)?;
+                self.inner.store.jobs.hook()();
+            }
+            sleep(SETTLE_POLL).await;
+        }
+        Err(RegistryError::Unflushed(hosted.group))
+    }
+
+    /// Replaces a replica after [`Registry::stop_for_restart`]. The caller has its range's lock.
+    async fn restart(
+        &self,
+        old: &Hosted,
+        force: Option<Force>,
+    ) -> Result<Arc<Hosted>, RegistryError> {
+        let group = old.group;
+        if self.inner.retired.lock().contains_key(&group) {
+            return Err(RegistryError::Retired(group));
+        }
+        let options = self.options(group, &old.descriptor)?;
+        let deps = self.deps_for(&old.engine, group);
+        let replica = match force {
+            Some(force) => Replica::open_forced(options, deps, force).await?,
+            None => Replica::open(options, deps).await?,
+        };
+        let hosted = Arc::new(Hosted {
+            group,
+            descriptor: old.descriptor.clone(),
+            range: old.range.clone(),
+            replica,
+            engine: old.engine.clone(),
+            journal: old.journal.clone(),
+        });
+        self.insert(hosted.clone());
+        // Checked after the insertion: a shutdown that begins later finds the replica itself.
+        if self.inner.is_shut_down.load(Ordering::SeqCst) {
+            hosted.replica.stop().await;
+            return Err(RegistryError::Stopped);
+        }
+        Ok(hosted)
+    }
+}
+
+/// Returns the entry since which a running replica is the only member of its range, if it is.
+fn alone_since(hosted: &Hosted) -> Option<EntryId> {
+    let membership = hosted.replica.membership();
+    let own = hosted.group.replica;
+    let is_alone = membership.members.keys().eq([&own]) && !membership.is_joint();
+    let position = membership.position.filter(|_| is_alone && !hosted.replica.has_ended())?;
+    (hosted.replica.reader().point().index >= position.index).then(|| entry_id(position))
+}

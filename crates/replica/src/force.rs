@@ -1,0 +1,156 @@
+//! Makes a replica the only member of its range, after the majority was permanently lost.
+//!
+//! This is the one place where a log grows without an election. The caller guarantees that no other
+//! replica of the range is ever heard again.
+//!
+//! Invariants:
+//! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority.
+//! * The membership is the last entry. After a crash before it, the replica is like a deposed
+//!   leader with the newest log of its range, and is forced again.
+//! * Range time continues as after a restart of all nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_journal::{Done, Entry, GroupId, Journal, LogPosition};
+use holdfast_kv::{Command, Envelope, Reader};
+use holdfast_model::NodeId;
+use holdfast_runtime::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::deps::Deps;
+use crate::error::{Error, Result};
+use crate::health::Health;
+use crate::leadership::LastStamp;
+use crate::raft::types::{Encoded, LeaderId, Membership, Payload, RaftNode, Vote};
+use crate::raft::{codec, log_store};
+use crate::replica::Replica;
+
+/// The change that [`Replica::open_forced`] makes to a log.
+#[derive(Clone, Debug)]
+pub struct Force {
+    /// The lowest term of the new entries. A higher one is taken if the replica has seen this one.
+    pub term: u64,
+    /// The commands that are applied after the old log, and before anything is served.
+    pub commands: Vec<Command>,
+}
+
+/// Returns the highest term in the vote and the log of `group`; 0 if it has neither.
+pub fn highest_term(journal: &Journal, group: GroupId) -> u64 {
+    let vote = journal.vote(group).and_then(|bytes| codec::decode_vote(&bytes).ok());
+    let last = journal.log_state(group).last;
+    vote.map_or(0, |vote| vote.leader_id.term).max(last.map_or(0, |last| last.term))
+}
+
+impl Replica {
+    /// Returns the time since the last message of a leader or, on the leader, since a quorum last
+    /// responded; `None` if neither has happened since the replica was opened.
+    pub fn heard_ago(&self) -> Option<Duration> {
+        let inner = &self.inner;
+        if self.is_leader() && inner.is_only_voter() {
+            return Some(Duration::ZERO);
+        }
+        let has_heard = inner.heard_at_nanos.load(Ordering::Acquire) != 0;
+        let as_follower = has_heard.then(|| inner.unheard_for());
+        as_follower.into_iter().chain(inner.network.answers.last_ago()).min()
+    }
+
+    /// Returns the wall time at which the newest command of the log was proposed, estimated from
+    /// its range time, in milliseconds; `None` if there is none, or if it cannot be read.
+    pub fn last_command_at_ms(&self) -> BoxFuture<'_, Option<u64>> {
+        let inner = self.inner.clone();
+        Box::pin(async move {
+            let read =
+                move || last_stamp(&inner.journal, inner.group, &inner.health, &inner.reader);
+            let last = self.inner.pool.run(read).await.ok()?;
+            let lag_ms = last.lag_ms.unwrap_or(0);
+            (last.clock_ms != 0).then(|| last.clock_ms.saturating_add_signed(lag_ms))
+        })
+    }
+
+    /// Whether a stopped replica has also finished applying, so that its engine may be given to
+    /// another one once everything in it is durable.
+    pub fn has_released_engine(&self) -> bool {
+        self.has_ended() && self.inner.state.is_closed()
+    }
+}
+
+/// Returns the newest range time of the log or, if that is purged, of the applied state. Blocks.
+fn last_stamp(journal: &Journal, group: GroupId, health: &Health, reader: &Reader) -> LastStamp {
+    let last = log_store::last_stamp(journal, group, health);
+    let clock_ms = reader.point().clock_ms;
+    match last.clock_ms >= clock_ms {
+        true => last,
+        false => LastStamp { clock_ms, lag_ms: reader.lag_ms().ok().flatten(), ..last },
+    }
+}
+
+/// Appends the commands and the new membership to the log of a replica that is being opened, and
+/// marks the whole log as committed. The entries are durable when this returns.
+pub(crate) async fn append(
+    force: Force,
+    (group, node): (GroupId, NodeId),
+    deps: &Deps,
+    (applied, reader): (Option<holdfast_kv::LogPosition>, Reader),
+    health: &Arc<Health>,
+) -> Result<()> {
+    let journal = &deps.journal;
+    let applied = applied.map(|at| codec::to_journal(&codec::from_kv(at)));
+    if let Some(applied) = applied.filter(|_| journal.log_state(group).last.is_none()) {
+        journal.purge(group, applied).map_err(Error::Journal)?;
+    }
+    if defect!(LOG_END_DROPPED) {
+        let known = journal.committed(group).max(applied).map(|position| position.index);
+        durably(|done| journal.truncate_after(group, known, done)).await?;
+    }
+    let (log, health) = (journal.clone(), health.clone());
+    let stamp = deps.pool.run(move || last_stamp(&log, group, &health, &reader)).await;
+    let stamp = stamp.map_err(|error| Error::Stopped(error.to_string()))?;
+    let term = force.term.max(highest_term(journal, group) + 1);
+    let last = journal.log_state(group).last;
+    let entries = entries(&force.commands, stamp, (group, node), term, last)?;
+    let end = entries.last().map(|entry| entry.position).unwrap_or_default();
+    // The vote of a candidate that has led in `term`: openraft then holds an ordinary election.
+    let leader_id = LeaderId { term: term + 1, node_id: group.replica };
+    let vote = codec::encode_vote(&Vote { leader_id, committed: false });
+    durably(|done| journal.save_vote(group, vote, done)).await?;
+    durably(|done| journal.append(group, entries, done)).await?;
+    // openraft applies up to here before the replica runs. If a crash loses this record, the
+    // election commits the same entries.
+    journal.save_committed(group, end).map_err(Error::Journal)
+}
+
+/// Returns the entries that follow `last`.
+fn entries(
+    commands: &[Command],
+    stamp: LastStamp,
+    (group, node): (GroupId, NodeId),
+    term: u64,
+    last: Option<LogPosition>,
+) -> Result<Vec<Entry>> {
+    let commands: Vec<_> = commands.iter().map(Command::to_bytes).collect();
+    let envelope = Envelope::pack_with_lag(stamp.clock_ms, stamp.lag_ms, &commands);
+    let voters = vec![BTreeSet::from([group.replica])];
+    let alone = Membership::new(voters, BTreeMap::from([(group.replica, RaftNode(node))]));
+    let alone = alone.map_err(|error| Error::Membership(error.to_string()))?;
+    // The state machine expects no command at index 0.
+    let blank = last.is_none().then_some(Payload::Blank);
+    let payloads = [Payload::Normal(Encoded(envelope)), Payload::Membership(alone)];
+    let indexes = last.map_or(0, |last| last.index + 1)..;
+    let entry = |(index, payload)| Entry {
+        position: LogPosition { term, leader: group.replica.0, index },
+        payload: codec::encode_payload(&payload),
+    };
+    Ok(indexes.zip(blank.into_iter().chain(payloads)).map(entry).collect())
+}
+
+/// Waits until the record that `submit` hands to the journal is durable.
+async fn durably(submit: impl FnOnce(Done) -> holdfast_journal::Result<()>) -> Result<()> {
+    let (done, durable) = oneshot::channel();
+    submit(Box::new(move |result| drop(done.send(result)))).map_err(Error::Journal)?;
+    let result = durable.await.map_err(|_| Error::Stopped("the journal has stopped".into()))?;
+    result.map_err(|error| Error::Stopped(format!("journal: {error}")))
+}
