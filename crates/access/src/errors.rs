@@ -176,6 +176,12 @@ pub enum ApiError {
     /// The node is starting or stopping; nothing was proposed.
     #[error("{0}; nothing was proposed")]
     NotReady(String),
+    /// The range rejects clients on purpose; nothing was executed.
+    #[error(
+        "the keyspace is suspended, because a restore is in progress or it has been replaced; \
+         nothing was executed"
+    )]
+    Suspended,
     /// The deadline passed before anything was proposed.
     #[error("deadline exceeded: {0}; nothing was proposed")]
     Deadline(String),
@@ -254,6 +260,7 @@ impl ApiError {
                 | Self::TooStale { .. }
                 | Self::Behind { .. }
                 | Self::NotReady(_)
+                | Self::Suspended
                 | Self::Deadline(_)
         )
     }
@@ -338,6 +345,7 @@ impl ApiError {
             outcome_unknown: self.is_unknown(),
             deadline_passed: self.is_late(),
             bound: self.bound(),
+            suspended: *self == Self::Suspended,
             ..ErrorInfo::default()
         };
         if let Self::NotLeader { leader, .. } = self {
@@ -397,7 +405,7 @@ impl ApiError {
             Self::NotHere(_) => ErrorCode::NotHere,
             Self::TooStale { .. } => ErrorCode::TooStale,
             Self::Behind { .. } => ErrorCode::Behind,
-            Self::NotReady(_) => ErrorCode::NotReady,
+            Self::NotReady(_) | Self::Suspended => ErrorCode::NotReady,
             Self::Deadline(_) => ErrorCode::Deadline,
             Self::OutcomeUnknown { .. } | Self::ResultsLost { .. } => ErrorCode::OutcomeUnknown,
             Self::Forwarded(info) => info.code(),
@@ -460,6 +468,7 @@ impl ApiError {
             ErrorCode::PermissionDenied => ApiError::PermissionDenied,
             ErrorCode::DiskFull if info.message == Self::DiskFull.to_string() => Self::DiskFull,
             ErrorCode::Corrupt => ApiError::Corrupt,
+            ErrorCode::NotReady if info.suspended => ApiError::Suspended,
             ErrorCode::Behind => ApiError::Behind { revision: info.bound },
             ErrorCode::DuplicateKey => ApiError::DuplicateKey,
             ErrorCode::Invalid | ErrorCode::FailedPrecondition => {

@@ -281,6 +281,8 @@ impl Attempts {
     /// leader other than the one known so far, which can then be asked at once.
     fn heed(&mut self, info: &ErrorInfo, range: Option<&Range>, asked: &Connection) -> bool {
         match info.code() {
+            // The node is healthy, and another keyspace may have taken over the name.
+            ErrorCode::NotReady if info.suspended => self.wants_map = true,
             ErrorCode::NotReady => asked.suspect(),
             ErrorCode::NotLeader => {
                 let Some(range) = range else { return false };
@@ -451,6 +453,7 @@ pub(crate) fn is_cut_off(failure: &Failure) -> bool {
 fn is_cut_off_by(info: &ErrorInfo) -> bool {
     match info.code() {
         ErrorCode::NotLeader => info.leader_node_id == 0,
+        ErrorCode::NotReady if info.suspended => false,
         ErrorCode::NoQuorum
         | ErrorCode::NotHere
         | ErrorCode::NotReady

@@ -125,7 +125,8 @@ impl RangeUpkeep {
         }
         let hosted = self.registry.hosted();
         let leading = hosted.values().filter(|h| h.leads());
-        join_all(leading.map(|hosted| self.configure(hosted, &records))).await;
+        join_all(leading.clone().map(|hosted| self.configure(hosted, &records))).await;
+        join_all(leading.map(|hosted| self.quotas.release_marks_without_room(hosted))).await;
         if let Err(error) = self.publish_copies(&records).await {
             tracing::debug!(%error, "copies are not published now");
         }

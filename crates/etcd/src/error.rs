@@ -185,7 +185,7 @@ pub fn error_of(error: &ApiError) -> Status {
         ErrorCode::PermissionDenied => EtcdError::PermissionDenied,
         ErrorCode::Unauthenticated => EtcdError::InvalidAuthToken,
         ErrorCode::NotLeader | ErrorCode::NoQuorum | ErrorCode::NotHere => EtcdError::NoLeader,
-        ErrorCode::NotReady => EtcdError::Stopped,
+        ErrorCode::NotReady if !info.suspended => EtcdError::Stopped,
         ErrorCode::Deadline => EtcdError::Timeout,
         // The caller cannot know whether it was executed; nor could a client of etcd.
         ErrorCode::OutcomeUnknown => EtcdError::TimeoutDueToLeaderFailure,

@@ -17,6 +17,7 @@
 //! |---|---|---|
 //! | `gateway` | `Gateway` | builds the others; describes each request for the audit log |
 //! | `keys`, `watch`, `coordination`, `etcd`, `admin` | `…Service` | one group of requests each |
+//! | `backup` | `BackupService` | pages of backups, and the commands that fill a range |
 //! | `admission` | `Admission` | whether a keyspace exists, and the caller may enter it |
 //! | `router` | `Router` | choosing a replica, forwarding, retries |
 //! | `local` | `Executor` | an operation on a replica of this node, with rates and hot keys |
@@ -29,6 +30,7 @@ mod admin;
 mod admission;
 pub mod api;
 mod auditing;
+mod backup;
 pub mod convert;
 mod coordination;
 mod disk;

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_env::{Clock, Entropy};
 use holdfast_model::{KeyspaceId, NodeId, RangeId};
@@ -47,6 +48,11 @@ pub trait LocalNode: Send + Sync + Debug + 'static {
     /// The version that all nodes are known to have reached. It limits what replicas must store.
     fn common_version(&self) -> u32 {
         0
+    }
+
+    /// The wall time on which most nodes agree; `None` while they do not.
+    fn agreed_wall(&self) -> Option<Duration> {
+        None
     }
 
     /// The requests that `range` can serve, as far as this node knows.
@@ -111,6 +117,8 @@ pub struct GatewayParts {
     /// Maximum number of bytes of requests that may be arriving at the same time. The same limit
     /// applies separately to the large answers that are on their way to clients.
     pub arriving_bytes_max: usize,
+    /// Rate at which the replicas of this node are read for backups.
+    pub backup_bytes_per_second: u64,
     /// Threads that may block, used only for the reads of requests from disk.
     pub pool: Pool,
     /// Threads that hash passwords, up to [`HASH_THREADS_MAX`](crate::users::HASH_THREADS_MAX).

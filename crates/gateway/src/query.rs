@@ -127,6 +127,11 @@ impl Query {
         }
     }
 
+    /// Whether a suspended range answers it: operators still count, alter and drop its keyspace.
+    pub fn ignores_suspension(&self) -> bool {
+        matches!(self, Self::Role(_) | Self::Size(_))
+    }
+
     /// Whether the query is about users, not about keys.
     pub fn is_about_users(&self) -> bool {
         matches!(self, Self::Role(_) | Self::Authenticate { .. })
@@ -223,7 +228,7 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         | R::StaleConfiguration { .. }
         | R::TooManyAlarms { .. } => ApiError::FailedPrecondition(text),
         R::Auth(refusal) => ApiError::Auth(refusal),
-        R::Suspended => ApiError::NotReady(text),
+        R::Suspended => ApiError::Suspended,
         R::NoSpace => ApiError::DiskFull,
         R::Corrupt => ApiError::Corrupt,
         R::LockNotHeld => ApiError::LockNotHeld,

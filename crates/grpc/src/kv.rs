@@ -230,6 +230,12 @@ impl Service {
             applied: true,
             deleted: answer.value.count,
             more: answer.value.more,
+            points: answer
+                .value
+                .points
+                .into_iter()
+                .map(|(id, at)| convert::point(id, at))
+                .collect(),
             ..Default::default()
         })
     }

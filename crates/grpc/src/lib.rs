@@ -11,6 +11,7 @@
 
 mod addressed;
 mod auth;
+mod backup;
 mod call;
 mod cluster;
 mod kv;
@@ -108,6 +109,11 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
     let routes = Routes::default()
         .add_service(Guard::new(
             v1::session_server::SessionServer::new(service()).max_decoding_message_size(limit),
+            limit,
+            arrivals,
+        ))
+        .add_service(Guard::new(
+            v1::backup_server::BackupServer::new(service()).max_decoding_message_size(limit),
             limit,
             arrivals,
         ))

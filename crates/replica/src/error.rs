@@ -99,6 +99,9 @@ pub enum ProposeError {
         /// The limit.
         max: usize,
     },
+    /// Not executed: the range is suspended. Only renewals end so; a command has it as its outcome.
+    #[error("range is suspended")]
+    Suspended,
     /// Not appended: the deadline passed first.
     #[error("deadline exceeded before the command was proposed")]
     Deadline,

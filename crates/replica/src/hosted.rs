@@ -155,6 +155,7 @@ impl Hosted {
             keyspace: self.descriptor.keyspace.clone(),
             failure: String::new(),
             behind_node_ids: behind.into_iter().map(|node| node.0).collect(),
+            suspended: self.replica.reader().is_suspended(),
             is_counted: live.is_some(),
             live_bytes: live.map_or(0, |live| live.bytes),
             live_keys: live.map_or(0, |live| live.keys),

@@ -18,7 +18,9 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
 use holdfast_kv::command::Renew;
-use holdfast_kv::{Command, LeaseInfo, Operation, Outcome, RENEW_LEASES_MAX, ReadPoint, Renewal};
+use holdfast_kv::{
+    Command, LeaseInfo, Operation, Outcome, RENEW_LEASES_MAX, ReadPoint, Refusal, Renewal,
+};
 use holdfast_lsm::Cached;
 use holdfast_model::{LeaseId, RangeEpoch, Term};
 use holdfast_runtime::{BoxFuture, Deadline, sleep};
@@ -184,6 +186,9 @@ impl Inner {
     /// Returns the leases as they are applied here, if all of them were renewed a
     /// moment ago. Never waits for a disk.
     fn fresh(&self, leases: &[LeaseId]) -> Option<Fresh> {
+        if self.reader.is_suspended() {
+            return None;
+        }
         let point = self.reader.point();
         let now_ms = self.leadership.stamp_ms()?;
         let is_collecting = self.renewals.is_collecting.load(Ordering::Relaxed);
@@ -279,6 +284,7 @@ async fn renew_batch(inner: &Inner, batch: Vec<Renewing>) {
         let epoch = committed.epoch;
         match committed.outcomes.into_iter().next() {
             Some(Outcome::Renewed(renewals)) => Ok(Renewed { renewals, point, term, epoch }),
+            Some(Outcome::Refused(Refusal::Suspended)) => Err(ProposeError::Suspended),
             _ => Err(ProposeError::Unknown(
                 "the range returned an unexpected response to a lease renewal",
             )),

@@ -23,6 +23,9 @@ pub enum WatchError {
         /// First revision that was not delivered.
         resume: Revision,
     },
+    /// The range is suspended. Once it serves again, a watch can resume unless it was advanced.
+    #[error("range is suspended")]
+    Suspended,
     /// The replica is stopping or has stopped; resume elsewhere.
     #[error("replica has stopped")]
     Stopped,

@@ -9,8 +9,8 @@ use futures_util::{FutureExt, StreamExt, stream};
 use holdfast_env::lock::Mutex;
 use holdfast_gateway::api::{
     Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get, GetResult,
-    Header, History, ItemFound, ItemWritten, Items, Kv, Point, Reply, Scan, ScanPage, Watch,
-    WatchItem, Write,
+    Header, History, ItemFound, ItemWritten, Items, Kv, Point, RangeRequest, Reply, Scan, ScanPage,
+    Watch, WatchItem, Write,
 };
 use holdfast_kv as kv;
 use holdfast_kv::command::{Compare, CompareTarget, Comparison, TxnOperation, TxnStep};
@@ -221,7 +221,12 @@ impl Kv for RangeZero {
         stream::unfold(first, next).boxed()
     }
 
+    fn floor(&self, above: u64) -> Result<u64, ApiError> {
+        Ok(above + 1)
+    }
+
     never_called! {
+        command_range(RangeRequest) -> Outcome;
         history(History) -> kv::Versions;
         etcd_read(EtcdRead) -> kv::EtcdOutcome;
         delete_prefix(DeletePrefix) -> Deleted;

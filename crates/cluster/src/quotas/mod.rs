@@ -6,6 +6,7 @@
 //! counted yet (`count.rs`) go by the size of their files.
 
 mod count;
+mod marks;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -179,7 +180,9 @@ impl Quotas {
                 let is_used_up = usage.is_some_and(Usage::is_used_up);
                 // Refused writes no longer trigger the compactions that remove dead data.
                 hosted.want_space(is_used_up);
-                let has_room = || !is_used_up && self.fitness.has_room_for(hosted);
+                // A keyspace may have been above its quota when it was backed up.
+                let is_limited = is_used_up && !hosted.replica.reader().is_suspended();
+                let has_room = || !is_limited && self.fitness.has_room_for(hosted);
                 hosted.replica.refuse_growth(hosted.leads() && !has_room());
             }
         });

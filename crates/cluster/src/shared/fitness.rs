@@ -101,6 +101,16 @@ impl Fitness {
         if voters.is_empty() { vec![self.own.id()] } else { voters.into_iter().collect() }
     }
 
+    /// Returns a node with a voter of the range whose disk is full or nearly so. A disk that hangs
+    /// reports scarce room as well, whatever it has.
+    pub(crate) fn voter_short_of_space(&self, hosted: &Hosted) -> Option<NodeId> {
+        let mut voters = other_voters(hosted).into_iter().chain([self.own.id()]);
+        voters.find(|node| match self.strain(*node) {
+            Strain { room: Room::Scarce, does_disk_hang, .. } => !does_disk_hang,
+            strain => strain.is_disk_full,
+        })
+    }
+
     /// Whether `node` has less room than this node, so that a range is better led here.
     pub(crate) fn has_less_room(&self, node: NodeId) -> bool {
         self.room(node) > self.registry.room() && self.strain(node) > self.strain(self.own.id())

@@ -5,7 +5,8 @@ use holdfast_kv as kv;
 use holdfast_model::{ClientId, RangeId, Revision};
 
 use super::{
-    Answer, AnswerHeld, ApiError, Call, Header, Items, Point, ReadOptions, Reply, Staleness,
+    Answer, AnswerHeld, ApiError, Call, Header, Items, Point, RangeRequest, ReadOptions, Reply,
+    Staleness,
 };
 
 /// The operation number and session of a mutation that happens exactly once.
@@ -89,12 +90,14 @@ pub struct DeletePrefix {
 }
 
 /// The result of a range delete.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
     /// The number of deleted keys.
     pub count: u64,
     /// Whether a range had more keys than one call may delete; call again.
     pub more: bool,
+    /// The point of the deletion in each range that lost keys.
+    pub points: Vec<(RangeId, Point)>,
 }
 
 /// Reads keys of any ranges.
@@ -302,6 +305,23 @@ pub trait Kv: Send + Sync + 'static {
         call: &'a Call,
         request: BatchWrite,
     ) -> Reply<'a, Answer<Vec<ItemWritten>>>;
+
+    /// Carries out an operation of the cluster itself on a range, at its leader. Only
+    /// [`Identity::system`](crate::auth::Identity::system) may call it, and must have checked the
+    /// cluster version. It is not repeated after an unknown outcome.
+    fn command_range<'a>(
+        &'a self,
+        call: &'a Call,
+        request: RangeRequest,
+    ) -> Reply<'a, Answer<kv::Outcome>>;
+
+    /// Returns a floor for `Advance`: the wall time in microseconds, or `above + 1` if that is
+    /// higher.
+    ///
+    /// # Errors
+    /// [`ApiError::NotReady`] unless most nodes agree on the wall time. Others if the floor would
+    /// not be below 2^53.
+    fn floor(&self, above: u64) -> Result<u64, ApiError>;
 
     /// Reads keys in order. Each page may take the call's whole time; the stream has no deadline.
     fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage>;

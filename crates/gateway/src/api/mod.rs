@@ -10,12 +10,14 @@
 //! * A call ends by its deadline. A stream ends when it is dropped, and so does the work that it
 //!   waits for.
 
+mod backup;
 mod call;
 mod cluster;
 mod coordination;
 mod kv;
 mod observe;
 
+pub use backup::{BackupPage, Fill, RangeRequest};
 pub use call::{
     Answer, Call, Header, KeyspaceStatus, Point, ReadOptions, RequiredRole, Staleness, Usage,
 };

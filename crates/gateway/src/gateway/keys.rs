@@ -9,8 +9,8 @@ use holdfast_model::{RangeId, position};
 use super::Gateway;
 use crate::api::{
     self, Answer, ApiError, BatchGet, BatchWrite, Call, DeletePrefix, Deleted, EtcdRead, Get,
-    GetResult, Header, History, ItemFound, ItemWritten, Items, Reply, Scan, ScanPage, Watch,
-    WatchItem, Write,
+    GetResult, Header, History, ItemFound, ItemWritten, Items, RangeRequest, Reply, Scan, ScanPage,
+    Watch, WatchItem, Write,
 };
 use crate::audit::{Class, Ended, Steps};
 use crate::auditing::{Recorded, done_at, done_if, each_found, each_ran, ran};
@@ -214,6 +214,18 @@ impl api::Kv for Gateway {
         request: BatchWrite,
     ) -> Reply<'a, Answer<Vec<ItemWritten>>> {
         Gateway::batch_write(self, call, request)
+    }
+
+    fn command_range<'a>(
+        &'a self,
+        call: &'a Call,
+        request: RangeRequest,
+    ) -> Reply<'a, Answer<kv::Outcome>> {
+        Box::pin(self.services.backup.command_range(call, request))
+    }
+
+    fn floor(&self, above: u64) -> Result<u64, ApiError> {
+        self.services.backup.floor(above)
     }
 
     fn scan(&self, call: &Call, request: Scan) -> Items<ScanPage> {

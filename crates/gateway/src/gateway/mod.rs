@@ -4,6 +4,7 @@
 //! tests, no other module uses a [`Gateway`].
 
 mod admin;
+mod backup;
 mod coordination;
 mod etcd;
 mod keys;
@@ -34,6 +35,7 @@ use crate::arrivals::Arrivals;
 use crate::audit::Steps;
 use crate::auditing::Auditor;
 use crate::auth::{Access, Identity, token_in};
+use crate::backup::{BackupService, PAGES_MAX};
 use crate::coordination::CoordinationService;
 use crate::disk::DiskReader;
 use crate::etcd::EtcdService;
@@ -74,6 +76,8 @@ pub(crate) struct Shared {
     arrivals: Arrivals,
     /// The places of the counts of keys that are in progress.
     counts: Arc<Semaphore>,
+    /// The places of the pages of backups that are being read.
+    pages: Arc<Semaphore>,
 }
 
 /// The router and all that uses it. [`Gateway::for_one_thread`] builds another set.
@@ -84,6 +88,7 @@ pub(crate) struct Services {
     watches: Arc<WatchService>,
     pub coordination: CoordinationService,
     etcd: EtcdService,
+    backup: BackupService,
     admin: Arc<AdminService>,
     counter: Arc<KeyCounter>,
 }
@@ -327,10 +332,24 @@ impl Shared {
             hot_keys: Arc::new(HotKeyCounter::new(parts.clock.clone())),
             arrivals: Arrivals::new(parts.arriving_bytes_max),
             counts: Arc::new(Semaphore::new(COUNTS_MAX)),
+            pages: Arc::new(Semaphore::new(PAGES_MAX)),
             topology,
             disk,
             authorizer,
             parts,
+        }
+    }
+
+    fn backup_service(&self, admission: &Arc<Admission>, router: &Arc<Router>) -> BackupService {
+        BackupService {
+            admission: admission.clone(),
+            router: router.clone(),
+            topology: self.topology.clone(),
+            authorizer: self.authorizer.clone(),
+            memory: self.memory.clone(),
+            cluster: self.parts.admin.clone(),
+            clock: self.parts.clock.clone(),
+            pages: self.pages.clone(),
         }
     }
 
@@ -410,6 +429,7 @@ impl Services {
             authorizer: shared.authorizer.clone(),
             places: shared.counts.clone(),
         });
-        Self { router, admission, kv, watches, coordination, etcd, admin, counter }
+        let backup = shared.backup_service(&admission, &router);
+        Self { router, admission, kv, watches, coordination, etcd, backup, admin, counter }
     }
 }

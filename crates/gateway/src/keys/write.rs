@@ -12,8 +12,8 @@ use holdfast_runtime::{Deadline, few_at_once};
 
 use super::KvService;
 use crate::api::{
-    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, ReadLevel,
-    Write,
+    Answer, ApiError, BatchWrite, Call, DeletePrefix, Deleted, Header, ItemWritten, Point,
+    ReadLevel, Write,
 };
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
@@ -193,6 +193,8 @@ impl KvService {
                     if let kv::Outcome::Applied(mutation) = &outcome {
                         deleted.count = deleted.count.saturating_add(mutation.count);
                         deleted.more |= mutation.more;
+                        let point = Point { revision: found.revision, clock_ms: found.clock_ms };
+                        deleted.points.extend((mutation.count > 0).then_some((found.range, point)));
                     }
                     if !several {
                         header = found;

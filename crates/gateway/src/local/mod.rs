@@ -3,10 +3,12 @@
 //! Each operation is authorized, admitted by the rate of its keyspace, carried out and counted.
 //! Nothing here can reach another node, so a forwarded operation is never forwarded again.
 
+mod backup;
 mod gathering;
 mod hot_keys;
 mod leadership;
 mod lock_wait;
+mod pace;
 mod rates;
 mod read;
 mod write;
@@ -21,6 +23,7 @@ use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::topology::Topology;
 use gathering::{Gatherings, Permission};
+use pace::Pace;
 use rates::RateLimiter;
 
 pub(crate) use hot_keys::HotKeyCounter;
@@ -37,6 +40,7 @@ pub(crate) struct Executor {
     authorizer: Arc<Authorizer>,
     disk: Arc<DiskReader>,
     rates: Arc<RateLimiter>,
+    pace: Arc<Pace>,
     hot_keys: Arc<HotKeyCounter>,
     observer: Arc<dyn Observer>,
     /// The reads that are about to ask their replicas; `None` if each asks alone.
@@ -53,7 +57,8 @@ impl Executor {
     ) -> Self {
         let rates = Arc::new(RateLimiter::new(parts, topology.clone()));
         let observer = parts.observer.clone();
-        Self { topology, authorizer, disk, rates, hot_keys, observer, gatherings: None }
+        let pace = Arc::new(Pace::new(parts.backup_bytes_per_second, parts.clock.clone()));
+        Self { topology, authorizer, disk, rates, pace, hot_keys, observer, gatherings: None }
     }
 
     /// Returns the same executor, but gathering the reads of one thread.

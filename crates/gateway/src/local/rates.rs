@@ -123,6 +123,19 @@ impl RateLimiter {
         self.charge(budget, [operations_of(query), bytes_of(reply) as u64], true);
     }
 
+    /// Admits a page of history that a client reads.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`].
+    pub(super) fn admit_page(&self, budget: &Arc<Budget>) -> Result<Admitted, ApiError> {
+        self.admit(budget, [1, 0])
+    }
+
+    /// Charges for such a page.
+    pub(super) fn charge_page(&self, budget: &Budget, bytes: usize) {
+        self.charge(budget, [1, bytes as u64], true);
+    }
+
     fn charge(&self, budget: &Budget, amounts: [u64; 2], refusable: bool) {
         budget.charge(self.clock.monotonic(), amounts, refusable, |ranges| {
             self.count_leaders(ranges)

@@ -62,6 +62,7 @@ impl Executor {
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
+        check_served(replica, query)?;
         let header =
             Header { term: view.term, epoch: view.epoch, ..self.topology.header_of(replica) };
         let staleness = (spec.level == ReadLevel::Follower)
@@ -70,6 +71,8 @@ impl Executor {
             .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
         let range = replica.options().range;
         let answer = self.judged_answer(range, view.reader, who, spec, query, deadline).await?;
+        // The read may have seen what was imported after a suspension.
+        check_served(replica, query)?;
         let (point, mut reply) = answer;
         if let Reply::Etcd(Err(refusal)) = &reply {
             return Err(refused(refusal));
@@ -118,7 +121,7 @@ impl Executor {
         Err(ApiError::Auth(kv::AuthRefusal::AuthOldRevision))
     }
 
-    fn read_error(&self, range: RangeId, error: ReadError, spec: &ReadSpec) -> ApiError {
+    pub(super) fn read_error(&self, range: RangeId, error: ReadError, spec: &ReadSpec) -> ApiError {
         match error {
             ReadError::NotLeader { leader: Some((_, node)) } => {
                 self.topology.not_leader(range, Some(node))
@@ -227,6 +230,14 @@ impl Executor {
         }
         taken.keep();
         Ok(Some((point, Reply::GetMany(found))))
+    }
+}
+
+/// Refuses a query of a client while the range is suspended.
+fn check_served(replica: &Replica, query: &Query) -> Result<(), ApiError> {
+    match replica.reader().is_suspended() && !query.ignores_suspension() {
+        true => Err(ApiError::Suspended),
+        false => Ok(()),
     }
 }
 

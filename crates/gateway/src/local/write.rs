@@ -7,6 +7,7 @@ use holdfast_model::{LeaseId, RangeId};
 use holdfast_replica::{ProposeError, Replica};
 use holdfast_runtime::Deadline;
 
+use super::backup::is_fill;
 use super::{Executor, JUDGED_MAX, no_leader, stopped};
 use crate::api::{ApiError, Header};
 use crate::auth::Identity;
@@ -21,6 +22,14 @@ impl Executor {
         command: &mut kv::Command,
         deadline: Deadline,
     ) -> Result<Proposed, ApiError> {
+        if is_fill(command) {
+            // In a box, because it is rare.
+            return Box::pin(self.fill(replica, who, command, deadline)).await;
+        }
+        // Apply would refuse it too, but every attempt of every client would grow the log.
+        if replica.reader().is_suspended() && replica.is_leader() {
+            return Err(ApiError::Suspended);
+        }
         let mut judged = 0;
         let budget = self.rates.budget(replica.options().range, who);
         loop {
@@ -38,7 +47,7 @@ impl Executor {
         }
     }
 
-    async fn propose_or_renew(
+    pub(super) async fn propose_or_renew(
         &self,
         replica: &Replica,
         command: &kv::Command,
@@ -111,6 +120,7 @@ impl Executor {
                 reason: reason.to_owned(),
                 deadline: deadline.has_passed(),
             },
+            ProposeError::Suspended => ApiError::Suspended,
             ProposeError::Stopped => stopped(range),
         }
     }
@@ -148,6 +158,10 @@ impl Executor {
     /// The error that refuses growth in a range whose keyspace has used up its quota, which counts
     /// as a refusal; `None` if it has not.
     fn quota_used_up(&self, range: RangeId) -> Option<ApiError> {
+        if self.topology.local.replica(range).is_some_and(|own| own.reader().is_suspended()) {
+            // The quota does not apply to imports.
+            return None;
+        }
         let map = self.topology.map.peek();
         let usage = self.topology.local.usage(map.ranges.get(&range)?.keyspace)?;
         let (unit, quota, used) = usage.used_up()?;

@@ -3,6 +3,7 @@
 //! A request is checked twice: by the rules of the cluster at the node that was asked (this file
 //! and `operations`), and again at the replica that serves it (`replica`).
 
+mod backup;
 mod lease_owners;
 mod operations;
 mod passwords;
@@ -25,6 +26,7 @@ use crate::roles::{Roles, Rules};
 use crate::topology::Topology;
 use crate::users::Users;
 
+pub(crate) use backup::PageAccess;
 pub(crate) use operations::{access_of, key_of, keys};
 pub(crate) use replica::{AllowedBy, is_outdated};
 

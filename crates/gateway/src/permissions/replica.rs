@@ -173,6 +173,18 @@ impl Authorizer {
         Ok(if auth.is_enabled() { AllowedBy::Keyspace } else { AllowedBy::Cluster })
     }
 
+    /// Checks that `who` may read the keys of `interval` at `replica`.
+    pub(super) fn allow_reading(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        interval: &Interval,
+    ) -> Result<(), ApiError> {
+        let auth = replica.reader().auth().map_err(engine_error)?;
+        let caller = self.checked_caller(replica.options().range, &auth, who)?;
+        caller.map_or(Ok(()), |caller| caller.reads(&interval.start, &interval.end))
+    }
+
     /// Checks that `who` may still watch, after the rules of the cluster have changed. A keyspace
     /// with users of its own judges a watch only when it begins, as etcd does. So a watch that
     /// began before it had them stays under the rules of the cluster.
@@ -265,10 +277,14 @@ impl Authorizer {
         who: &'a Identity,
     ) -> Result<Option<Caller<'a>>, ApiError> {
         let Some(rules) = self.rules_of_cluster(who)? else { return Ok(None) };
-        let keyspace = self.topology.keyspace_of_range(range).ok_or_else(|| {
+        Ok(Some(Caller::OfCluster { rules, who, keyspace: self.keyspace_of(range)? }))
+    }
+
+    /// Returns the name under which the rules of the cluster know the keyspace of `range`.
+    pub(super) fn keyspace_of(&self, range: RangeId) -> Result<String, ApiError> {
+        self.topology.keyspace_of_range(range).ok_or_else(|| {
             ApiError::NotHere(format!("this node does not know the keyspace of range {}", range.0))
-        })?;
-        Ok(Some(Caller::OfCluster { rules, who, keyspace }))
+        })
     }
 
     /// The rules of the cluster; `None` if `who` may do everything without them.
@@ -467,12 +483,13 @@ impl Caller<'_> {
             O::EtcdAlarm(_) | O::Compact(_) => self.may(&AuthAccess::Admin),
             // In a keyspace with users, apply decides, by the state that it changes.
             O::EtcdAuth(_) => self.may_in_cluster(Verb::Admin, Keys::None),
+            // Each of these must be a command of its own, which `allow_fill` checks.
             O::Mark(_)
             | O::ReleaseMarks(_)
             | O::Suspend(_)
             | O::Resume(_)
             | O::Import(_)
-            | O::Advance(_) => self.may_in_cluster(Verb::Admin, Keys::None),
+            | O::Advance(_) => Err(ApiError::PermissionDenied),
             // The range proposes these itself; they do not come through a gateway.
             O::Expire(_) | O::Configure(_) | O::Noop(()) => self.may(&AuthAccess::Admin),
         }

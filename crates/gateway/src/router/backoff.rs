@@ -17,12 +17,19 @@ pub(crate) struct Backoff {
     deadline: Deadline,
     /// Whether the attempt that a leader hint earns was used since the last pause.
     hinted: bool,
+    /// The end of the time that [`Backoff::is_within`] has started.
+    patience: Option<Deadline>,
 }
 
 impl Backoff {
     /// Starts with the shortest pause.
     pub fn new(deadline: Deadline) -> Self {
-        Self { next: PAUSE_MIN, deadline, hinted: false }
+        Self { next: PAUSE_MIN, deadline, hinted: false, patience: None }
+    }
+
+    /// Whether less than `time` has passed since this was first asked.
+    pub fn is_within(&mut self, time: Duration) -> bool {
+        !self.patience.get_or_insert_with(|| Deadline::after(time)).has_passed()
     }
 
     /// Waits before the next attempt. A leader hint earns one attempt without a pause.

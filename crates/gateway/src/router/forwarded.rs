@@ -10,6 +10,7 @@ use holdfast_wire::peer::v1::{ForwardRequest, ForwardResponse};
 use prost::Message;
 
 use super::messages::{failed_wait_message, proposed_message, read_from, served_message};
+use super::pages::page_of;
 use super::{Router, answer_by};
 use crate::api::ApiError;
 use crate::auth::Identity;
@@ -22,6 +23,9 @@ impl Router {
         request: ForwardRequest,
     ) -> Result<ForwardResponse, ApiError> {
         self.topology.local.admit()?;
+        if let Some(page) = page_of(&request) {
+            return Box::pin(self.serve_page(&request, page)).await;
+        }
         let replica = self.topology.hosted(RangeId(request.range_id))?;
         let time = Duration::from_millis(request.deadline_ms);
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));

@@ -128,6 +128,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
             let address = address.parse().ok();
             Query::Authenticate { name, password, address }
         }
+        // A page of a backup is not a query: `serve_page` has taken it before.
         None | Some(Asked::Backup(_)) => {
             return Err(ApiError::Malformed("a forwarded read has no query".into()));
         }

@@ -14,7 +14,9 @@ mod leaderless;
 mod lock_wait;
 mod messages;
 mod outcome;
+mod pages;
 mod seen_revisions;
+mod suspension;
 mod unreachable;
 
 use std::future::pending;
@@ -46,6 +48,7 @@ use crate::validation::Validator;
 use leaderless::Leaderless;
 use seen_revisions::SeenRevisions;
 pub use seen_revisions::ShownRevisions;
+use suspension::{MapRefresher, SUSPENDED_WAIT};
 
 pub(crate) use backoff::Backoff;
 #[cfg(test)]
@@ -69,6 +72,7 @@ pub(crate) struct Router {
     entropy: Arc<dyn Entropy>,
     seen: Arc<SeenRevisions>,
     leaderless: Arc<Leaderless>,
+    refresher: Arc<MapRefresher>,
     /// One permit for each wait for a lock that is forwarded to another node.
     forwarded_waits: Arc<Semaphore>,
 }
@@ -99,6 +103,7 @@ impl Router {
             entropy,
             seen,
             leaderless,
+            refresher: Arc::new(MapRefresher::new(parts.admin.clone())),
             forwarded_waits,
         }
     }
@@ -212,6 +217,12 @@ impl Router {
         }
         assert!(!error.is_unknown(), "an operation that may have happened is retried: {error}");
         self.topology.local.admit()?;
+        if error == ApiError::Suspended {
+            if !backoff.is_within(SUSPENDED_WAIT) {
+                return Err(error);
+            }
+            Box::pin(self.refresher.refresh(call)).await;
+        }
         let hint = error.leader();
         if backoff.pause(hint.is_some(), &*self.entropy).await { Ok(hint) } else { Err(error) }
     }

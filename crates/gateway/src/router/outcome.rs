@@ -6,7 +6,7 @@
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{AuthPermission, EtcdAlarmKind};
-use holdfast_model::{LeaseId, Revision};
+use holdfast_model::{LeaseId, Revision, Span};
 use holdfast_wire::peer::v1 as peer;
 use holdfast_wire::peer::v1::forward_outcome::Kind;
 
@@ -65,11 +65,14 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         }
         kv::Outcome::EtcdAuth(answer) => Kind::Auth(auth_message(answer)),
         kv::Outcome::Refused(refusal) => Kind::Refused(refused(&refusal).info()),
-        kv::Outcome::Expired { .. }
-        | kv::Outcome::Configured(_)
-        | kv::Outcome::Marked { .. }
-        | kv::Outcome::Filled { .. }
-        | kv::Outcome::Noop => {
+        kv::Outcome::Marked { revision, clock_ms, span: Span { start, end } } => {
+            Kind::Marked(peer::ForwardMarked { revision: revision.0, clock_ms, start, end })
+        }
+        kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty } => {
+            let revision = revision.0;
+            Kind::Filled(peer::ForwardFilled { suspended, cursor, revision, clock_ms, is_empty })
+        }
+        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
@@ -119,6 +122,14 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
             alarms.alarms.into_iter().map(alarm_from).collect::<Result<_, _>>()?,
         ),
         Kind::Auth(answer) => kv::Outcome::EtcdAuth(auth_from(answer)?),
+        Kind::Marked(peer::ForwardMarked { revision, clock_ms, start, end }) => {
+            let span = Span { start, end };
+            kv::Outcome::Marked { revision: Revision(revision), clock_ms, span }
+        }
+        Kind::Filled(peer::ForwardFilled { suspended, cursor, revision, clock_ms, is_empty }) => {
+            let revision = Revision(revision);
+            kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty }
+        }
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })
 }

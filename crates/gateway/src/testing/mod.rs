@@ -182,6 +182,7 @@ pub(crate) fn gateway_of(forward: Arc<dyn ForwardSender>, roles: Arc<Roles>) -> 
         limits: Limits::default(),
         users: Settings::default(),
         arriving_bytes_max: 1 << 20,
+        backup_bytes_per_second: 64 << 20,
         pool: Pool::inline(),
         password_pool: Pool::inline(),
         clock: Arc::new(SimClock::new(SimTime::new())),

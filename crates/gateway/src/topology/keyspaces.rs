@@ -2,7 +2,7 @@
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation};
-use holdfast_model::{KeyspaceKind, RangeId};
+use holdfast_model::{KeyspaceId, KeyspaceKind, RangeId};
 
 use super::{Locator, Topology, keyspace_of, no_range};
 use crate::api::ApiError;
@@ -12,6 +12,11 @@ impl Topology {
     pub(crate) fn keyspace_of_range(&self, range: RangeId) -> Option<String> {
         let map = self.map.peek();
         map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone())
+    }
+
+    /// The name of the keyspace with this ID; `None` if this node does not know it.
+    pub(crate) fn keyspace_with_id(&self, id: KeyspaceId) -> Option<String> {
+        self.map.peek().keyspace_with_id(id).map(|keyspace| keyspace.name.clone())
     }
 
     /// Refuses a keyspace that does not exist before a request is split by range.
@@ -37,13 +42,8 @@ impl Topology {
 
     /// Returns the range of a keyspace of etcd's kind.
     pub(crate) fn etcd_range<'a>(&self, keyspace: &'a str) -> Result<Locator<'a>, ApiError> {
-        match self.kind_of(keyspace)? {
-            KeyspaceKind::Etcd => self.only_range(keyspace),
-            KeyspaceKind::Native => {
-                let text = format!("keyspace {keyspace:?} is not an etcd keyspace");
-                Err(ApiError::FailedPrecondition(text))
-            }
-        }
+        check_etcd(keyspace, self.kind_of(keyspace)?)?;
+        self.only_range(keyspace).map(|_| Locator::Etcd(keyspace))
     }
 
     /// Whether a keyspace is known to be of etcd's kind.
@@ -78,6 +78,17 @@ impl Topology {
                 );
                 Err(ApiError::FailedPrecondition(text))
             }
+        }
+    }
+}
+
+/// Refuses a keyspace of `kind` unless that is etcd's.
+pub(super) fn check_etcd(keyspace: &str, kind: KeyspaceKind) -> Result<(), ApiError> {
+    match kind {
+        KeyspaceKind::Etcd => Ok(()),
+        KeyspaceKind::Native => {
+            let text = format!("keyspace {keyspace:?} is not an etcd keyspace");
+            Err(ApiError::FailedPrecondition(text))
         }
     }
 }

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_env::defect;
-use holdfast_model::{ClusterMap, KeyspaceDescriptor, MapError, NodeId, RangeDescriptor, RangeId};
+use holdfast_model::{
+    ClusterMap, KeyspaceDescriptor, KeyspaceId, MapError, NodeId, RangeDescriptor, RangeId,
+};
 use holdfast_replica::{Replica, ReplicationState};
 
 use crate::api::{ApiError, Header, Point, ReadLevel, ReadOptions};
@@ -46,6 +48,17 @@ pub(crate) enum Locator<'a> {
         /// The range.
         range: RangeId,
     },
+    /// The only range of the etcd keyspace that has this name.
+    Etcd(&'a str),
+    /// A point of the ring of a keyspace, whatever its name is.
+    Span {
+        /// The keyspace.
+        keyspace: KeyspaceId,
+        /// The point.
+        position: u64,
+    },
+    /// A range of any keyspace, even of one that is still being created.
+    Id(RangeId),
 }
 
 /// The range of an operation and its leader, according to the map.
@@ -64,6 +77,15 @@ impl Topology {
                 map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?
             }
             Locator::Range { keyspace, range } => range_of(&map, keyspace, range)?,
+            Locator::Etcd(keyspace) => {
+                keyspaces::check_etcd(keyspace, keyspace_of(&map, keyspace)?.kind)?;
+                map.lookup(keyspace, 0).map_err(|error| no_range(&map, error))?
+            }
+            Locator::Span { keyspace, position } => {
+                let found = map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
+                map.lookup(&found.name, position).map_err(|error| no_range(&map, error))?
+            }
+            Locator::Id(range) => map.ranges.get(&range).ok_or_else(|| unknown_range(range))?,
         };
         Ok(Target { range: range.id, leader: range.leader })
     }
@@ -114,7 +136,12 @@ impl Topology {
     fn may_be_of_successor(&self, place: Locator<'_>, read: &ReadOptions) -> bool {
         let given = || read.min_points.iter().map(|(range, _)| *range);
         let Some(newest) = given().max() else { return false };
-        let (Locator::Position { keyspace, .. } | Locator::Range { keyspace, .. }) = place;
+        let keyspace = match place {
+            Locator::Position { keyspace, .. }
+            | Locator::Range { keyspace, .. }
+            | Locator::Etcd(keyspace) => keyspace,
+            Locator::Span { .. } | Locator::Id(_) => return false,
+        };
         let map = self.map.peek();
         let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
         let mut known = given().filter_map(|range| map.ranges.get(&range));
@@ -232,6 +259,14 @@ fn no_range(map: &ClusterMap, error: MapError) -> ApiError {
         MapError::UnknownKeyspace(name) => ApiError::UnknownKeyspace(name),
         MapError::NoRange(..) => ApiError::NotHere(error.to_string()),
     }
+}
+
+pub(crate) fn no_keyspace(id: KeyspaceId) -> ApiError {
+    ApiError::UnknownRange(format!("no keyspace has the ID {}", id.0))
+}
+
+pub(crate) fn unknown_range(range: RangeId) -> ApiError {
+    ApiError::UnknownRange(format!("range {} does not exist", range.0))
 }
 
 pub(crate) fn not_hosted(range: RangeId) -> ApiError {

@@ -241,6 +241,7 @@ impl Arm {
                             let why = "cannot resume the watch: its token has expired";
                             return ArmItem::Failed(ApiError::NotHere(why.into()));
                         }
+                        Err(error @ ApiError::Suspended) => return ArmItem::Failed(error),
                         // A node that is stopping opens no source any more.
                         Err(error) if error.is_elsewhere() && self.is_serving() => {
                             self.source = Source::Broken;
@@ -425,7 +426,11 @@ async fn open_once(
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let target = service.topology.resolve(Locator::Range { keyspace, range })?;
+    let target = service.topology.resolve(Locator::Range { keyspace, range }).map_err(|error| {
+        // The range had that name when the watch was requested, so it has been replaced since.
+        let is_replaced = service.topology.keyspace_of_range(range).is_some();
+        if is_replaced { ApiError::Suspended } else { error }
+    })?;
     let host = if call.direct { None } else { service.router.any_host(&target).ok() };
     let voter = service.topology.voter(range);
     // The newest revision of a replica that does not get on may be long past for the others.
@@ -503,6 +508,7 @@ fn watch_error(range: RangeId, error: WatchError) -> ApiError {
             ),
             retry_after: Duration::from_secs(1),
         },
+        WatchError::Suspended => ApiError::Suspended,
         WatchError::Failed { .. } | WatchError::Stopped => {
             ApiError::NotHere(format!("the watch on range {} was interrupted: {error}", range.0))
         }

@@ -115,6 +115,11 @@ impl Reader {
         self.shared.is_suspended.load(Ordering::Acquire)
     }
 
+    /// Whether records have been imported since the range was suspended.
+    pub fn is_importing(&self) -> bool {
+        !self.shared.published.load().backup.cursor.is_empty()
+    }
+
     /// Returns the kept marks, the oldest first. Those below [`Reader::compacted`] hold disk space.
     pub fn kept_marks(&self) -> Vec<KeptMark> {
         self.shared.published.load().backup.kept.clone()

@@ -28,9 +28,9 @@ pub use fit::Machine;
 use merge::Merged;
 pub use merge::Sources;
 pub use sections::{
-    AdmissionSection, AdvertiseSection, AuditSection, ClusterSection, DiskSection, EngineSection,
-    JournalSection, ListenSection, LogSection, NodeSection, PeersSection, RaftSection,
-    RuntimeSection, ShutdownSection,
+    AdmissionSection, AdvertiseSection, AuditSection, BackupSection, ClusterSection, DiskSection,
+    EngineSection, JournalSection, ListenSection, LogSection, NodeSection, PeersSection,
+    RaftSection, RuntimeSection, ShutdownSection,
 };
 
 /// All settings of a node. Every field has a default; see `config/reference.toml`.
@@ -63,6 +63,8 @@ pub struct Config {
     pub admission: AdmissionSection,
     /// Free-space watcher.
     pub disk: DiskSection,
+    /// Reads for backups.
+    pub backup: BackupSection,
     /// Limits on requests.
     pub limits: Limits,
     /// Logging.
@@ -209,6 +211,7 @@ impl Config {
         self.engine.validate()?;
         self.admission.validate()?;
         self.disk.validate()?;
+        self.backup.validate()?;
         self.limits.validate().map_err(|problem| {
             let (key, text) = problem.split_once(": ").unwrap_or(("limits", &problem));
             ConfigError::invalid(key, text)

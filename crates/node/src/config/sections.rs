@@ -434,6 +434,26 @@ impl DiskSection {
     }
 }
 
+/// Reads for backups.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupSection {
+    /// Rate at which the node reads its replicas for all backups together.
+    pub bytes_per_second: u64,
+}
+
+impl Default for BackupSection {
+    fn default() -> Self {
+        Self { bytes_per_second: 64 * MIB }
+    }
+}
+
+impl BackupSection {
+    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+        within("backup.bytes_per_second", self.bytes_per_second, MIB, 100 * GIB)
+    }
+}
+
 /// Logging.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -1,6 +1,7 @@
 //! The node as its gateway sees it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_cluster::{Phase, System};
 use holdfast_gateway::api::{ApiError, LocalNode, Point, Usage};
@@ -56,6 +57,10 @@ impl LocalNode for ThisNode {
 
     fn common_version(&self) -> u32 {
         self.system.upgrades.common_version()
+    }
+
+    fn agreed_wall(&self) -> Option<Duration> {
+        self.transport.clock().agreed()
     }
 
     fn availability(&self, range: RangeId) -> Availability {

@@ -190,6 +190,7 @@ pub(super) fn gateway(
         limits: prepared.config.limits.clone(),
         users: prepared.world.users,
         arriving_bytes_max: arriving_bytes_max(&prepared.config),
+        backup_bytes_per_second: prepared.config.backup.bytes_per_second,
         pool: prepared.read_pool.clone(),
         password_pool: prepared.password_pool.clone(),
         clock: transport.clock().clone(),

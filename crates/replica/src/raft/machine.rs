@@ -386,7 +386,11 @@ impl Machine {
         self.progress.leadership.applied_lag(result.lag_ms);
         self.progress.published(point);
         self.progress.note_due(result.due_ms, result.urgent_due_ms);
-        self.progress.hub.publish(&events, grants, point);
+        match result.ends_watches {
+            // Publishing would let watches count the revisions that were skipped as delivered.
+            true => self.progress.hub.jumped(point),
+            false => self.progress.hub.publish(&events, grants, point),
+        }
         let capture = || self.state.with(|state| state.capture()).ok();
         self.progress.captures.applied(point.index.0, capture);
         if is_long {

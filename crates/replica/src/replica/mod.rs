@@ -129,7 +129,7 @@ impl Replica {
     /// Begins a watch on this replica's applied state.
     ///
     /// # Errors
-    /// [`WatchError::Compacted`] if `filter.from` is compacted,
+    /// [`WatchError::Compacted`] if `filter.from` is compacted, [`WatchError::Suspended`],
     /// [`WatchError::TooMany`], [`WatchError::Stopped`].
     pub fn watch(&self, filter: WatchFilter) -> std::result::Result<WatchStream, WatchError> {
         let inner = &self.inner;

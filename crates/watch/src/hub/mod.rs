@@ -229,7 +229,8 @@ impl Hub {
         reached
     }
 
-    /// Makes live watches go on from history, because the state jumped (a snapshot was installed).
+    /// Makes live watches go on from history, because the state jumped: a snapshot was installed,
+    /// or the range was suspended or advanced. They end if that history is not available.
     pub fn jumped(&self, point: ReadPoint) {
         let mut state = self.state.lock();
         // Every live watch is complete up to here, even one that had no event for long. It must not

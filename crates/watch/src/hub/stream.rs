@@ -96,6 +96,9 @@ impl Hub {
         if state.stopped {
             return Err(WatchError::Stopped);
         }
+        if reader.is_suspended() {
+            return Err(WatchError::Suspended);
+        }
         if state.watches >= self.limits.watches_max {
             holdfast_env::sometimes!(WATCH_REFUSED);
             return Err(WatchError::TooMany { limit: self.limits.watches_max });
@@ -244,6 +247,10 @@ impl WatchStream {
                 let read = ready!(reading.as_mut().poll(context));
                 self.reading = None;
                 match read {
+                    // It may contain imported versions, which are not events.
+                    Ok(Read::Past(_)) if self.source.reader.is_suspended() => {
+                        return Poll::Ready(Some(self.end(WatchError::Suspended)));
+                    }
                     Ok(Read::Past(history)) => self.mode = Mode::History(history),
                     Ok(Read::Item(None)) => {}
                     Ok(Read::Item(Some(item))) => return Poll::Ready(Some(self.delivered(item))),
@@ -323,6 +330,12 @@ impl WatchStream {
         if let Some(feed) = self.hub.go_live(&self.source.filter, self.next, self.progress) {
             self.progress = false;
             self.mode = Mode::Live(feed);
+        }
+        // Only now: a suspension that this misses has yet to end live delivery.
+        if self.source.reader.is_suspended() {
+            return Err(WatchError::Suspended);
+        }
+        if matches!(self.mode, Mode::Live(_)) {
             return Ok(());
         }
         if self.hub.state.lock().stopped {

@@ -1529,7 +1529,7 @@ pub struct ForwardResponse {
 pub struct ForwardOutcome {
     #[prost(
         oneof = "forward_outcome::Kind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 15"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 15"
     )]
     pub kind: ::core::option::Option<forward_outcome::Kind>,
 }
@@ -1562,9 +1562,40 @@ pub mod forward_outcome {
         Alarms(super::ForwardAlarms),
         #[prost(message, tag = "11")]
         Auth(super::ForwardAuth),
+        #[prost(message, tag = "12")]
+        Marked(super::ForwardMarked),
+        #[prost(message, tag = "13")]
+        Filled(super::ForwardFilled),
         #[prost(message, tag = "15")]
         Refused(super::super::super::v1::ErrorInfo),
     }
+}
+/// The state of a range after it was marked, or marks were released.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardMarked {
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    #[prost(uint64, tag = "2")]
+    pub clock_ms: u64,
+    /// The span of the range; an end of 0 is the top of the ring.
+    #[prost(fixed64, tag = "3")]
+    pub start: u64,
+    #[prost(fixed64, tag = "4")]
+    pub end: u64,
+}
+/// The state of a range after it was suspended, filled, advanced or resumed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardFilled {
+    #[prost(bool, tag = "1")]
+    pub suspended: bool,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+    #[prost(uint64, tag = "4")]
+    pub clock_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub is_empty: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardAlarms {

@@ -161,6 +161,10 @@ pub struct ErrorInfo {
     /// `DEADLINE_EXCEEDED` if it had, and `ABORTED` otherwise.
     #[prost(bool, tag = "9")]
     pub deadline_passed: bool,
+    /// Whether `ERROR_CODE_NOT_READY` means that the keyspace is suspended, because it is being
+    /// restored or has been replaced. The node is healthy, and the name may pass to another keyspace.
+    #[prost(bool, tag = "10")]
+    pub suspended: bool,
 }
 /// The consistency guarantee of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -251,7 +255,8 @@ pub enum ErrorCode {
     LeaseNotFound = 17,
     /// `FAILED_PRECONDITION`. The lock is not held with this fencing token.
     LockNotHeld = 18,
-    /// `UNAVAILABLE`. The node is starting or shutting down. Nothing was proposed.
+    /// `UNAVAILABLE`. The node is starting or shutting down, or the keyspace is suspended. Nothing was
+    /// proposed.
     NotReady = 19,
     /// `FAILED_PRECONDITION`. The value is not a decimal 64-bit integer, or the increment would
     /// overflow.
@@ -432,7 +437,7 @@ pub struct BackupReadRequest {
     #[prost(bytes = "bytes", tag = "9")]
     pub cursor: ::prost::bytes::Bytes,
     /// The size at which a page ends, up to 4 MiB, which 0 also means. A page can exceed it by one
-    /// record.
+    /// record. A node with a low `backup.bytes_per_second` returns smaller pages.
     #[prost(uint32, tag = "10")]
     pub bytes_max: u32,
     /// Instead of `since`: the newest revision that is known to be at least this old. The keyspace
@@ -726,7 +731,8 @@ pub mod backup_client {
         }
         /// Returns a page of the versions of one span, ordered by key and then by revision. It also reads
         /// a suspended range. Fails with `ERROR_CODE_COMPACTED` if neither the history nor a kept mark
-        /// reaches back to `since`.
+        /// reaches back to `since`. A caller that lacks the `backup` permission can read the versions of
+        /// a prefix that it may read, within the history.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupReadRequest>,
@@ -854,7 +860,8 @@ pub mod backup_server {
     pub trait Backup: std::marker::Send + std::marker::Sync + 'static {
         /// Returns a page of the versions of one span, ordered by key and then by revision. It also reads
         /// a suspended range. Fails with `ERROR_CODE_COMPACTED` if neither the history nor a kept mark
-        /// reaches back to `since`.
+        /// reaches back to `since`. A caller that lacks the `backup` permission can read the versions of
+        /// a prefix that it may read, within the history.
         async fn read(
             &self,
             request: tonic::Request<super::BackupReadRequest>,

@@ -1,0 +1,41 @@
+//! The release of the history that backups keep in a range whose disks are short of space.
+
+use std::time::Duration;
+
+use holdfast_kv::Command;
+use holdfast_kv::command::ReleaseMarks;
+use holdfast_replica::Hosted;
+use holdfast_runtime::Deadline;
+
+use super::Quotas;
+
+/// A proposal takes at most this long; the next round tries again.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Quotas {
+    /// Releases all kept marks of a range that this node leads, if a voter is short of disk space
+    /// and they keep versions from being removed.
+    pub(crate) async fn release_marks_without_room(&self, hosted: &Hosted) {
+        let reader = hosted.replica.reader();
+        let Some(oldest) = reader.kept_marks().iter().map(|mark| mark.revision).min() else {
+            return;
+        };
+        let Some(node) = self.fitness.voter_short_of_space(hosted) else { return };
+        // History is compacted without any change that would start a round.
+        self.rounds.go_on();
+        if oldest >= reader.compacted().0 {
+            return;
+        }
+        let range = hosted.range.id;
+        let command = Command::single(ReleaseMarks::default());
+        match hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await {
+            Ok(_) => tracing::warn!(
+                %range,
+                node = node.0,
+                "disk space is low: released the history that was kept for incremental backups; \
+                 the next backup of the keyspace is a full one"
+            ),
+            Err(error) => tracing::debug!(%range, %error, "kept marks are not released now"),
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Backups: pages of a span, and the commands that fill a range.
+
+use holdfast_kv as kv;
+use holdfast_model::RangeId;
+use holdfast_wire::v1;
+
+use super::AnswerHeld;
+
+/// A page of a backup.
+#[derive(Clone, Debug)]
+pub struct BackupPage {
+    /// The response.
+    pub page: v1::BackupReadResponse,
+    /// Its share of the node's memory, to be kept until it has been sent.
+    pub held: AnswerHeld,
+}
+
+/// A step in filling a range; see the service `Backup`.
+#[derive(Clone, Debug)]
+pub enum Fill {
+    /// Makes the range reject clients.
+    Suspend,
+    /// Stores records in the suspended range.
+    Import(v1::ImportRequest),
+    /// Raises the revision of the suspended range to the floor.
+    Advance {
+        /// The highest revision that is known to have been used.
+        above: u64,
+    },
+    /// Makes the range serve clients again.
+    Resume,
+}
+
+/// An operation of the cluster itself on one range.
+#[derive(Clone, Debug)]
+pub struct RangeRequest {
+    /// The range. Its keyspace need not be in the map yet.
+    pub range: RangeId,
+    /// The operation, such as `Suspend`, `Advance`, `Resume` or `ReleaseMarks`.
+    pub operation: kv::Operation,
+}

@@ -1,0 +1,137 @@
+//! The commands that suspend, fill, advance and resume a range, and the floor of its revisions.
+
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_kv as kv;
+use holdfast_kv::command::{Advance, Resume, Suspend};
+use holdfast_model::RangeId;
+use holdfast_wire::v1;
+
+use super::{BackupService, messages, system_range};
+use crate::api::{Answer, ApiError, Call, Fill, RangeRequest};
+use crate::auth::{Access, Keys, Verb};
+use crate::convert;
+use crate::topology::{Locator, unknown_range};
+
+/// The highest revision that can be imported or advanced to. JSON clients read higher numbers
+/// inexactly.
+pub(super) const REVISION_MAX: u64 = (1 << 53) - 1;
+
+impl BackupService {
+    /// Serves [`crate::api::Gateway::fill`].
+    pub(crate) async fn fill(
+        &self,
+        call: &Call,
+        range: RangeId,
+        fill: Fill,
+    ) -> Result<v1::FillResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.allow_fill(call, range).await?;
+        self.topology.require_backups("suspending or filling a range")?;
+        let operation: kv::Operation = match fill {
+            Fill::Suspend => Suspend { order: 0 }.into(),
+            Fill::Import(request) => {
+                messages::import(request, || self.authorizer.draw_token_key())?.into()
+            }
+            Fill::Advance { above } => Advance { floor: self.floor(above)?, order: 0 }.into(),
+            Fill::Resume => Resume { order: 0 }.into(),
+        };
+        let place = Locator::Id(range);
+        let (mut header, outcome) =
+            self.router.execute_operation(call, place, None, operation).await?;
+        let kv::Outcome::Filled { suspended, cursor, revision, clock_ms, .. } = outcome else {
+            return Err(ApiError::unexpected("fill", &outcome));
+        };
+        (header.revision, header.clock_ms) = (revision, clock_ms);
+        let wall_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        Ok(v1::FillResponse { header: Some(convert::header(&header)), suspended, cursor, wall_ms })
+    }
+
+    /// Checks that `range` exists, and that the rules of the cluster let the caller administer it.
+    async fn allow_fill(&self, call: &Call, range: RangeId) -> Result<(), ApiError> {
+        self.authorizer.permit(&call.identity, Access::Observe)?;
+        if range == RangeId(0) {
+            return Err(system_range());
+        }
+        if self.topology.keyspace_of_range(range).is_none() {
+            self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
+        }
+        let Some(keyspace) = self.topology.keyspace_of_range(range) else {
+            self.authorizer.administer(call)?;
+            return Err(unknown_range(range));
+        };
+        let access = Access::In { keyspace: &keyspace, verb: Verb::Admin, keys: Keys::None };
+        self.authorizer.permit(&call.identity, access)
+    }
+
+    /// Serves [`crate::api::Kv::command_range`].
+    pub(crate) async fn command_range(
+        &self,
+        call: &Call,
+        RangeRequest { range, operation }: RangeRequest,
+    ) -> Result<Answer<kv::Outcome>, ApiError> {
+        self.topology.local.admit()?;
+        if !call.identity.is_system() {
+            return Err(ApiError::PermissionDenied);
+        }
+        let place = Locator::Id(range);
+        if self.topology.resolve(place).is_err() {
+            self.cluster.catch_up(call).await.map_err(|error| undetermined(range, &error))?;
+        }
+        let (header, value) = self.router.execute_operation(call, place, None, operation).await?;
+        Ok(Answer { header, value })
+    }
+
+    /// Serves [`crate::api::Kv::floor`].
+    pub(crate) fn floor(&self, above: u64) -> Result<u64, ApiError> {
+        floor(self.topology.local.agreed_wall(), above)
+    }
+}
+
+/// Returns the floor of revisions at the `wall` time on which the nodes agree.
+fn floor(wall: Option<Duration>, above: u64) -> Result<u64, ApiError> {
+    if above >= REVISION_MAX {
+        let what = "highest used revision".to_owned();
+        return Err(ApiError::TooLarge { what, limit: REVISION_MAX - 1, given: above });
+    }
+    let wall = wall.ok_or_else(|| {
+        ApiError::NotReady(
+            "revisions can be advanced only while most nodes agree on the wall time; synchronize \
+             their clocks, and check that they are connected"
+                .into(),
+        )
+    })?;
+    if defect!(FLOOR_FROM_BACKUP) {
+        return Ok(above + 1);
+    }
+    match u64::try_from(wall.as_micros()) {
+        Ok(wall_us) if wall_us <= REVISION_MAX => Ok(wall_us.max(above + 1)),
+        _ => Err(ApiError::FailedPrecondition(format!(
+            "the wall time of {} s since 1970 would make revisions exceed 2^53; correct the clocks",
+            wall.as_secs()
+        ))),
+    }
+}
+
+fn undetermined(range: RangeId, error: &ApiError) -> ApiError {
+    ApiError::NotReady(format!("cannot determine whether range {} exists: {error}", range.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn floor_is_above_wall_time_and_known_revisions_but_below_2_to_the_53() {
+        let at = |wall_us| Some(Duration::from_micros(wall_us));
+        assert_eq!(floor(at(1_800), 7), Ok(1_800));
+        assert_eq!(floor(at(1_800), 1_800), Ok(1_801));
+        assert_eq!(floor(at(1_800), REVISION_MAX - 1), Ok(REVISION_MAX));
+        for above in [REVISION_MAX, u64::MAX] {
+            assert!(matches!(floor(at(1_800), above), Err(ApiError::TooLarge { .. })));
+        }
+        assert!(matches!(floor(at(1 << 53), 7), Err(ApiError::FailedPrecondition(_))));
+        assert!(matches!(floor(None, 7), Err(ApiError::NotReady(_))));
+    }
+}

@@ -1,0 +1,156 @@
+//! Checks of the messages of backups, and their conversion to and from the types of `kv`.
+
+use bytes::Bytes;
+use holdfast_kv as kv;
+use holdfast_kv::command::{Import, KeyVersion, SavedAuthRecord, SavedLease};
+use holdfast_model::limits::KEY_BYTES_MAX;
+use holdfast_model::{KeyspaceId, NodeId, Revision, Span};
+use holdfast_wire::v1;
+
+use super::fill::REVISION_MAX;
+use crate::api::{ApiError, Header};
+use crate::convert;
+use crate::limits::at_most;
+use crate::topology::Locator;
+
+/// Longest cursor of a page: a key, a revision and the part.
+const CURSOR_BYTES_MAX: usize = KEY_BYTES_MAX + 16;
+
+/// A request for a page that has been checked.
+#[derive(Clone, Debug)]
+pub(crate) struct PageQuery {
+    /// The request as it is forwarded.
+    pub message: v1::BackupReadRequest,
+    /// The request as a replica reads it. It does not use kept marks.
+    pub request: kv::BackupRequest,
+}
+
+impl PageQuery {
+    pub(crate) fn of(message: v1::BackupReadRequest) -> Result<Self, ApiError> {
+        let invalid = |text: String| Err(ApiError::Invalid(text));
+        let v1::BackupReadRequest { start, end, since, upto, .. } = message;
+        let part = match v1::BackupPart::try_from(message.part) {
+            Ok(v1::BackupPart::Unspecified | v1::BackupPart::Versions) => kv::BackupPart::Versions,
+            Ok(v1::BackupPart::Leases) => kv::BackupPart::Leases,
+            Ok(v1::BackupPart::Auth) => kv::BackupPart::Auth,
+            Err(_) => return invalid(format!("part has the unknown value {}", message.part)),
+        };
+        let Some(span) = Span::new(start, end) else {
+            return invalid(format!("end must be 0 or greater than start {start}, got {end}"));
+        };
+        if let (Some(since), Some(upto)) = (since, upto)
+            && since > upto
+        {
+            return invalid(format!("since must not be greater than upto {upto}, got {since}"));
+        }
+        if since.is_some() && message.since_age_ms != 0 {
+            return invalid("cannot combine since with since_age_ms".into());
+        }
+        at_most("prefix size in bytes", KEY_BYTES_MAX, message.prefix.len())?;
+        at_most("cursor size in bytes", CURSOR_BYTES_MAX, message.cursor.len())?;
+        let bytes_max = match message.bytes_max as usize {
+            0 => kv::BACKUP_PAGE_BYTES_MAX,
+            bytes => bytes,
+        };
+        at_most("page size in bytes", kv::BACKUP_PAGE_BYTES_MAX, bytes_max)?;
+        let request = kv::BackupRequest {
+            part,
+            span,
+            prefix: message.prefix.clone(),
+            since: since.map(Revision),
+            upto: upto.map(Revision),
+            with_base: message.with_base,
+            cursor: message.cursor.clone(),
+            bytes_max,
+            uses_kept_marks: false,
+        };
+        Ok(Self { message, request })
+    }
+
+    /// The range that responds.
+    pub(crate) fn place(&self) -> Locator<'static> {
+        let keyspace = KeyspaceId(self.message.keyspace_id);
+        Locator::Span { keyspace, position: self.message.start }
+    }
+
+    /// The node whose replica responds, even without a quorum.
+    pub(crate) fn salvaged_from(&self) -> Option<NodeId> {
+        (self.message.salvage_node_id != 0).then_some(NodeId(self.message.salvage_node_id))
+    }
+}
+
+/// Converts a page that was read from the replica with `header`.
+pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadResponse {
+    let header = Header { revision: page.point.revision, clock_ms: page.point.clock_ms, ..header };
+    let version = |one: KeyVersion| {
+        let KeyVersion { key, value, revision, create_revision, version, lease_id, expires_at_ms } =
+            one;
+        v1::KeyVersion { key, value, revision, create_revision, version, lease_id, expires_at_ms }
+    };
+    let lease = |SavedLease { id, ttl_ms, owner }| v1::SavedLease { id, ttl_ms, owner };
+    let record = |SavedAuthRecord { name, content }| v1::SavedAuthRecord { name, content };
+    v1::BackupReadResponse {
+        header: Some(convert::header(&header)),
+        versions: page.versions.into_iter().map(version).collect(),
+        leases: page.leases.into_iter().map(lease).collect(),
+        auth: page.auth.into_iter().map(record).collect(),
+        next: page.next,
+        since: page.since.0,
+        upto: page.upto.0,
+        end: page.span.end,
+    }
+}
+
+/// Converts an import. `token_key` is called only if it has auth records.
+pub(super) fn import(
+    request: v1::ImportRequest,
+    token_key: impl FnOnce() -> Bytes,
+) -> Result<Import, ApiError> {
+    let highest = request.versions.iter().map(|version| version.revision).max();
+    if let Some(given) = highest.filter(|highest| *highest >= REVISION_MAX) {
+        return Err(ApiError::TooLarge { what: "revision".into(), limit: REVISION_MAX - 1, given });
+    }
+    let version = |one: v1::KeyVersion| KeyVersion {
+        key: one.key,
+        value: one.value,
+        revision: one.revision,
+        create_revision: one.create_revision,
+        version: one.version,
+        lease_id: one.lease_id,
+        expires_at_ms: one.expires_at_ms,
+    };
+    let lease = |v1::SavedLease { id, ttl_ms, owner }| SavedLease { id, ttl_ms, owner };
+    let record = |v1::SavedAuthRecord { name, content }| SavedAuthRecord { name, content };
+    Ok(Import {
+        after: request.after,
+        cursor: request.cursor,
+        token_key: if request.auth.is_empty() { Bytes::new() } else { token_key() },
+        leases: request.leases.into_iter().map(lease).collect(),
+        versions: request.versions.into_iter().map(version).collect(),
+        auth: request.auth.into_iter().map(record).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contradictory_or_oversized_page_request_is_rejected() {
+        let plain = v1::BackupReadRequest::default;
+        let long = || Bytes::from(vec![1; CURSOR_BYTES_MAX + 1]);
+        assert_eq!(PageQuery::of(plain()).unwrap().request.bytes_max, kv::BACKUP_PAGE_BYTES_MAX);
+        for (request, problem) in [
+            (v1::BackupReadRequest { part: 9, ..plain() }, "unknown value 9"),
+            (v1::BackupReadRequest { start: 5, end: 5, ..plain() }, "greater than start 5"),
+            (v1::BackupReadRequest { since: Some(3), upto: Some(2), ..plain() }, "upto 2, got 3"),
+            (v1::BackupReadRequest { since: Some(0), since_age_ms: 1, ..plain() }, "combine"),
+            (v1::BackupReadRequest { prefix: long(), ..plain() }, "prefix size"),
+            (v1::BackupReadRequest { cursor: long(), ..plain() }, "cursor size"),
+            (v1::BackupReadRequest { bytes_max: (4 << 20) + 1, ..plain() }, "page size"),
+        ] {
+            let error = PageQuery::of(request).unwrap_err().to_string();
+            assert!(error.contains(problem), "{error}");
+        }
+    }
+}

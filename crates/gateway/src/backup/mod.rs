@@ -1,0 +1,92 @@
+//! Backups: reading the pages of a span, and the commands that suspend and fill a range.
+//!
+//! Requests name keyspaces and ranges by ID, because a replacement changes names.
+
+mod fill;
+pub(crate) mod messages;
+
+use std::sync::Arc;
+
+use holdfast_env::Clock;
+use holdfast_model::{KeyspaceId, SYSTEM_KEYSPACE};
+use holdfast_wire::v1;
+use prost::Message;
+use tokio::sync::Semaphore;
+
+use crate::admission::Admission;
+use crate::api::{ApiError, BackupPage, Call, ClusterAdmin};
+use crate::auth::{Access, Keys, Verb};
+use crate::memory::AnswerMemory;
+use crate::permissions::Authorizer;
+use crate::router::Router;
+use crate::topology::{BACKUPS_VERSION, Topology, no_keyspace};
+use messages::PageQuery;
+
+/// Maximum number of pages that a node has requested, and whose memory is not accounted for yet.
+pub(crate) const PAGES_MAX: usize = 16;
+
+/// Serves the requests of the service `Backup`, and the cluster's own commands for ranges.
+pub(crate) struct BackupService {
+    pub admission: Arc<Admission>,
+    pub router: Arc<Router>,
+    pub topology: Arc<Topology>,
+    pub authorizer: Arc<Authorizer>,
+    pub memory: Arc<AnswerMemory>,
+    pub cluster: Arc<dyn ClusterAdmin>,
+    pub clock: Arc<dyn Clock>,
+    /// One permit for each of [`PAGES_MAX`].
+    pub pages: Arc<Semaphore>,
+}
+
+impl BackupService {
+    /// Serves [`crate::api::Gateway::backup_read`]. Only the replica decides which records the
+    /// caller may read, because only it knows the users of an etcd keyspace.
+    pub(crate) async fn read(
+        &self,
+        call: &Call,
+        request: v1::BackupReadRequest,
+    ) -> Result<BackupPage, ApiError> {
+        self.topology.local.admit()?;
+        let keyspace = self.keyspace(call, KeyspaceId(request.keyspace_id)).await?;
+        if keyspace == SYSTEM_KEYSPACE {
+            return Err(system_range());
+        }
+        self.admission.enter(call, &keyspace).await?;
+        // A read stores nothing, so it needs only nodes that understand it. After a loss of nodes,
+        // one that has restarted cannot learn any more which version all of them had reached.
+        if self.topology.local.version() < BACKUPS_VERSION {
+            self.topology.require_backups("reading a backup")?;
+        }
+        let query = PageQuery::of(request)?;
+        let late = |_| ApiError::Deadline("other pages of backups are still being read".into());
+        let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
+        let page = self.router.read_page(call, &query).await?;
+        let held = self.memory.hold_answer(page.encoded_len(), call.deadline).await?;
+        Ok(BackupPage { page, held })
+    }
+
+    /// Returns the name of a keyspace. Range 0 is asked if this node's map lacks it.
+    async fn keyspace(&self, call: &Call, id: KeyspaceId) -> Result<String, ApiError> {
+        if let Some(name) = self.topology.keyspace_with_id(id) {
+            return Ok(name);
+        }
+        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.cluster.catch_up(call).await.map_err(|error| {
+            let id = id.0;
+            ApiError::NotReady(format!("cannot determine whether keyspace {id} exists: {error}"))
+        })?;
+        if let Some(name) = self.topology.keyspace_with_id(id) {
+            return Ok(name);
+        }
+        // Only those who may know of every keyspace learn that there is none.
+        let any = Access::In { keyspace: "*", verb: Verb::Any, keys: Keys::None };
+        self.authorizer.permit(&call.identity, any)?;
+        Err(no_keyspace(id))
+    }
+}
+
+fn system_range() -> ApiError {
+    let text = "the system range (range 0) cannot be read or filled; backups get its contents from \
+                Cluster.Cut and Auth.Export";
+    ApiError::Invalid(text.into())
+}

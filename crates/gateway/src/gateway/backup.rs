@@ -1,0 +1,79 @@
+//! The gateway as the API's service of backups.
+
+use holdfast_access::Interval;
+use holdfast_model::{KeyspaceId, RangeId};
+use holdfast_wire::v1;
+
+use super::Gateway;
+use crate::api::{BackupPage, Call, Fill, Reply};
+use crate::audit::{Class, Ended, Steps};
+use crate::auditing::{Begun, Recorded};
+
+impl Gateway {
+    /// Returns a page of the versions, leases or users of one span, as `Backup.Read` does.
+    pub fn backup_read<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::BackupReadRequest,
+    ) -> Reply<'a, BackupPage> {
+        let keyspace = self.shared.topology.keyspace_with_id(KeyspaceId(request.keyspace_id));
+        let noted = self.note_backup(call, keyspace, || steps_of_read(&request));
+        self.services.backup.read(call, request).recorded(noted, read)
+    }
+
+    /// Suspends, fills, advances or resumes a range, as the service `Backup` does.
+    pub fn fill<'a>(
+        &'a self,
+        call: &'a Call,
+        range: RangeId,
+        fill: Fill,
+    ) -> Reply<'a, v1::FillResponse> {
+        let method = match fill {
+            Fill::Suspend => "suspend_range",
+            Fill::Import(_) => "import_range",
+            Fill::Advance { .. } => "advance_range",
+            Fill::Resume => "resume_range",
+        };
+        let steps = || Steps::Whole(Class::Admin, method, format!("range {}", range.0));
+        let noted = self.note_backup(call, self.shared.topology.keyspace_of_range(range), steps);
+        self.services.backup.fill(call, range, fill).recorded(noted, filled)
+    }
+
+    /// Prepares the record of a request whose keyspace this node may not know.
+    fn note_backup<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: Option<String>,
+        describe: impl FnOnce() -> Steps,
+    ) -> Begun<'a> {
+        match keyspace {
+            Some(keyspace) => self.shared.auditor.note(call, &keyspace, describe),
+            None => self.shared.auditor.note_change(call, describe),
+        }
+    }
+}
+
+/// Describes a read. Every page counts as administrative: a caller can make up a cursor, and so
+/// skip the first one.
+fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
+    let part = match request.part() {
+        v1::BackupPart::Unspecified | v1::BackupPart::Versions => "versions",
+        v1::BackupPart::Leases => "leases",
+        v1::BackupPart::Auth => "users",
+    };
+    let target = format!("{part} from position {:016x}", request.start);
+    let Interval { start, end } = Interval::prefix(&request.prefix);
+    match request.prefix.is_empty() {
+        true => Steps::Whole(Class::Admin, "read_backup", target),
+        false => Steps::Scoped(Class::Admin, "read_backup", target, start, end),
+    }
+}
+
+fn read(read: &BackupPage) -> Ended<'_> {
+    Ended::Done { revision: read.page.upto, has_changed: true }
+}
+
+fn filled(response: &v1::FillResponse) -> Ended<'_> {
+    let revision = response.header.as_ref().map_or(0, |header| header.revision);
+    Ended::Done { revision, has_changed: true }
+}

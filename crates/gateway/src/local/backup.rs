@@ -1,0 +1,156 @@
+//! Pages of backups and the commands that fill a range, on a replica of this node.
+
+use std::time::Duration;
+
+use holdfast_kv as kv;
+use holdfast_model::Revision;
+use holdfast_replica::{ReadError, ReadRequest, Replica};
+use holdfast_runtime::Deadline;
+use holdfast_wire::v1;
+
+use super::Executor;
+use crate::api::{ApiError, ReadLevel};
+use crate::auth::Identity;
+use crate::backup::messages::{self, PageQuery};
+use crate::disk::{Effort, engine_error};
+use crate::permissions::PageAccess;
+use crate::query::{Proposed, ReadSpec};
+
+/// Time in which a replica must catch up with its leader, before another one is asked.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+impl Executor {
+    /// Reads the page that `who` has requested from `replica`.
+    pub(crate) async fn page(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        query: &PageQuery,
+        deadline: Deadline,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        let (reader, range) = (replica.reader(), replica.options().range);
+        if query.salvaged_from().is_none() && !has_applied(reader, &query.request) {
+            self.catch_up(replica, deadline).await?;
+        }
+        let access = self.authorizer.allow_page(replica, who, query)?;
+        // A reader of history is a client like any other.
+        let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
+        let _admitted = budget.as_ref().map(|budget| self.rates.admit_page(budget)).transpose()?;
+        let request = kv::BackupRequest {
+            since: since(replica, query)?,
+            bytes_max: query.request.bytes_max.min(self.pace.page_bytes_max()),
+            uses_kept_marks: access == PageAccess::Everything,
+            ..query.request.clone()
+        };
+        let turn = self.pace.turn(deadline).await?;
+        let read = move |reader: &kv::Reader| reader.backup_page(&request);
+        let page = self.disk.read_disk(Effort::Walk, deadline, reader, read).await?;
+        turn.pay(page.bytes);
+        // The users may have changed while the page waited.
+        if self.authorizer.allow_page(replica, who, query)? != access {
+            return Err(ApiError::NotReady("the permissions changed during the read".into()));
+        }
+        check_source(replica, query, access)?;
+        if let Some(budget) = &budget {
+            self.rates.charge_page(budget, page.bytes);
+        }
+        Ok(messages::page(self.topology.header_of(replica), page))
+    }
+
+    /// Authorizes a command that suspends, fills, advances or resumes the range of `replica`, and
+    /// proposes it. The rate of the keyspace does not apply.
+    pub(super) async fn fill(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &kv::Command,
+        deadline: Deadline,
+    ) -> Result<Proposed, ApiError> {
+        if !who.is_system() {
+            // A new leader may not have applied a suspension or an import yet.
+            self.catch_up(replica, deadline).await?;
+            self.authorizer.allow_fill(replica, who, command)?;
+            let is_advance =
+                |item: &kv::Item| matches!(item.operation, Some(kv::Operation::Advance(_)));
+            if command.items.iter().any(is_advance) && !replica.reader().is_suspended() {
+                let text = "the range is not suspended; suspend it before advancing it";
+                return Err(ApiError::FailedPrecondition(text.into()));
+            }
+        }
+        self.propose_or_renew(replica, command, deadline).await
+    }
+
+    /// Waits until `replica` has applied everything that was acknowledged before.
+    async fn catch_up(&self, replica: &Replica, deadline: Deadline) -> Result<(), ApiError> {
+        let range = replica.options().range;
+        let soon = deadline.min(Deadline::after(CATCH_UP_MAX));
+        match replica.read(&ReadRequest::new(ReadLevel::Linearizable, soon)).await {
+            Ok(_) => Ok(()),
+            Err(ReadError::Deadline | ReadError::Behind { .. }) => Err(ApiError::NoQuorum(
+                format!("the replica of range {} did not catch up with a leader in time", range.0),
+            )),
+            Err(error) => Err(self.read_error(range, error, &ReadSpec::default())),
+        }
+    }
+}
+
+/// Whether a command is one for [`Executor::fill`].
+pub(super) fn is_fill(command: &kv::Command) -> bool {
+    use kv::Operation as O;
+    matches!(
+        command.items.as_slice(),
+        [kv::Item {
+            operation: Some(
+                O::Suspend(_)
+                    | O::Import(_)
+                    | O::Advance(_)
+                    | O::Resume(_)
+                    | O::Mark(_)
+                    | O::ReleaseMarks(_)
+            ),
+            ..
+        }]
+    )
+}
+
+/// Whether the revision of a replica proves that it has all that `request` asks for. Leases and
+/// users change without a revision, and an import adds versions below the current one.
+fn has_applied(reader: &kv::Reader, request: &kv::BackupRequest) -> bool {
+    request.part == kv::BackupPart::Versions
+        && request.upto.is_some_and(|upto| upto <= reader.point().revision)
+        && !reader.is_suspended()
+}
+
+/// Returns the revision after which a page has all versions, if the request names one.
+fn since(replica: &Replica, query: &PageQuery) -> Result<Option<Revision>, ApiError> {
+    let age_ms = query.message.since_age_ms;
+    if age_ms == 0 {
+        return Ok(query.request.since);
+    }
+    let aged = replica.reader().revision_aged(age_ms, replica.range_time_ms());
+    let since = aged.map_err(engine_error)?.ok_or_else(|| {
+        let text = "the keyspace does not retain its history by duration, so it does not know the \
+                    times of revisions; specify a revision instead";
+        ApiError::FailedPrecondition(text.into())
+    })?;
+    Ok(Some(query.request.upto.map_or(since, |upto| since.min(upto))))
+}
+
+/// Checks that a page that was read from `replica` may be returned.
+fn check_source(replica: &Replica, query: &PageQuery, access: PageAccess) -> Result<(), ApiError> {
+    if replica.failure().is_some() || replica.is_distrusted() {
+        let range = replica.options().range.0;
+        let text = format!("this node's replica of range {range} has failed or diverged");
+        return Err(match query.salvaged_from() {
+            Some(_) => ApiError::FailedPrecondition(text),
+            None => ApiError::NotHere(text),
+        });
+    }
+    if replica.reader().is_corrupt() && query.salvaged_from().is_none() {
+        return Err(ApiError::Corrupt);
+    }
+    if replica.reader().is_suspended() && access == PageAccess::History {
+        return Err(ApiError::Suspended);
+    }
+    Ok(())
+}

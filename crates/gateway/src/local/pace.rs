@@ -1,0 +1,105 @@
+//! The pace at which a node reads pages for backups, so that they leave its disk to clients.
+//!
+//! The size of a page is known only once it has been read. So a page is paid for afterwards, and
+//! the next one waits until that debt is gone. Idle time earns no credit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_runtime::{Deadline, sleep};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::api::ApiError;
+
+/// Maximum number of pages that a node reads at the same time.
+const READS_MAX: usize = 2;
+/// Minimum number of pages per second at the full rate, so that none waits for long.
+const PAGES_PER_SECOND_MIN: u64 = 4;
+/// Time that a caller should wait after it has run out of time in the queue.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// The rate limit that all pages read on a node share.
+pub(super) struct Pace {
+    bytes_per_second: u64,
+    clock: Arc<dyn Clock>,
+    turns: Semaphore,
+    /// The monotonic time at which all pages so far are paid for. Locked for one addition.
+    paid_at: Mutex<Duration>,
+}
+
+/// The right to read one page.
+pub(super) struct Turn<'a> {
+    pace: &'a Pace,
+    began: Duration,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Pace {
+    pub(super) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
+        let (turns, paid_at) = (Semaphore::new(READS_MAX), Mutex::default());
+        Self { bytes_per_second: bytes_per_second.max(1), clock, turns, paid_at }
+    }
+
+    /// The size at which a page ends at the latest.
+    pub(super) fn page_bytes_max(&self) -> usize {
+        let bytes = self.bytes_per_second.div_ceil(PAGES_PER_SECOND_MIN);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// Waits until a page may be read.
+    ///
+    /// # Errors
+    /// [`ApiError::Overloaded`] if that is not before `deadline`.
+    pub(super) async fn turn(&self, deadline: Deadline) -> Result<Turn<'_>, ApiError> {
+        let limited = |retry_after| ApiError::Overloaded {
+            what: format!(
+                "this node reads backups at up to {} bytes per second (backup.bytes_per_second)",
+                self.bytes_per_second
+            ),
+            retry_after,
+        };
+        let permit = deadline.limit(self.turns.acquire()).await.ok().and_then(Result::ok);
+        let permit = permit.ok_or_else(|| limited(RETRY_AFTER))?;
+        let debt = self.paid_at.lock().saturating_sub(self.clock.monotonic());
+        if debt > deadline.remaining() {
+            return Err(limited(debt));
+        }
+        if !debt.is_zero() {
+            sleep(debt).await;
+        }
+        Ok(Turn { pace: self, began: self.clock.monotonic(), _permit: permit })
+    }
+}
+
+impl Turn<'_> {
+    /// Ends the turn, in which `bytes` were read.
+    pub(super) fn pay(self, bytes: usize) {
+        let price_ns = bytes as u128 * 1_000_000_000 / u128::from(self.pace.bytes_per_second);
+        let price = Duration::from_nanos(u64::try_from(price_ns).unwrap_or(u64::MAX));
+        let mut paid_at = self.pace.paid_at.lock();
+        *paid_at = paid_at.max(self.began).saturating_add(price);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_env::sim::{SimClock, SimTime};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn page_waits_until_all_earlier_ones_are_paid_for() {
+        let pace = Pace::new(1_000, Arc::new(SimClock::new(SimTime::new())));
+        let within = |ms| pace.turn(Deadline::after(Duration::from_millis(ms)));
+        let (first, second) = (within(1).await.unwrap(), within(1).await.unwrap());
+        assert!(within(1).await.is_err(), "only two pages are read at once");
+        first.pay(500);
+        second.pay(250);
+        let wait = within(700).await.err().and_then(|error| error.retry_after());
+        assert_eq!(wait, Some(Duration::from_millis(750)));
+        assert!(within(800).await.is_ok());
+        assert_eq!(pace.page_bytes_max(), 250);
+    }
+}

@@ -1,0 +1,100 @@
+//! Permissions for backups, checked at the replica that serves a page or fills its range.
+//!
+//! The rules of the cluster decide, even in an etcd keyspace with users of its own. If the cluster
+//! has no users, they would allow anyone, so such a keyspace then requires its own administrator.
+//! That does not apply during an import, or the users that it brings would lock out its author.
+
+use holdfast_access::Interval;
+use holdfast_kv as kv;
+use holdfast_replica::Replica;
+
+use super::Authorizer;
+use crate::api::{ApiError, RequiredRole};
+use crate::auth::{Access, Identity, Keys, Verb};
+use crate::backup::messages::PageQuery;
+use crate::disk::engine_error;
+
+const OWN_USERS: &str = "this etcd keyspace has its own users; present a token of its root user or \
+                         the certificate of root, or enable the users of the cluster and grant the \
+                         backup permission";
+
+/// The records that a caller may read with a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageAccess {
+    /// All parts, also as far back as kept marks reach, and of a suspended range.
+    Everything,
+    /// The versions with the requested prefix that any client can still read.
+    History,
+}
+
+impl Authorizer {
+    /// Checks that `who` may read a page from `replica`.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_page(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        query: &PageQuery,
+    ) -> Result<PageAccess, ApiError> {
+        let is_history =
+            query.request.part == kv::BackupPart::Versions && query.salvaged_from().is_none();
+        match self.allow_whole(replica, who, Verb::Backup) {
+            Ok(()) => Ok(PageAccess::Everything),
+            Err(error) if error.is_about_caller() && is_history => {
+                let keys = Interval::prefix(&query.request.prefix);
+                self.allow_reading(replica, who, &keys).map_err(|_| error)?;
+                Ok(PageAccess::History)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks that `who` may suspend, fill, advance or resume the range of `replica`.
+    ///
+    /// # Errors
+    /// As [`Self::allow_command`].
+    pub(crate) fn allow_fill(
+        &self,
+        replica: &Replica,
+        who: &Identity,
+        command: &kv::Command,
+    ) -> Result<(), ApiError> {
+        let asks_for_cursor = |item: &kv::Item| match &item.operation {
+            // No import can follow a cursor while there is none.
+            Some(kv::Operation::Import(import)) => {
+                !import.after.is_empty()
+                    && import.leases.len() + import.versions.len() + import.auth.len() == 0
+            }
+            _ => false,
+        };
+        if self.rules_of_cluster(who)?.is_none() && command.items.iter().all(asks_for_cursor) {
+            return Ok(());
+        }
+        self.allow_whole(replica, who, Verb::Admin)
+    }
+
+    /// Checks that `who` may do `verb` with the whole keyspace of `replica`.
+    fn allow_whole(&self, replica: &Replica, who: &Identity, verb: Verb) -> Result<(), ApiError> {
+        if who.is_system() {
+            return Ok(());
+        }
+        if let Some(rules) = self.rules_of_cluster(who)? {
+            let keyspace = &self.keyspace_of(replica.options().range)?;
+            return rules.judge(who, Access::In { keyspace, verb, keys: Keys::None });
+        }
+        let reader = replica.reader();
+        let has_users = reader.auth().map_err(engine_error)?.is_enabled();
+        if !has_users || reader.is_importing() || who.is_always_administrator() {
+            return Ok(());
+        }
+        self.allow_role(replica, who, RequiredRole::Administrator).map_err(|error| {
+            if error.is_about_caller() {
+                ApiError::Unauthenticated(OWN_USERS.into())
+            } else {
+                error
+            }
+        })
+    }
+}

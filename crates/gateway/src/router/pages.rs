@@ -1,0 +1,138 @@
+//! Routing of the pages of backups to a replica that can read them, on this node or another.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::forward_read::Query as Asked;
+use holdfast_wire::peer::v1::forward_request::Work;
+use holdfast_wire::peer::v1::{ForwardRead, ForwardRequest, ForwardResponse};
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::{Backoff, Destination, Router, answer_by};
+use crate::api::{ApiError, Call, ReadLevel};
+use crate::auth::Identity;
+use crate::backup::messages::PageQuery;
+use crate::convert;
+use crate::topology::Target;
+
+impl Router {
+    /// Reads a page from this node's replica if it can, or else from another one.
+    pub(crate) async fn read_page(
+        &self,
+        call: &Call,
+        query: &PageQuery,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        if let Some(node) = query.salvaged_from() {
+            let range = self.topology.resolve(query.place())?.range;
+            return match node == self.topology.local.node() {
+                true => self.page_here(range, &call.identity, query, call.deadline).await,
+                false => self.page_there(call, range, node, query).await,
+            };
+        }
+        let mut backoff = Backoff::new(call.deadline);
+        let mut is_elsewhere = false;
+        loop {
+            let error = match self.page_once(call, query, is_elsewhere).await {
+                Ok(page) => return Ok(page),
+                Err(error) => error,
+            };
+            self.again(call, &mut backoff, error).await?;
+            is_elsewhere = !is_elsewhere;
+        }
+    }
+
+    async fn page_once(
+        &self,
+        call: &Call,
+        query: &PageQuery,
+        is_elsewhere: bool,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        let range = self.topology.resolve(query.place())?.range;
+        // Without a preference for the leader, which has the writes to serve.
+        let anyone = Target { range, leader: None };
+        let destination = match is_elsewhere.then(|| self.any_host(&anyone)) {
+            Some(Ok(node)) => Destination::Remote(node),
+            _ => self.route_read(call, &anyone, None, false)?,
+        };
+        match destination {
+            Destination::Local(replica) => {
+                self.executor.page(&replica, &call.identity, query, call.deadline).await
+            }
+            Destination::Remote(node) => self.page_there(call, range, node, query).await,
+        }
+    }
+
+    async fn page_there(
+        &self,
+        call: &Call,
+        range: RangeId,
+        node: NodeId,
+        query: &PageQuery,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        let read = ForwardRead {
+            // The replica decides whether it needs its leader.
+            level: convert::level(ReadLevel::Follower).into(),
+            query: Some(Asked::Backup(query.message.encode_to_vec().into())),
+            ..ForwardRead::default()
+        };
+        let answer = self.send(call, range, node, Work::Read(read)).await;
+        let answer = answer.map_err(|error| ApiError::NotHere(error.to_string()))?;
+        if let Some(info) = answer.error {
+            return Err(ApiError::from_info(info));
+        }
+        // An empty message would pass for the last page.
+        let page = v1::BackupReadResponse::decode(answer.backup).ok();
+        page.filter(|page| page.header.is_some()).ok_or_else(|| {
+            ApiError::Internal(format!("node {} returned an unreadable page", node.0))
+        })
+    }
+
+    /// Serves a `page` that another node has requested.
+    pub(super) async fn serve_page(
+        &self,
+        request: &ForwardRequest,
+        page: Bytes,
+    ) -> Result<ForwardResponse, ApiError> {
+        let message = v1::BackupReadRequest::decode(page).map_err(|error| {
+            ApiError::Malformed(format!("cannot decode the forwarded page request: {error}"))
+        })?;
+        let query = PageQuery::of(message)?;
+        let time = Duration::from_millis(request.deadline_ms);
+        let deadline = answer_by(self.validator.limits.deadline(Some(time)));
+        let who = Identity::of_peer(&request.user, request.token.as_deref());
+        let page = self.page_here(RangeId(request.range_id), &who, &query, deadline).await?;
+        Ok(ForwardResponse { backup: page.encode_to_vec().into(), ..ForwardResponse::default() })
+    }
+
+    /// Reads a page from this node's replica. For a salvage, that need not be a voter.
+    async fn page_here(
+        &self,
+        range: RangeId,
+        who: &Identity,
+        query: &PageQuery,
+        deadline: Deadline,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        let replica = match query.salvaged_from() {
+            None => self.topology.hosted(range)?,
+            Some(node) => self.topology.local.replica(range).ok_or_else(|| {
+                let (node, range) = (node.0, range.0);
+                let text = format!("node {node} has no running replica of range {range}");
+                ApiError::FailedPrecondition(text)
+            })?,
+        };
+        self.executor.page(&replica, who, query, deadline).await
+    }
+}
+
+/// Returns the encoded page request that another node has forwarded, if it is one.
+pub(super) fn page_of(request: &ForwardRequest) -> Option<Bytes> {
+    match &request.work {
+        Some(Work::Read(ForwardRead { query: Some(Asked::Backup(page)), .. })) => {
+            Some(page.clone())
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,43 @@
+//! The reaction to a suspended range, whose keyspace may be about to pass its name to another one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::lock::Mutex;
+use holdfast_runtime::Deadline;
+
+use crate::api::{Call, ClusterAdmin};
+
+/// Time for which a request is repeated while its range is suspended. A replacement takes less, so
+/// that it only delays requests; a restore takes much longer than any client would wait.
+pub(super) const SUSPENDED_WAIT: Duration = Duration::from_secs(2);
+/// Minimum time between two refreshes of the map, and the time limit of each.
+const REFRESH_EVERY: Duration = Duration::from_millis(250);
+
+/// Refreshes the map for requests that meet a suspended range, at a bounded rate.
+pub(super) struct MapRefresher {
+    cluster: Arc<dyn ClusterAdmin>,
+    /// The earliest time of the next refresh. Locked for one comparison.
+    next: Mutex<Option<Deadline>>,
+}
+
+impl MapRefresher {
+    pub(super) fn new(cluster: Arc<dyn ClusterAdmin>) -> Self {
+        Self { cluster, next: Mutex::default() }
+    }
+
+    /// Brings the map up to date, unless another request has just done so.
+    pub(super) async fn refresh(&self, call: &Call) {
+        let due = Deadline::after(REFRESH_EVERY);
+        {
+            let mut next = self.next.lock();
+            if next.is_some_and(|next| !next.has_passed()) {
+                return;
+            }
+            *next = Some(due);
+        }
+        let call = Call { deadline: call.deadline.min(due), ..call.clone() };
+        // If range 0 is unavailable, the request continues with the map that this node has.
+        let _ = self.cluster.catch_up(&call).await;
+    }
+}
