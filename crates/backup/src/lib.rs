@@ -8,9 +8,20 @@
 
 mod archive;
 pub mod catalog;
+mod digest;
 mod error;
 pub mod format;
+mod merge;
+pub mod restore;
+mod snapshot;
 pub mod store;
+#[cfg(test)]
+mod test_chain;
+pub mod verify;
+mod when;
 
 pub use archive::Archive;
+pub use digest::Digest;
 pub use error::{Error, Result};
+pub use snapshot::{Entries, Entry, Snapshot};
+pub use when::When;

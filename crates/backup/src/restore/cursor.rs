@@ -1,0 +1,190 @@
+//! The state of a restore in the cluster, with which any process can continue it: the name of each
+//! temporary keyspace, and the cursor of each range.
+//!
+//! ```text
+//! name    <final name>.restore-<command, 8 hex digits>-<cut, 16 hex digits>-<base>
+//! cursor  command  cut  base  stage  source  records  entries  sum  key
+//!               4    8     8      1       8        8        8   16  the rest
+//! ```
+//!
+//! Numbers are big-endian, because a range accepts only cursors that ascend as byte strings.
+
+use bytes::{Buf, BufMut, Bytes};
+use holdfast_model::limits::NAME_BYTES_MAX;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::digest::Digest;
+
+const NAME_INFIX: &str = ".restore-";
+/// Maximum length of the final name within a temporary one.
+const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - NAME_INFIX.len() - 8 - 1 - 16 - 1 - 20;
+
+/// Identifies one restore, however many processes work on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RestoreId {
+    /// A hash of the options that determine what is imported.
+    pub command: u32,
+    /// A hash of the backup and the cut that the options selected when the restore began.
+    pub cut: u64,
+    /// The highest keyspace ID at that time. It distinguishes repetitions of one command.
+    pub base: u64,
+}
+
+impl RestoreId {
+    /// Returns the name under which the keyspace `name` is filled.
+    pub fn temporary_name(self, name: &str) -> String {
+        let Self { command, cut, base } = self;
+        let stem = match name.len() > STEM_BYTES_MAX {
+            true => format!("{name:.0$}{1:016x}", STEM_BYTES_MAX - 16, xxh3_64(name.as_bytes())),
+            false => name.to_owned(),
+        };
+        format!("{stem}{NAME_INFIX}{command:08x}-{cut:016x}-{base}")
+    }
+
+    /// Returns the cursor that a replaced keyspace gets once the restore is complete.
+    /// Without it, a command that is typed again could not tell whether to continue or to repeat.
+    pub fn completion_mark(self) -> Bytes {
+        format!("/{:x}-{:x}-{}/", self.command, self.cut, self.base).into()
+    }
+
+    /// Returns the restore that a temporary name belongs to.
+    pub fn of_name(name: &str) -> Option<Self> {
+        let mut parts = name.rsplit_once(NAME_INFIX)?.1.splitn(3, '-');
+        Some(Self {
+            command: u32::from_str_radix(parts.next()?, 16).ok()?,
+            cut: u64::from_str_radix(parts.next()?, 16).ok()?,
+            base: parts.next()?.parse().ok()?,
+        })
+    }
+}
+
+/// The steps in which a range is filled, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    /// Nothing is imported.
+    Empty = 0,
+    /// Leases come first, because a key can only be attached to one that exists.
+    Leases = 1,
+    Keys = 2,
+    /// The users and roles of an etcd keyspace.
+    Auth = 3,
+    /// Everything is imported.
+    Imported = 4,
+    /// The range was read back, and had the digest of the cursor.
+    Verified = 5,
+}
+
+/// The last record that a range has received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Cursor {
+    pub restore: RestoreId,
+    pub stage: Stage,
+    /// For keys, the start of the span of the backup that is being merged.
+    pub source: u64,
+    /// The number of records so far.
+    pub records: u64,
+    /// The digest of the leases and keys so far. With it, a restore that continues need not read
+    /// the spans that are complete.
+    pub digest: Digest,
+    pub key: Bytes,
+}
+
+impl Cursor {
+    /// Returns the cursor of a range that has received nothing.
+    pub fn empty(restore: RestoreId) -> Self {
+        let digest = Digest::default();
+        Self { restore, stage: Stage::Empty, source: 0, records: 0, digest, key: Bytes::new() }
+    }
+
+    /// Whether the range has received the record `key` of this stage and source.
+    pub fn covers(&self, stage: Stage, source: u64, key: &[u8]) -> bool {
+        (stage, source, key) <= (self.stage, self.source, &self.key[..])
+    }
+
+    /// Whether the range has received all records of this stage and source.
+    pub fn is_past(&self, stage: Stage, source: u64) -> bool {
+        (stage, source) < (self.stage, self.source)
+    }
+
+    pub fn encode(&self) -> Bytes {
+        if self.stage == Stage::Empty {
+            return Bytes::new();
+        }
+        let mut bytes = Vec::new();
+        bytes.put_u32(self.restore.command);
+        bytes.put_u64(self.restore.cut);
+        bytes.put_u64(self.restore.base);
+        bytes.put_u8(self.stage as u8);
+        bytes.put_u64(self.source);
+        bytes.put_u64(self.records);
+        bytes.put_u64(self.digest.entries);
+        bytes.put_u128(self.digest.sum);
+        bytes.put_slice(&self.key);
+        bytes.into()
+    }
+
+    /// Returns `None` for an empty cursor, and for one that no restore has written.
+    pub fn decode(mut bytes: Bytes) -> Option<Self> {
+        const STAGES: [Stage; 5] =
+            [Stage::Leases, Stage::Keys, Stage::Auth, Stage::Imported, Stage::Verified];
+        let restore = RestoreId {
+            command: bytes.try_get_u32().ok()?,
+            cut: bytes.try_get_u64().ok()?,
+            base: bytes.try_get_u64().ok()?,
+        };
+        let stage = bytes.try_get_u8().ok()?;
+        Some(Self {
+            restore,
+            stage: STAGES.into_iter().find(|known| *known as u8 == stage)?,
+            source: bytes.try_get_u64().ok()?,
+            records: bytes.try_get_u64().ok()?,
+            digest: Digest { entries: bytes.try_get_u64().ok()?, sum: bytes.try_get_u128().ok()? },
+            key: bytes,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RESTORE: RestoreId = RestoreId { command: 0xab, cut: u64::MAX, base: u64::MAX };
+
+    #[test]
+    fn temporary_names_are_valid_and_distinct() {
+        let long = "a".repeat(NAME_BYTES_MAX - 1);
+        let names = [format!("{long}1"), format!("{long}2"), RESTORE.temporary_name("shop")];
+        let names = names.map(|name| RESTORE.temporary_name(&name));
+        assert_ne!(names[0], names[1]);
+        for name in names {
+            assert!(name.len() <= NAME_BYTES_MAX, "{name}");
+            assert_eq!(RestoreId::of_name(&name), Some(RESTORE));
+        }
+        assert_eq!(RestoreId::of_name("shop.restore-old"), None);
+    }
+
+    #[test]
+    fn cursors_ascend_as_bytes_and_decode() {
+        let cursor = |stage, source, records, sum, key: &'static str| Cursor {
+            stage,
+            source,
+            records,
+            digest: Digest { entries: records, sum },
+            key: key.into(),
+            restore: RESTORE,
+        };
+        let cursors = [
+            Cursor::empty(RESTORE),
+            cursor(Stage::Leases, 0, 1, 9, "z"),
+            cursor(Stage::Keys, 0, 255, u128::MAX, "y"),
+            cursor(Stage::Keys, 0, 256, 1, "yy"),
+            cursor(Stage::Keys, 1 << 63, 257, 0, "a"),
+            cursor(Stage::Imported, 0, 257, 0, ""),
+            cursor(Stage::Verified, 0, 257, 0, ""),
+        ];
+        for pair in cursors.windows(2) {
+            assert!(pair[0].encode() < pair[1].encode(), "{pair:?}");
+            assert_eq!(Cursor::decode(pair[1].encode()).as_ref(), Some(&pair[1]));
+        }
+    }
+}

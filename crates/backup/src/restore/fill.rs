@@ -1,0 +1,225 @@
+//! Fills suspended ranges from a snapshot, and verifies them.
+//!
+//! The spans of the backup and the ranges need not match. A *group* is a run of neighboring spans
+//! with the ranges that they overlap. Its spans are merged in order, and each key goes to the range
+//! that owns it. So every run is read once, and every range receives its records in the order of
+//! its cursor. Groups share nothing, and are filled concurrently.
+
+use futures_util::future::{try_join, try_join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_model::{LeaseId, Span};
+use holdfast_wire::v1::KeyVersion;
+use tokio::sync::Semaphore;
+
+use super::cursor::{Cursor, RestoreId, Stage};
+use super::import::{BatchLimits, Packer, QUEUED_BYTES_MAX, TtlOrigin, pipeline};
+use super::target::{Ranges, Target};
+use super::{Observer, Step};
+use crate::merge::{self, MERGES_MAX, Memory, overlap};
+use crate::snapshot::detached;
+use crate::{Error, Result, Snapshot};
+
+/// The size of a batch, which keeps the entries of the log small.
+pub(super) const BATCH: BatchLimits = BatchLimits { records: 5_000, bytes: 1024 * 1024 };
+/// The size of the batches that one group packs at a time.
+const PACKING_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The numbers of ranges that are asked for their cursor, and that are read back, at a time.
+const PROBES_IN_FLIGHT: usize = 16;
+const READS_IN_FLIGHT: usize = 4;
+
+/// The filling of ranges of one keyspace.
+pub(super) struct Fill<'a> {
+    pub ranges: &'a dyn Ranges,
+    pub snapshot: &'a Snapshot,
+    pub restore: RestoreId,
+    pub shift_ttls: bool,
+    pub batch: BatchLimits,
+    /// The name of the keyspace for the observer.
+    pub name: &'a str,
+    pub observer: &'a dyn Observer,
+}
+
+/// The memory that all groups share.
+struct Budget {
+    merges: Memory,
+    queues: Semaphore,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Group {
+    sources: Vec<Span>,
+    targets: Vec<Target>,
+}
+
+impl Fill<'_> {
+    /// Continues at the cursors of `targets`, which are sorted. Returns their number of keys once
+    /// all are verified.
+    pub async fn run(&self, targets: &[Target]) -> Result<u64> {
+        let groups = groups(&self.snapshot.sources(), targets);
+        let sources = groups.iter().flat_map(|group| &group.sources);
+        let versions = sources.map(|span| merge::versions(self.snapshot.layers(), *span)).sum();
+        self.observer.step(self.name, Step::Import(versions));
+        let budget = Budget { merges: Memory::new(), queues: Semaphore::new(QUEUED_BYTES_MAX) };
+        let mut imports = Vec::new();
+        for group in &groups {
+            imports.push(self.import(group, &budget));
+        }
+        let imported: Vec<Vec<(Target, Cursor)>> =
+            stream::iter(imports).buffer_unordered(MERGES_MAX).try_collect().await?;
+        let keys = imported.iter().flatten().map(|(_, cursor)| cursor.digest.entries).sum();
+        self.observer.step(self.name, Step::Verify(keys));
+        let mut checks = Vec::new();
+        for (target, cursor) in imported.into_iter().flatten() {
+            checks.push(target.verify(self.ranges, cursor, self.observer));
+        }
+        stream::iter(checks).buffer_unordered(READS_IN_FLIGHT).try_collect::<()>().await?;
+        Ok(keys)
+    }
+
+    /// Imports what the ranges of a group lack, and returns their cursors.
+    async fn import(&self, group: &Group, budget: &Budget) -> Result<Vec<(Target, Cursor)>> {
+        let mut probes = Vec::new();
+        for target in &group.targets {
+            probes.push(target.probe(self.ranges));
+        }
+        let states: Vec<_> = stream::iter(probes).buffered(PROBES_IN_FLIGHT).try_collect().await?;
+        let bytes = self.batch.bytes.min(PACKING_BYTES_MAX / group.targets.len());
+        let limits = BatchLimits { bytes, ..self.batch };
+        let origin = match self.shift_ttls {
+            true => TtlOrigin::Import,
+            false => TtlOrigin::Cut(self.snapshot.wall_ms()),
+        };
+        let mut packers = Vec::new();
+        let mut senders = Vec::new();
+        for (target, state) in group.targets.iter().zip(states) {
+            let cursor = target.cursor(&state, self.restore)?;
+            let (packer, sender) = pipeline(*target, (state, cursor), limits, &budget.queues);
+            packers.push(packer);
+            senders.push(sender.run(self.ranges, origin));
+        }
+        let packing = self.pack(&group.sources, packers, &budget.merges);
+        Ok(try_join(packing, try_join_all(senders)).await?.0)
+    }
+
+    async fn pack(
+        &self,
+        sources: &[Span],
+        mut packers: Vec<Packer<'_>>,
+        memory: &Memory,
+    ) -> Result<Vec<(Target, Cursor)>> {
+        let mut leases = Vec::new();
+        if packers.iter().any(|packer| packer.cursor.stage <= Stage::Keys) {
+            leases = self.pack_leases(sources, &mut packers).await?;
+        }
+        for source in sources {
+            let mut unread = merge::versions(self.snapshot.layers(), *source);
+            if !packers.iter().all(|packer| packer.cursor.is_past(Stage::Keys, source.start)) {
+                let _memory = memory.reserve(self.snapshot.layers(), *source).await;
+                unread -= self.pack_keys(*source, &leases, &mut packers).await?;
+            }
+            self.observer.advanced(unread);
+        }
+        if let [packer] = packers.as_mut_slice() {
+            let mut records = self.snapshot.auth();
+            while let Some(record) = records.next().await? {
+                packer.auth(record).await;
+            }
+            packer.flush().await;
+        }
+        let mut cursors = Vec::new();
+        for packer in packers {
+            cursors.push((packer.target, packer.finish().await));
+        }
+        Ok(cursors)
+    }
+
+    /// Returns the sorted IDs of the leases of `sources`.
+    async fn pack_leases(&self, sources: &[Span], packers: &mut [Packer<'_>]) -> Result<Vec<u64>> {
+        let (Some(first), Some(last)) = (sources.first(), sources.last()) else {
+            return Ok(Vec::new());
+        };
+        let mut leases = self.snapshot.leases(Span { start: first.start, end: last.end });
+        let mut ids = Vec::new();
+        while let Some(lease) = leases.next().await? {
+            ids.push(lease.id);
+            if let Some(owner) = owner(packers, LeaseId(lease.id).position()) {
+                packers[owner].lease(lease).await;
+            }
+        }
+        for packer in packers {
+            packer.flush().await;
+        }
+        Ok(ids)
+    }
+
+    /// Returns the number of versions that it has reported to the observer.
+    async fn pack_keys(
+        &self,
+        source: Span,
+        leases: &[u64],
+        packers: &mut [Packer<'_>],
+    ) -> Result<u64> {
+        let mut merge = self.snapshot.merge(source).await?;
+        let mut reported = 0;
+        loop {
+            let lacks = |key: &[u8], position| {
+                let owner = owner(packers, position).map(|owner| &packers[owner]);
+                owner.is_some_and(|packer| !packer.cursor.covers(Stage::Keys, source.start, key))
+            };
+            let Some(merged) = merge.next(lacks).await? else { break };
+            let progress = merge.take_progress();
+            reported += progress;
+            self.observer.advanced(progress);
+            let left_ms = self.snapshot.time_left_ms(&merged);
+            let lease = merged.version.lease_id;
+            if left_ms == Some(0) || (lease != 0 && leases.binary_search(&lease).is_err()) {
+                continue;
+            }
+            let owner = owner(packers, merged.position).expect("the key was wanted");
+            let packer = &mut packers[owner];
+            if lease != 0 && !packer.target.span.contains(LeaseId(lease).position()) {
+                return Err(self.parted(&merged.version));
+            }
+            let version = KeyVersion { expires_at_ms: left_ms.unwrap_or(0), ..merged.version };
+            packer.key(source.start, detached(version)).await;
+        }
+        for packer in packers {
+            packer.flush().await;
+        }
+        Ok(reported)
+    }
+
+    fn parted(&self, version: &KeyVersion) -> Error {
+        Error::Invalid(format!(
+            "key \"{}\" of keyspace {:?} would be in another range than its lease {}; restore \
+             with --ranges {} or fewer",
+            version.key.escape_ascii(),
+            self.snapshot.settings().name,
+            LeaseId(version.lease_id),
+            self.snapshot.settings().ranges
+        ))
+    }
+}
+
+/// Returns the index of the packer whose range owns `position`.
+fn owner(packers: &[Packer<'_>], position: u64) -> Option<usize> {
+    let after = packers.partition_point(|packer| packer.target.span.start <= position);
+    after.checked_sub(1).filter(|index| packers[*index].target.span.contains(position))
+}
+
+/// Divides sorted `targets`, and the `sources` that they overlap, into groups.
+fn groups(sources: &[Span], targets: &[Target]) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for target in targets {
+        let overlaps = |source: &&Span| overlap(**source, target.span).is_some();
+        let mut own = sources.iter().filter(overlaps).peekable();
+        let last = groups.last().and_then(|group| group.sources.last());
+        if own.next_if(|first| Some(*first) == last).is_none() {
+            groups.push(Group::default());
+        }
+        let group = groups.last_mut().expect("there is a group");
+        group.sources.extend(own);
+        group.targets.push(*target);
+    }
+    groups
+}

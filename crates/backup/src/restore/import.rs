@@ -1,0 +1,201 @@
+//! The imports into one range: packs records into batches, and sends them one after another.
+
+use bytes::Bytes;
+use holdfast_wire::v1::{FillResponse, ImportRequest, KeyVersion, SavedAuthRecord, SavedLease};
+use prost::Message;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
+
+use super::cursor::{Cursor, Stage};
+use super::target::{Ranges, Target, conflict};
+use crate::Result;
+
+/// The size of all batches that are queued or in flight.
+pub(super) const QUEUED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The number of batches of one range that wait behind the one in flight.
+const QUEUED_MAX: usize = 2;
+
+/// The size at which a batch is sent. It can exceed `bytes` by one record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BatchLimits {
+    pub records: u64,
+    pub bytes: usize,
+}
+
+/// The origin from which the remaining time of a key is counted.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TtlOrigin {
+    /// This wall time.
+    Cut(u64),
+    /// The time of the import.
+    Import,
+}
+
+/// Packs the records of one range. They must come in the order of its cursor.
+pub(super) struct Packer<'a> {
+    pub target: Target,
+    /// The cursor after the last record that was added, or else that of the range.
+    pub cursor: Cursor,
+    request: ImportRequest,
+    records: u64,
+    bytes: usize,
+    limits: BatchLimits,
+    memory: &'a Semaphore,
+    queue: mpsc::Sender<Batch<'a>>,
+}
+
+/// Sends the batches of one range.
+pub(super) struct Sender<'a> {
+    target: Target,
+    /// The last response of the range.
+    state: FillResponse,
+    queue: mpsc::Receiver<Batch<'a>>,
+}
+
+/// Records of one stage. The expiry of a key is the time that it had left at the cut.
+struct Batch<'a> {
+    request: ImportRequest,
+    /// The cursor after the last record.
+    end: Cursor,
+    _memory: SemaphorePermit<'a>,
+}
+
+/// Returns both ends of the imports into a range that has responded with `state` and `cursor`.
+pub(super) fn pipeline<'a>(
+    target: Target,
+    (state, cursor): (FillResponse, Cursor),
+    limits: BatchLimits,
+    memory: &'a Semaphore,
+) -> (Packer<'a>, Sender<'a>) {
+    let (queue, receiver) = mpsc::channel(QUEUED_MAX);
+    let request = ImportRequest::default();
+    let packer = Packer { target, cursor, request, records: 0, bytes: 0, limits, memory, queue };
+    (packer, Sender { target, state, queue: receiver })
+}
+
+impl Packer<'_> {
+    /// Adds a lease, unless the range has it.
+    pub async fn lease(&mut self, lease: SavedLease) {
+        let key = lease.id.to_be_bytes();
+        if !self.cursor.covers(Stage::Leases, 0, &key) {
+            self.cursor.digest.add_lease(&lease);
+            self.advance(Stage::Leases, 0, Bytes::copy_from_slice(&key), lease.encoded_len());
+            let owner = Bytes::copy_from_slice(&lease.owner);
+            self.request.leases.push(SavedLease { owner, ..lease });
+            self.flush_if_full().await;
+        }
+    }
+
+    /// Adds a key of the span that starts at `source`. The range must not have it.
+    pub async fn key(&mut self, source: u64, version: KeyVersion) {
+        assert!(!self.cursor.covers(Stage::Keys, source, &version.key));
+        self.cursor.digest.add_restored(&version);
+        self.advance(Stage::Keys, source, version.key.clone(), version.encoded_len());
+        self.request.versions.push(version);
+        self.flush_if_full().await;
+    }
+
+    /// Adds a record of the users of an etcd keyspace, unless the range has it.
+    pub async fn auth(&mut self, record: SavedAuthRecord) {
+        if !self.cursor.covers(Stage::Auth, 0, &record.name) {
+            self.advance(Stage::Auth, 0, record.name.clone(), record.encoded_len());
+            self.request.auth.push(record);
+            self.flush_if_full().await;
+        }
+    }
+
+    /// Queues the records so far. This must end each stage.
+    pub async fn flush(&mut self) {
+        if self.records > 0 {
+            self.queue().await;
+        }
+    }
+
+    /// Queues the mark that the range has all records, and returns its cursor then.
+    pub async fn finish(mut self) -> Cursor {
+        assert_eq!(self.records, 0, "the last stage was not flushed");
+        if self.cursor.stage < Stage::Imported {
+            let key = Bytes::new();
+            self.cursor = Cursor { stage: Stage::Imported, source: 0, key, ..self.cursor };
+            self.queue().await;
+        }
+        self.cursor
+    }
+
+    fn advance(&mut self, stage: Stage, source: u64, key: Bytes, bytes: usize) {
+        self.cursor.stage = stage;
+        self.cursor.source = source;
+        self.cursor.key = key;
+        self.cursor.records += 1;
+        self.records += 1;
+        self.bytes += bytes + size_of::<KeyVersion>();
+    }
+
+    async fn flush_if_full(&mut self) {
+        if self.records >= self.limits.records || self.bytes >= self.limits.bytes {
+            self.queue().await;
+        }
+    }
+
+    async fn queue(&mut self) {
+        let bytes = std::mem::take(&mut self.bytes).min(QUEUED_BYTES_MAX);
+        self.records = 0;
+        let _memory = self.memory.acquire_many(bytes as u32).await.expect("it is never closed");
+        let request = std::mem::take(&mut self.request);
+        // A sender stops early only with an error, and that cancels the packer too.
+        let _ = self.queue.send(Batch { request, end: self.cursor.clone(), _memory }).await;
+        // The sender shares this task.
+        holdfast_runtime::yield_now().await;
+    }
+}
+
+impl Sender<'_> {
+    /// Sends batches until the packer is finished.
+    pub async fn run(mut self, ranges: &dyn Ranges, origin: TtlOrigin) -> Result<()> {
+        while let Some(mut batch) = self.queue.recv().await {
+            batch.request.range_id = self.target.id;
+            batch.request.cursor = batch.end.encode();
+            self.convert_ttls(&mut batch.request.versions, origin);
+            // Another process may import the same records in other batches. Each round moves the
+            // cursor past at least one record, whoever imports it.
+            while self.state.cursor < batch.request.cursor {
+                let stored = self.target.cursor(&self.state, batch.end.restore)?;
+                batch.keep_last(batch.end.records.saturating_sub(stored.records));
+                let after = self.state.cursor.clone();
+                let request = ImportRequest { after: after.clone(), ..batch.request.clone() };
+                self.state = ranges.import(request).await?;
+                self.target.cursor(&self.state, batch.end.restore)?;
+                if self.state.cursor <= after {
+                    return Err(conflict(format!("range {} ignored an import", self.target.id)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts the times that keys had left into expiry times on the clock of the range.
+    fn convert_ttls(&self, versions: &mut [KeyVersion], origin: TtlOrigin) {
+        let clock_ms = self.state.header.as_ref().map_or(0, |header| header.clock_ms);
+        let passed_ms = match origin {
+            // A cut that seems to lie in the future must not make keys live longer.
+            TtlOrigin::Cut(wall_ms) => self.state.wall_ms.saturating_sub(wall_ms),
+            TtlOrigin::Import => 0,
+        };
+        for version in versions.iter_mut().filter(|version| version.expires_at_ms != 0) {
+            // A key whose time is up is imported too, so that the digest does not depend on when
+            // the restore runs. Nobody can read it.
+            let end_ms = clock_ms.saturating_add(version.expires_at_ms).saturating_sub(passed_ms);
+            version.expires_at_ms = end_ms.max(1);
+        }
+    }
+}
+
+impl Batch<'_> {
+    fn keep_last(&mut self, count: u64) {
+        fn keep<T>(records: &mut Vec<T>, count: u64) {
+            records.drain(..(records.len() as u64).saturating_sub(count) as usize);
+        }
+        keep(&mut self.request.leases, count);
+        keep(&mut self.request.versions, count);
+        keep(&mut self.request.auth, count);
+    }
+}

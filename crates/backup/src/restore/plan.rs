@@ -1,0 +1,453 @@
+//! The plan of a restore, and all checks that are possible before anything is created.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_client::{Backups, Client};
+use holdfast_env::Clock;
+use holdfast_model::limits::{NAME_BYTES_MAX, RANGES_PER_KEYSPACE_MAX};
+use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
+use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
+
+use super::cursor::RestoreId;
+use super::survey::{Survey, Temporary};
+use super::{Options, Point, select};
+use crate::catalog::{Catalog, Moment};
+use crate::format::{KeyspaceSummary, format_time};
+use crate::merge::stored_bytes;
+use crate::store::StoreError;
+use crate::{Error, Result, Snapshot};
+
+/// The cluster version that can fill ranges.
+const CLUSTER_VERSION: u32 = 5;
+
+/// The changes that a restore will make.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The ID of the backup that records the cut.
+    pub backup: String,
+    /// The time of the cut.
+    pub wall_ms: u64,
+    /// Whether the backup is a salvage, and so not a consistent cut.
+    pub is_salvage: bool,
+    /// Whether an interrupted restore is continued.
+    pub is_continued: bool,
+    /// The keyspaces, by name.
+    pub keyspaces: Vec<KeyspacePlan>,
+    /// The effect on the users of the cluster.
+    pub users: Users,
+    /// Warnings for the operator, one sentence each.
+    pub warnings: Vec<String>,
+    pub(super) restore: RestoreId,
+    pub(super) options: Options,
+}
+
+/// The restore of one keyspace.
+#[derive(Clone, Debug)]
+pub struct KeyspacePlan {
+    /// Its ID, name and settings in the backup.
+    pub source: Keyspace,
+    /// The prefix of the keys that are restored.
+    pub prefix: Bytes,
+    /// The name that it gets.
+    pub name: String,
+    /// Its name until then. A keyspace that it replaces gets this name.
+    pub temporary: String,
+    /// Its number of ranges.
+    pub ranges: u32,
+    /// The number of replicas that the nodes allow.
+    pub replicas: u32,
+    /// The number of replicas that it gets once there are enough nodes.
+    pub replicas_requested: u32,
+    /// The compressed size of its last full backup, whatever the prefix.
+    pub bytes: u64,
+    /// The spans that a salvage found on no node. Their keys are lost.
+    pub missing_spans: Vec<Span>,
+    /// The keyspace that has its name now.
+    pub occupant: Occupant,
+    pub(super) occupant_id: Option<u64>,
+    /// The ID of the keyspace that is filled, once it is known.
+    pub(super) id: Option<u64>,
+    /// The highest revision that the store knows of.
+    pub(super) above: u64,
+}
+
+/// The keyspace that has the name of a restored one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occupant {
+    /// There is none.
+    None,
+    /// It is empty, and is dropped.
+    Empty,
+    /// It is replaced, and stays suspended under the temporary name.
+    Replaced,
+    /// It is the restored keyspace, which is in service already.
+    Restored,
+}
+
+/// The effect of a restore on users, roles and API keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Users {
+    /// The backup has none, or only one keyspace is restored.
+    None,
+    /// The cluster has its own, and keeps them.
+    Kept,
+    /// They are imported.
+    Imported {
+        /// The number of users.
+        count: u32,
+        /// Whether that enables authentication.
+        is_enabled: bool,
+    },
+}
+
+/// Chooses the cut, and checks the options, the objects and the cluster. It changes nothing.
+///
+/// If the same options were used for a restore that is unfinished, the plan continues that one,
+/// even if the options would select a later cut by now.
+///
+/// # Errors
+/// [`Error::Invalid`] if the restore cannot succeed as it is asked for. Otherwise a manifest or an
+/// object is missing or damaged, or a request failed.
+pub async fn plan(
+    client: &Client,
+    catalog: &Catalog,
+    options: &Options,
+    clock: &dyn Clock,
+) -> Result<Plan> {
+    check_options(options)?;
+    let backups = client.backups();
+    let survey = Survey { ranges: &backups, map: backups.current_map().await? };
+    let free_bytes = check_nodes(&backups, &survey.map).await?;
+    let command = select::command_hash(catalog.cluster(), options);
+    let unfinished = survey.unfinished(command).await?;
+    let moment = match unfinished {
+        None => select::choose(catalog, options, clock.wall()).await?,
+        Some(restore) => select::find_cut(catalog, restore.cut)
+            .ok_or_else(|| cannot_continue(&survey.map, restore))?,
+    };
+    let base = survey.map.keyspaces.iter().map(|keyspace| keyspace.id).max().unwrap_or(0);
+    let mut plan = Plan {
+        backup: moment.backup.summary.id.clone(),
+        wall_ms: moment.cut.wall_ms,
+        is_salvage: moment.backup.summary.is_salvage,
+        is_continued: unfinished.is_some(),
+        keyspaces: Vec::new(),
+        users: users(catalog, moment, options, &survey.map).await?,
+        warnings: warnings(catalog, moment, options),
+        restore: unfinished.unwrap_or(RestoreId { command, cut: select::cut_hash(moment), base }),
+        options: options.clone(),
+    };
+    let mut checked = BTreeSet::new();
+    for source in moment.keyspaces() {
+        if options.selection.as_ref().is_none_or(|selection| selection.keyspace == source.name) {
+            let snapshot = Snapshot::open(catalog, moment, source.id).await?;
+            check_objects(&snapshot, &mut checked).await?;
+            let mut keyspace = plan.keyspace(&snapshot, moment, survey.map.nodes.len())?;
+            keyspace.above = highest_revision(catalog, &snapshot, source).await?;
+            plan.keyspaces.push(keyspace);
+        }
+    }
+    plan.find_occupants(&survey).await?;
+    plan.check_disk_space(&free_bytes)?;
+    Ok(plan)
+}
+
+impl Plan {
+    fn keyspace(
+        &mut self,
+        snapshot: &Snapshot,
+        moment: Moment<'_>,
+        nodes: usize,
+    ) -> Result<KeyspacePlan> {
+        let source = snapshot.settings().clone();
+        let selection = self.options.selection.as_ref();
+        let name = selection.map_or(&source.name, |selection| &selection.name).clone();
+        let ranges = match self.options.ranges {
+            Some(ranges) if source.kind() != KeyspaceKind::Etcd => ranges,
+            Some(ranges) if ranges > 1 && selection.is_some() => {
+                let name = &source.name;
+                let text = format!("etcd keyspace {name:?} must have 1 range, not {ranges}");
+                return Err(Error::Invalid(text));
+            }
+            _ => source.ranges,
+        };
+        let replicas_requested = match source.replication_factor_requested {
+            // Two replicas are only a step on the way to three.
+            0 if source.replication_factor == 2 => 3,
+            0 => source.replication_factor,
+            requested => requested,
+        };
+        if replicas_requested == 1 && nodes >= 3 {
+            self.warnings.push(format!(
+                "keyspace {name:?} gets 1 replica, as in the backup; raise that with `holdfast \
+                 keyspace alter {name} --replication-factor 3`"
+            ));
+        }
+        let base = snapshot.layers().iter().take(1).flat_map(|layer| &layer.spans);
+        Ok(KeyspacePlan {
+            prefix: select::prefix(moment, &self.options),
+            temporary: self.restore.temporary_name(&name),
+            name,
+            ranges,
+            replicas: replicas_requested.min(nodes as u32),
+            replicas_requested,
+            bytes: base.map(|span| stored_bytes(&span.versions)).sum(),
+            missing_spans: snapshot.missing_spans(),
+            occupant: Occupant::None,
+            occupant_id: None,
+            id: None,
+            above: 0,
+            source,
+        })
+    }
+
+    async fn find_occupants(&mut self, survey: &Survey<'_>) -> Result<()> {
+        let mut taken = Vec::new();
+        let mut restored = Vec::new();
+        for keyspace in &mut self.keyspaces {
+            let temporary = survey.temporary(self.restore, &keyspace.temporary).await?;
+            if let Temporary::Pending(id) = temporary {
+                keyspace.id = Some(id);
+            }
+            let Some(occupant) = survey.keyspace(&keyspace.name) else { continue };
+            keyspace.occupant_id = Some(occupant.id);
+            let may_be_restored =
+                keyspace.id.is_none() && (self.is_continued || !self.options.replace);
+            let is_restored = match may_be_restored {
+                true => survey.is_restored(occupant, self.wall_ms).await?,
+                false => Some(false),
+            };
+            restored.push(is_restored);
+            let has_swapped = matches!(temporary, Temporary::Retired { .. });
+            if occupant.id > self.restore.base && (is_restored != Some(false) || has_swapped) {
+                keyspace.occupant = Occupant::Restored;
+                keyspace.id = Some(occupant.id);
+            } else if occupant.kind() != keyspace.source.kind() {
+                return Err(Error::Invalid(format!(
+                    "keyspace {:?} is of another kind than {:?} in the backup; choose another \
+                     name with --as",
+                    keyspace.name, keyspace.source.name
+                )));
+            } else if self.options.replace {
+                keyspace.occupant = Occupant::Replaced;
+            } else {
+                keyspace.occupant = Occupant::Empty;
+                if !survey.is_empty(occupant).await? {
+                    taken.push(keyspace.name.clone());
+                }
+            }
+        }
+        if taken.is_empty() {
+            return Ok(());
+        }
+        // A restore that stopped after its last replacement has left no temporary name behind.
+        let are_restored = restored.len() == self.keyspaces.len()
+            && restored.contains(&Some(true))
+            && !restored.contains(&Some(false));
+        if !(are_restored && matches!(self.users, Users::Imported { .. })) {
+            return Err(not_empty(&taken, are_restored));
+        }
+        self.is_continued = true;
+        for keyspace in &mut self.keyspaces {
+            keyspace.occupant = Occupant::Restored;
+            keyspace.id = keyspace.occupant_id;
+        }
+        Ok(())
+    }
+
+    /// Refuses a restore that cannot fit. Sizes in a store are lower bounds on those in a range.
+    fn check_disk_space(&mut self, free_bytes: &[Option<u64>]) -> Result<()> {
+        let new = || self.keyspaces.iter().filter(|keyspace| keyspace.id.is_none());
+        let copy: u64 = new().map(|keyspace| keyspace.bytes).sum();
+        let needed: u64 = new().map(|k| k.bytes.saturating_mul(k.replicas.into())).sum();
+        // A node holds at most one replica of each range.
+        let usable: u64 = free_bytes.iter().map(|free| free.unwrap_or(copy).min(copy)).sum();
+        if usable >= needed {
+            return Ok(());
+        }
+        let text = format!(
+            "the replicas need at least {} MiB of disk space, but the nodes have {} MiB for them",
+            needed.div_ceil(1 << 20),
+            usable >> 20
+        );
+        if new().all(|keyspace| keyspace.prefix.is_empty()) {
+            return Err(Error::Invalid(format!("{text}; add disk space or nodes")));
+        }
+        self.warnings.push(format!("if most keys have the prefix, {text}"));
+        Ok(())
+    }
+}
+
+/// Opens the keys that a plan restores into one keyspace.
+pub(super) async fn open(
+    catalog: &Catalog,
+    plan: &Plan,
+    keyspace: &KeyspacePlan,
+) -> Result<Snapshot> {
+    let moment = select::find_cut(catalog, plan.restore.cut);
+    let moment = moment.ok_or_else(|| Error::Invalid("the plan is of another store".into()))?;
+    let snapshot = Snapshot::open(catalog, moment, keyspace.source.id).await?;
+    let snapshot = snapshot.with_prefix(keyspace.prefix.clone());
+    Ok(match plan.options.point {
+        Point::Revision(revision) => snapshot.at_revision(revision),
+        _ => snapshot,
+    })
+}
+
+/// Checks that the objects of the backups that are not in `checked` exist with their sizes.
+pub(super) async fn check_objects(
+    snapshot: &Snapshot,
+    checked: &mut BTreeSet<(String, u32)>,
+) -> Result<()> {
+    for layer in snapshot.layers() {
+        let runs = layer.spans.iter().flat_map(|span| [&span.versions, &span.leases, &span.auth]);
+        let used = runs.flat_map(|run| &run.extents).map(|extent| extent.object);
+        let unchecked = used.filter(|object| checked.insert((layer.backup.clone(), *object)));
+        let needed: Vec<String> =
+            unchecked.map(|object| layer.objects.location(object as usize)).collect();
+        if needed.is_empty() {
+            continue;
+        }
+        // Damage to other keyspaces does not matter.
+        let is_needed = |error: &Error| match error {
+            Error::Corrupt { object, .. } | Error::Store(StoreError::Missing { object }) => {
+                needed.contains(object)
+            }
+            _ => true,
+        };
+        if let Some(error) = layer.objects.check_sizes().await?.into_iter().find(is_needed) {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the highest revision of a keyspace in the store, which can be later than the cut.
+async fn highest_revision(
+    catalog: &Catalog,
+    snapshot: &Snapshot,
+    source: &KeyspaceSummary,
+) -> Result<u64> {
+    let mut highest = snapshot.last_layer().spans.iter().map(|span| span.upto).max();
+    let newest = catalog.backups().iter().rev().find_map(|backup| {
+        let mut keyspaces = backup.summary.keyspaces.iter();
+        let found = keyspaces.find(|found| found.name == source.name || found.id == source.id)?;
+        Some((&backup.summary.id, found.id))
+    });
+    if let Some((backup, id)) = newest {
+        match catalog.manifest(backup).await {
+            Ok(manifest) => {
+                let spans = manifest.keyspace(id).into_iter().flat_map(|found| &found.spans);
+                highest = highest.max(spans.map(|span| span.upto).max());
+            }
+            // An earlier cut is often restored for this reason. The wall time is the main floor.
+            Err(error) if error.is_damage() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(highest.unwrap_or(0))
+}
+
+async fn users(
+    catalog: &Catalog,
+    moment: Moment<'_>,
+    options: &Options,
+    map: &MapResponse,
+) -> Result<Users> {
+    let manifest = catalog.manifest(&moment.backup.summary.id).await?;
+    let saved = manifest.contents.users.as_ref();
+    Ok(match saved.filter(|saved| options.selection.is_none() && !saved.content.is_empty()) {
+        None => Users::None,
+        Some(_) if map.has_users => Users::Kept,
+        Some(saved) => Users::Imported { count: saved.users, is_enabled: saved.enabled },
+    })
+}
+
+fn warnings(catalog: &Catalog, moment: Moment<'_>, options: &Options) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let scope = &moment.backup.summary.scope;
+    if options.selection.is_none() && !scope.keyspaces.is_empty() {
+        warnings.push("the backup has only some keyspaces of its cluster, and no users".into());
+    }
+    if options.selection.is_none() && !moment.is_complete() {
+        let lacking = moment.cut.lacking.join(", ");
+        warnings.push(format!("these keyspaces cannot be restored to this cut: {lacking}"));
+    }
+    if moment.backup.key_id.is_none() && catalog.archive().key().is_some() {
+        let text = "the backup is not encrypted, so the key does not prove who has written it";
+        warnings.push(text.into());
+    }
+    let last = catalog.moments().last().map_or(0, |last| last.cut.wall_ms);
+    if options.point == Point::Latest && last > moment.cut.wall_ms {
+        warnings.push(format!("the store has a later backup, of {}", format_time(last)));
+    }
+    for unreadable in catalog.unreadable().iter().rev().take(1) {
+        if unreadable.wall_ms > moment.cut.wall_ms {
+            warnings.push(format!("a later backup cannot be read: {}", unreadable.error));
+        }
+    }
+    warnings
+}
+
+fn check_options(options: &Options) -> Result<()> {
+    let is_invalid = |ranges: &u32| !ranges.is_power_of_two() || *ranges > RANGES_PER_KEYSPACE_MAX;
+    if let Some(ranges) = options.ranges.filter(is_invalid) {
+        return Err(Error::Invalid(format!(
+            "--ranges must be a power of two from 1 to {RANGES_PER_KEYSPACE_MAX}, not {ranges}"
+        )));
+    }
+    let Some(name) = options.selection.as_ref().map(|selection| &selection.name) else {
+        return Ok(());
+    };
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-');
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
+    if !is_valid || name.starts_with('.') || name == SYSTEM_KEYSPACE {
+        return Err(Error::Invalid(format!(
+            "{name:?} cannot be the name of a keyspace; use 1 to {NAME_BYTES_MAX} characters from \
+             a-z, 0-9, '.', '_' and '-', without a leading dot, other than {SYSTEM_KEYSPACE:?}"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks the cluster version, and returns the free disk space of each node as far as it is known.
+async fn check_nodes(backups: &Backups, map: &MapResponse) -> Result<Vec<Option<u64>>> {
+    let version = backups.status(NodeId(0)).await?.cluster_version.max(1);
+    if version < CLUSTER_VERSION {
+        return Err(Error::Invalid(format!(
+            "a restore requires cluster version {CLUSTER_VERSION}, but the cluster is at version \
+             {version}; upgrade all nodes, then run `holdfast cluster finalize-upgrade`"
+        )));
+    }
+    let mut requests = Vec::new();
+    for node in &map.nodes {
+        requests.push(backups.status(NodeId(node.id)));
+    }
+    let statuses = join_all(requests).await.into_iter().map(|status| status.ok());
+    let known = statuses.map(|status| status.filter(|s| s.room_bytes > 0 || s.disk_full));
+    Ok(known.map(|status| status.map(|status| status.room_bytes)).collect())
+}
+
+fn not_empty(names: &[String], are_restored: bool) -> Error {
+    let subject = match names {
+        [name] => format!("keyspace {name:?} is"),
+        names => format!("keyspaces {} are", names.join(", ")),
+    };
+    let origin = if are_restored { ": an earlier restore has completed there" } else { "" };
+    Error::Invalid(format!(
+        "{subject} not empty{origin}; add --replace to replace the data, or restore next to it \
+         with --keyspace and --as"
+    ))
+}
+
+fn cannot_continue(map: &MapResponse, restore: RestoreId) -> Error {
+    let names = map.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
+    let names: Vec<&str> = names.filter(|name| RestoreId::of_name(name) == Some(restore)).collect();
+    Error::Invalid(format!(
+        "this restore was interrupted, and its backup cannot be read any more; check the key, or \
+         start over after dropping these suspended keyspaces: {}",
+        names.join(", ")
+    ))
+}

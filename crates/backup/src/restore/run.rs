@@ -1,0 +1,265 @@
+//! Carries out a plan: creates and fills all keyspaces, puts them into service, imports the users.
+
+use std::fmt;
+use std::time::Duration;
+
+use holdfast_client::{Backups, Client, Error as ClusterError};
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
+use holdfast_wire::v1::{CreateKeyspaceRequest, ImportUsersRequest, ReplaceKeyspaceRequest};
+
+use super::fill::{BATCH, Fill};
+use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
+use super::survey::{Survey, Temporary};
+use super::target::{Target, conflict};
+use super::{Observer, Step};
+use crate::catalog::Catalog;
+use crate::{Error, Result};
+
+/// The pause between looks at a keyspace that is being created, and the number of looks.
+const CREATION_PAUSE: Duration = Duration::from_millis(250);
+const CREATION_LOOKS_MAX: u32 = 240;
+
+/// A restore that is complete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outcome {
+    /// The keyspaces, by name.
+    pub keyspaces: Vec<Restored>,
+    /// The effect on the users of the cluster.
+    pub users: Users,
+}
+
+/// A keyspace that is in service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// Its name.
+    pub name: String,
+    /// The number of keys that were imported, including those whose TTL has ended since the cut.
+    /// It is `None` if another process has completed the keyspace.
+    pub keys: Option<u64>,
+    /// The name of the suspended keyspace that it has replaced.
+    pub replaced: Option<String>,
+}
+
+/// A restore that has failed, and what it has left in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The reason.
+    pub error: Error,
+    /// Whether running the restore again would fail in the same way.
+    pub is_permanent: bool,
+    /// Whether clients may see a restored keyspace. All keyspaces were verified before that.
+    pub is_visible: bool,
+    /// The temporary keyspaces that may be left. They are suspended.
+    pub suspended: Vec<String>,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.error.fmt(f)
+    }
+}
+
+impl std::error::Error for Failure {}
+
+/// Carries out `plan`, and notes its progress there.
+///
+/// # Errors
+/// After a permanent failure, the temporary keyspaces are dropped. After any other, or if the
+/// future is dropped, they stay suspended. Run the same plan again to continue, or a new one with
+/// the same options.
+pub async fn run(
+    client: &Client,
+    catalog: &Catalog,
+    plan: &mut Plan,
+    observer: &dyn Observer,
+) -> Result<Outcome, Failure> {
+    let is_visible = plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Restored);
+    let backups = client.backups();
+    let mut run = Run { client, backups: &backups, catalog, observer, is_visible };
+    let error = match run.all(plan).await {
+        Ok(outcome) => return Ok(outcome),
+        Err(error) => error,
+    };
+    let is_permanent = !run.is_visible && is_permanent(&error);
+    let pending = plan.keyspaces.iter().filter(|keyspace| keyspace.occupant != Occupant::Restored);
+    let mut suspended = Vec::new();
+    for keyspace in pending.filter(|keyspace| keyspace.id.is_some()).collect::<Vec<_>>() {
+        if !(is_permanent && run.discard(keyspace).await.is_ok()) {
+            suspended.push(keyspace.temporary.clone());
+        }
+    }
+    Err(Failure { error, is_permanent, is_visible: run.is_visible, suspended })
+}
+
+struct Run<'a> {
+    client: &'a Client,
+    backups: &'a Backups,
+    catalog: &'a Catalog,
+    observer: &'a dyn Observer,
+    is_visible: bool,
+}
+
+impl Run<'_> {
+    async fn all(&mut self, plan: &mut Plan) -> Result<Outcome> {
+        // Once the keyspaces are in service, a store that fails must not keep the users out.
+        let users = self.catalog.manifest(&plan.backup).await?.contents.users.clone();
+        for index in 0..plan.keyspaces.len() {
+            if plan.keyspaces[index].id.is_none() {
+                plan.keyspaces[index].id = Some(self.create(plan, &plan.keyspaces[index]).await?);
+            }
+        }
+        let mut keyspaces = Vec::new();
+        for keyspace in &plan.keyspaces {
+            let keys = self.fill(plan, keyspace).await?;
+            keyspaces.push(Restored { name: keyspace.name.clone(), keys, replaced: None });
+        }
+        for keyspace in &mut plan.keyspaces {
+            if keyspace.occupant != Occupant::Restored {
+                self.replace(keyspace, plan.options.replace).await?;
+                keyspace.occupant = Occupant::Restored;
+            }
+        }
+        let survey = self.survey().await?;
+        for (keyspace, restored) in plan.keyspaces.iter().zip(&mut keyspaces) {
+            let replaced = survey.keyspace(&keyspace.temporary).filter(|found| found.suspended);
+            let Some(replaced) = replaced.filter(|_| plan.options.replace) else { continue };
+            let range = survey.first_range(replaced)?;
+            let mark = plan.restore.completion_mark();
+            range.move_cursor(self.backups, <_>::default(), mark).await?;
+            restored.replaced = Some(replaced.name.clone());
+        }
+        let mut outcome = Outcome { keyspaces, users: plan.users };
+        if let (Users::Imported { .. }, Some(users)) = (plan.users, users) {
+            let request = ImportUsersRequest { content: users.content };
+            if !self.backups.import_users(request).await?.imported {
+                outcome.users = Users::Kept;
+            }
+        }
+        Ok(outcome)
+    }
+
+    /// Creates a temporary keyspace unless another process has done so, and returns its ID.
+    async fn create(&self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<u64> {
+        self.observer.step(&keyspace.name, Step::Create);
+        for look in 0..CREATION_LOOKS_MAX {
+            let survey = self.survey().await?;
+            let temporary = survey.temporary(plan.restore, &keyspace.temporary).await?;
+            let occupant_id = survey.keyspace(&keyspace.name).map(|occupant| occupant.id);
+            match (temporary, occupant_id) {
+                (Temporary::Pending(id), _) => return Ok(id),
+                (Temporary::Absent, _) if occupant_id == keyspace.occupant_id => {}
+                (Temporary::Retired { .. }, Some(id)) if id > plan.restore.base => return Ok(id),
+                (Temporary::Retired { .. }, _) => {
+                    return Err(conflict(format!(
+                        "keyspace {:?} has data that this restore did not import; drop it, or \
+                         give it another name with `holdfast keyspace replace`",
+                        keyspace.temporary
+                    )));
+                }
+                (Temporary::Absent, _) => {
+                    let name = &keyspace.name;
+                    return Err(conflict(format!("keyspace {name:?} has changed since the plan")));
+                }
+            }
+            if look > 0 {
+                holdfast_runtime::sleep(CREATION_PAUSE).await;
+                continue;
+            }
+            match self.backups.create_keyspace(creation(keyspace)).await {
+                Ok(created) => return Ok(created.keyspace.unwrap_or_default().id),
+                // The map shows a keyspace once all its ranges have a leader.
+                Err(ClusterError::AlreadyExists(_) | ClusterError::Unknown(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let name = &keyspace.temporary;
+        Err(ClusterError::Unavailable(format!("keyspace {name:?} is still being created")).into())
+    }
+
+    /// Fills and verifies a keyspace. Returns its number of keys, unless another process was first.
+    async fn fill(&mut self, plan: &Plan, keyspace: &KeyspacePlan) -> Result<Option<u64>> {
+        let id = keyspace.id.expect("all keyspaces were created");
+        if keyspace.occupant == Occupant::Restored {
+            return Ok(None);
+        }
+        let targets = Target::all(&self.backups.current_map().await?, id);
+        if targets.is_empty() {
+            return Err(conflict(format!("keyspace {:?} was dropped", keyspace.temporary)));
+        }
+        let filled = async {
+            let fill = Fill {
+                ranges: self.backups,
+                snapshot: &plan::open(self.catalog, plan, keyspace).await?,
+                restore: plan.restore,
+                shift_ttls: plan.options.shift_ttls,
+                batch: BATCH,
+                name: &keyspace.name,
+                observer: self.observer,
+            };
+            fill.run(&targets).await
+        };
+        let error = match filled.await {
+            Ok(keys) => return Ok(Some(keys)),
+            Err(error) => error,
+        };
+        // Another process may have put the keyspace into service, and changed its ranges by that.
+        let is_unreachable = matches!(&error, Error::Cluster(error) if error.is_retryable());
+        if is_unreachable || !self.survey().await?.is_verified(plan.restore, id).await? {
+            return Err(error);
+        }
+        Ok(None)
+    }
+
+    async fn replace(&mut self, keyspace: &KeyspacePlan, replaces_data: bool) -> Result<()> {
+        self.observer.step(&keyspace.name, Step::Replace);
+        let request = ReplaceKeyspaceRequest {
+            name: keyspace.name.clone(),
+            with: keyspace.temporary.clone(),
+            with_id: keyspace.id.expect("all keyspaces were created"),
+            only_if_empty: !replaces_data,
+            above: keyspace.above,
+        };
+        let replaced = self.backups.replace_keyspace(request).await;
+        self.is_visible |= replaced.as_ref().err().is_none_or(ClusterError::is_unknown);
+        Ok(replaced.map(drop)?)
+    }
+
+    /// Drops a temporary keyspace, but not one that has got its name in a swap.
+    async fn discard(&self, keyspace: &KeyspacePlan) -> Result<()> {
+        let survey = self.survey().await?;
+        let Some(found) = survey.keyspace(&keyspace.temporary) else { return Ok(()) };
+        if Some(found.id) != keyspace.id || !found.suspended {
+            return Err(conflict(format!("keyspace {:?} has changed", found.name)));
+        }
+        let client = self.client.with_deadline(REQUEST_DEADLINE_MAX)?;
+        Ok(client.cluster().drop_keyspace(&found.name).await?)
+    }
+
+    async fn survey(&self) -> Result<Survey<'_>> {
+        Ok(Survey { ranges: self.backups, map: self.backups.current_map().await? })
+    }
+}
+
+fn creation(keyspace: &KeyspacePlan) -> CreateKeyspaceRequest {
+    let source = &keyspace.source;
+    CreateKeyspaceRequest {
+        name: keyspace.temporary.clone(),
+        ranges: keyspace.ranges,
+        replication_factor: keyspace.replicas_requested,
+        history: source.history,
+        compaction: source.compaction,
+        kind: source.kind,
+        quota_bytes: source.quota_bytes,
+        limits: source.limits,
+        suspended: true,
+    }
+}
+
+fn is_permanent(error: &Error) -> bool {
+    error.is_damage()
+        || matches!(
+            error,
+            Error::Invalid(_)
+                | Error::Cluster(ClusterError::Invalid(_) | ClusterError::TooLarge { .. })
+        )
+}

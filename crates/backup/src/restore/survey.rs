@@ -1,0 +1,125 @@
+//! Finds out from the cluster how far a restore has come.
+//!
+//! A temporary name can belong to two kinds of keyspace: the one that is being filled, and the one
+//! that it has replaced, since the two swap their names. The second holds data that may exist
+//! nowhere else, so it must never be mistaken for the first.
+
+use holdfast_client::Error::{PermissionDenied, Unauthenticated};
+use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
+
+use super::cursor::{Cursor, RestoreId, Stage};
+use super::target::{Ranges, Target, conflict, revision};
+use crate::{Error, Result};
+
+/// The keyspaces of a cluster, and a way to ask their ranges.
+pub(super) struct Survey<'a> {
+    pub ranges: &'a dyn Ranges,
+    pub map: MapResponse,
+}
+
+/// The keyspace that has a temporary name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Temporary {
+    Absent,
+    /// The restore has created it, and it has this ID.
+    Pending(u64),
+    /// It was in service.
+    Retired {
+        /// Whether the restore has reported its success.
+        is_complete: bool,
+    },
+}
+
+impl Survey<'_> {
+    pub fn keyspace(&self, name: &str) -> Option<&Keyspace> {
+        self.map.keyspaces.iter().find(|keyspace| keyspace.name == name)
+    }
+
+    pub fn first_range(&self, keyspace: &Keyspace) -> Result<Target> {
+        let first = Target::all(&self.map, keyspace.id).first().copied();
+        first.ok_or_else(|| conflict(format!("keyspace {:?} has no ranges", keyspace.name)))
+    }
+
+    /// Returns the latest restore by `command` that has not reported its success.
+    pub async fn unfinished(&self, command: u32) -> Result<Option<RestoreId>> {
+        let mut latest: Option<RestoreId> = None;
+        for keyspace in &self.map.keyspaces {
+            let restore = RestoreId::of_name(&keyspace.name);
+            let Some(restore) = restore.filter(|restore| restore.command == command) else {
+                continue;
+            };
+            let is_unfinished = match self.temporary(restore, &keyspace.name).await? {
+                Temporary::Pending(_) => true,
+                Temporary::Absent | Temporary::Retired { is_complete: true } => false,
+                // The operator may have swapped the two back, or dropped the restored one.
+                Temporary::Retired { is_complete: false } => {
+                    self.map.keyspaces.iter().any(|holder| {
+                        holder.id > restore.base
+                            && restore.temporary_name(&holder.name) == keyspace.name
+                    })
+                }
+            };
+            if is_unfinished && latest.is_none_or(|latest| latest.base < restore.base) {
+                latest = Some(restore);
+            }
+        }
+        Ok(latest)
+    }
+
+    /// Returns what has the temporary name `name`.
+    pub async fn temporary(&self, restore: RestoreId, name: &str) -> Result<Temporary> {
+        let Some(keyspace) = self.keyspace(name) else { return Ok(Temporary::Absent) };
+        let range = self.first_range(keyspace)?;
+        let state = range.probe(self.ranges).await?;
+        let is_own = match state.cursor.is_empty() {
+            // A replacement resumes the ranges, which clears their cursors, before it swaps names.
+            true => revision(&state) <= 1 || !state.suspended,
+            false => range.cursor(&state, restore).is_ok(),
+        };
+        Ok(match is_own && keyspace.id > restore.base {
+            true => Temporary::Pending(keyspace.id),
+            false => Temporary::Retired { is_complete: state.cursor == restore.completion_mark() },
+        })
+    }
+
+    /// Returns whether a restore after the time `cut_ms` has put `keyspace` into service. Its
+    /// revisions then continue at the wall time in microseconds. Returns `None` if its own users
+    /// keep the caller out.
+    pub async fn is_restored(&self, keyspace: &Keyspace, cut_ms: u64) -> Result<Option<bool>> {
+        match self.first_range(keyspace)?.probe(self.ranges).await {
+            Ok(state) => Ok(Some(!keyspace.suspended && revision(&state) / 1_000 >= cut_ms)),
+            Err(error) if has_own_users(keyspace, &error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns whether a keyspace has no keys, leases or users.
+    pub async fn is_empty(&self, keyspace: &Keyspace) -> Result<bool> {
+        for range in Target::all(&self.map, keyspace.id) {
+            match range.is_empty(self.ranges).await {
+                Ok(true) => {}
+                Err(error) if !has_own_users(keyspace, &error) => return Err(error),
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns whether every range of a keyspace is verified, or was resumed after that.
+    pub async fn is_verified(&self, restore: RestoreId, keyspace_id: u64) -> Result<bool> {
+        let ranges = Target::all(&self.map, keyspace_id);
+        for range in &ranges {
+            let state = range.probe(self.ranges).await?;
+            let cursor = Cursor::decode(state.cursor).filter(|cursor| cursor.restore == restore);
+            if state.suspended && cursor.is_none_or(|cursor| cursor.stage != Stage::Verified) {
+                return Ok(false);
+            }
+        }
+        Ok(!ranges.is_empty())
+    }
+}
+
+fn has_own_users(keyspace: &Keyspace, error: &Error) -> bool {
+    keyspace.kind() == KeyspaceKind::Etcd
+        && matches!(error, Error::Cluster(PermissionDenied(_) | Unauthenticated(_)))
+}

@@ -1,0 +1,274 @@
+//! Fills a model of ranges from random chains, with interruptions and a second process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join};
+use holdfast_client::Client;
+use holdfast_env::Clock;
+use holdfast_model::{LeaseId, Span, position};
+use holdfast_wire::v1::{
+    BackupPart, BackupReadRequest, BackupReadResponse, FillResponse, Header, ImportRequest,
+    KeyVersion, SavedAuthRecord, SavedLease,
+};
+use parking_lot::Mutex;
+
+use super::cursor::RestoreId;
+use super::fill::Fill;
+use super::import::BatchLimits;
+use super::target::{Ranges, Target};
+use super::{Options, Plan, Point, Selection, select};
+use crate::catalog::Catalog;
+use crate::test_chain::{Chain, Cut};
+use crate::{Error, Result, Snapshot, When};
+
+const RESTORE: RestoreId = RestoreId { command: 1, cut: 2, base: 3 };
+/// The clock of the ranges, which is far from the wall time.
+const CLOCK_MS: u64 = 50_000;
+/// The time from the cut to the restore.
+const PASSED_MS: u64 = 700;
+
+/// Suspended ranges that accept what real ones accept.
+struct Cluster {
+    targets: Vec<Target>,
+    wall_ms: u64,
+    /// Locked because requests share it.
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    cursors: BTreeMap<u64, Bytes>,
+    keys: BTreeMap<Bytes, KeyVersion>,
+    leases: BTreeMap<u64, SavedLease>,
+    auth: Vec<SavedAuthRecord>,
+    /// Whether the response to each import that is applied gets lost.
+    loses_responses: bool,
+    /// Whether reads leave out the first key.
+    loses_a_key: bool,
+}
+
+impl Cluster {
+    fn new(spans: Vec<Span>, cut: &Cut) -> Self {
+        let targets = (0..).zip(spans).map(|(id, span)| Target { id, keyspace_id: 1, span });
+        Self { targets: targets.collect(), wall_ms: cut.wall_ms + PASSED_MS, state: <_>::default() }
+    }
+
+    async fn fill(&self, snapshot: &Snapshot, records: u64, shift_ttls: bool) -> Result<u64> {
+        let batch = BatchLimits { records, bytes: usize::MAX };
+        let (name, observer) = ("shop", &());
+        let fill =
+            Fill { ranges: self, snapshot, restore: RESTORE, shift_ttls, batch, name, observer };
+        fill.run(&self.targets).await
+    }
+
+    fn apply(&self, request: ImportRequest) -> Result<FillResponse> {
+        assert!(request.cursor > request.after);
+        let span = self.targets[request.range_id as usize].span;
+        let state = &mut *self.state.lock();
+        let cursor = state.cursors.entry(request.range_id).or_default();
+        if *cursor == request.after {
+            *cursor = request.cursor;
+            for lease in request.leases {
+                assert!(span.contains(LeaseId(lease.id).position()));
+                assert!(state.leases.insert(lease.id, lease).is_none());
+            }
+            for version in request.versions {
+                assert!(span.contains(position(&version.key)));
+                assert!(version.lease_id == 0 || state.leases.contains_key(&version.lease_id));
+                assert!(state.keys.insert(version.key.clone(), version).is_none(), "twice");
+            }
+            state.auth.extend(request.auth);
+            if state.loses_responses {
+                return Err(Error::Interrupted);
+            }
+        }
+        Ok(FillResponse {
+            header: Some(Header { clock_ms: CLOCK_MS, ..<_>::default() }),
+            suspended: true,
+            cursor: cursor.clone(),
+            wall_ms: self.wall_ms,
+        })
+    }
+
+    /// Returns a page of up to three keys.
+    fn page(&self, request: &BackupReadRequest) -> BackupReadResponse {
+        let span = Span { start: request.start, end: request.end };
+        let state = self.state.lock();
+        let mut page = BackupReadResponse { end: request.end, ..<_>::default() };
+        if request.part() == BackupPart::Leases {
+            page.leases.extend(state.leases.values().cloned());
+            page.leases.retain(|lease| span.contains(LeaseId(lease.id).position()));
+        } else {
+            let keys = state.keys.values().skip(state.loses_a_key.into());
+            let is_due =
+                |v: &&KeyVersion| v.key > request.cursor && span.contains(position(&v.key));
+            page.versions.extend(keys.filter(is_due).take(3).cloned());
+            page.next = page.versions.last().map(|last| last.key.clone()).unwrap_or_default();
+        }
+        page
+    }
+
+    fn assert_restored(&self, cut: &Cut, passed_ms: u64, context: &str) {
+        let is_owned = |position| self.targets.iter().any(|target| target.span.contains(position));
+        let mut expected = BTreeMap::new();
+        for (key, (version, left_ms)) in cut.live.clone() {
+            let has_lease = version.lease_id == 0 || cut.leases.contains(&version.lease_id);
+            if has_lease && is_owned(position(&key)) {
+                let expires_at_ms = if left_ms == 0 { 0 } else { CLOCK_MS + left_ms - passed_ms };
+                expected.insert(key, KeyVersion { expires_at_ms, ..version });
+            }
+        }
+        let state = self.state.lock();
+        assert!(
+            state.keys == expected,
+            "{context}: {:?}, {:?}",
+            state.keys.keys(),
+            expected.keys()
+        );
+        let leases = cut.leases.iter().filter(|id| is_owned(LeaseId(**id).position()));
+        assert_eq!(BTreeSet::from_iter(state.leases.keys()), leases.collect(), "{context}");
+    }
+}
+
+impl Ranges for Cluster {
+    fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
+        Box::pin(async move {
+            holdfast_runtime::yield_now().await;
+            self.apply(request)
+        })
+    }
+
+    fn read(&self, request: BackupReadRequest) -> BoxFuture<'_, Result<BackupReadResponse>> {
+        Box::pin(async move { Ok(self.page(&request)) })
+    }
+}
+
+#[tokio::test]
+async fn every_cut_is_restored_into_any_ranges() {
+    let thirds = [(0, 5 << 60), (5 << 60, 11 << 60), (11 << 60, 0)];
+    let thirds = thirds.map(|(start, end)| Span { start, end });
+    for seed in 0..12 {
+        let chain = Chain::random(seed).await;
+        for cut in &chain.cuts {
+            let snapshot = chain.snapshot(cut).await;
+            let rings = [1, 2, 16].map(Span::split_ring).into_iter();
+            for spans in rings.chain([thirds.to_vec(), vec![thirds[1]]]) {
+                let shifts_ttls = chain.random.below(2) == 0;
+                let cluster = Cluster::new(spans, cut);
+                let keys = cluster.fill(&snapshot, 4, shifts_ttls).await.unwrap();
+                let passed_ms = if shifts_ttls { 0 } else { PASSED_MS };
+                cluster.assert_restored(cut, passed_ms, &format!("seed {seed}"));
+                assert_eq!(keys, cluster.state.lock().keys.len() as u64);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn restore_continues_at_every_cursor() {
+    for seed in 0..6 {
+        let chain = Chain::random(seed).await;
+        let cut = &chain.cuts[chain.cuts.len() - 2];
+        let snapshot = chain.snapshot(cut).await;
+        for ranges in [1, 4] {
+            let cluster = Cluster::new(Span::split_ring(ranges), cut);
+            cluster.state.lock().loses_responses = true;
+            let mut attempts = 0;
+            while let Err(error) = cluster.fill(&snapshot, 1, false).await {
+                assert_eq!(error, Error::Interrupted);
+                attempts += 1;
+            }
+            assert!(attempts > cluster.state.lock().keys.len());
+            cluster.assert_restored(cut, PASSED_MS, &format!("seed {seed}"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn two_processes_import_each_record_once() {
+    for seed in 0..12 {
+        let chain = Chain::random(seed).await;
+        let cut = chain.cuts.last().unwrap();
+        let snapshot = chain.snapshot(cut).await;
+        let cluster = Cluster::new(Span::split_ring(1 << (seed % 3)), cut);
+        let both = join(cluster.fill(&snapshot, 2, false), cluster.fill(&snapshot, 5, false)).await;
+        assert_eq!(both.0.unwrap(), both.1.unwrap());
+        cluster.assert_restored(cut, PASSED_MS, &format!("seed {seed}"));
+    }
+}
+
+#[tokio::test]
+async fn users_of_an_etcd_keyspace_are_imported_once_and_in_order() {
+    let mut chain = Chain::new(1, 1);
+    let record = |name: &'static str| SavedAuthRecord { name: name.into(), content: "x".into() };
+    chain.auth = ["role/root", "user/root", "~settings"].map(record).to_vec();
+    chain.change(10);
+    chain.back_up().await;
+    let snapshot = chain.snapshot(&chain.cuts[0]).await;
+    let cluster = Cluster::new(vec![Span::ALL], &chain.cuts[0]);
+    cluster.state.lock().loses_responses = true;
+    while cluster.fill(&snapshot, 2, false).await == Err(Error::Interrupted) {}
+    assert_eq!(cluster.state.lock().auth, chain.auth);
+}
+
+#[tokio::test]
+async fn range_that_lacks_a_key_fails_its_verification() {
+    let chain = Chain::random(1).await;
+    let cluster = Cluster::new(Span::split_ring(2), &chain.cuts[0]);
+    cluster.state.lock().loses_a_key = true;
+    let error = cluster.fill(&chain.snapshot(&chain.cuts[0]).await, 9, false).await.unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains("digest"), "{error}");
+}
+
+#[tokio::test]
+async fn ranges_that_would_part_a_lease_from_its_keys_are_refused() {
+    let mut chain = Chain::new(1, 1);
+    for number in 0..8 {
+        chain.put(&format!("key/{number}"), "value".into(), LeaseId::new(0, 1).0, 0);
+    }
+    chain.back_up().await;
+    let cluster = Cluster::new(Span::split_ring(4), &chain.cuts[0]);
+    let error = cluster.fill(&chain.snapshot(&chain.cuts[0]).await, 9, false).await.unwrap_err();
+    assert!(matches!(&error, Error::Invalid(text) if text.contains("--ranges 1")), "{error}");
+}
+
+#[tokio::test]
+async fn time_selects_the_last_cut_at_or_before_it() {
+    let chain = Chain::random(3).await;
+    let catalog = chain.catalog().await;
+    let last_ms = chain.cuts.last().unwrap().wall_ms;
+    let choose = async |point, selection| {
+        let options = Options { point, selection, ..Options::default() };
+        let now = Duration::from_millis(last_ms + 500);
+        select::choose(&catalog, &options, now).await.map(|moment| moment.cut.wall_ms)
+    };
+    for cut in &chain.cuts {
+        for point in [
+            Point::Time(When::At(cut.wall_ms)),
+            Point::Time(When::At(cut.wall_ms + 999)),
+            Point::Time(When::Ago(Duration::from_millis(last_ms - cut.wall_ms))),
+            Point::Cut { backup: cut.backup.clone(), wall_ms: cut.wall_ms },
+        ] {
+            assert_eq!(choose(point, None).await, Ok(cut.wall_ms));
+        }
+    }
+    assert_eq!(choose(Point::Latest, None).await, Ok(last_ms));
+    assert_eq!(choose(chain.backups[0].id.parse().unwrap(), None).await, Ok(chain.cuts[0].wall_ms));
+    let early = choose(Point::Time(When::At(chain.cuts[0].wall_ms - 1)), None).await;
+    assert!(early.unwrap_err().to_string().contains("the earliest is of 2027-"));
+    let other = Selection { keyspace: "other".into(), ..Selection::default() };
+    let unknown = choose(Point::Latest, Some(other)).await;
+    assert!(unknown.unwrap_err().to_string().contains("no backup with keyspace \"other\""));
+}
+
+/// Callers run these as tasks.
+#[allow(dead_code)]
+fn futures_are_send(client: &Client, catalog: &Catalog, plan: &mut Plan, clock: &dyn Clock) {
+    fn is_send(_: impl Send) {}
+    is_send(super::plan(client, catalog, &Options::default(), clock));
+    is_send(super::run(client, catalog, plan, &()));
+    is_send(super::fill_range(client, catalog, 1, 1, &()));
+    is_send(crate::verify::verify(catalog, &[], crate::verify::Depth::Quick, &()));
+}

@@ -1,0 +1,357 @@
+//! One keyspace as it was at a recorded cut, read from a store without a cluster.
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use holdfast_model::Span;
+use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
+
+use crate::catalog::{Catalog, Layer, Moment, Resolved};
+use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
+use crate::merge::{
+    self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, Memory, Merge, Merged, overlap,
+};
+use crate::{Digest, Error, Result};
+
+/// The keys of one keyspace at one cut.
+///
+/// A key is *live* if it exists at the cut and has not expired by then.
+pub struct Snapshot {
+    resolved: Resolved,
+    prefix: Bytes,
+    is_salvage: bool,
+    /// Whether the cut lies between two backups.
+    is_between: bool,
+}
+
+/// A live key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its newest version. The expiry time is on the clock of the range that was backed up.
+    pub version: KeyVersion,
+    /// The wall time at which it expires, in milliseconds since the Unix epoch.
+    pub expires_wall_ms: Option<u64>,
+}
+
+/// The live keys of a [`Snapshot`], span by span, and in order within each span.
+pub struct Entries<'a> {
+    snapshot: &'a Snapshot,
+    spans: std::vec::IntoIter<Span>,
+    merge: Option<Merge<'a>>,
+}
+
+impl Snapshot {
+    /// Opens a keyspace of `moment`. Cost: one request for each backup that it needs.
+    ///
+    /// # Errors
+    /// As for [`Catalog::resolve`].
+    pub async fn open(catalog: &Catalog, moment: Moment<'_>, keyspace_id: u64) -> Result<Self> {
+        Ok(Self {
+            resolved: catalog.resolve(moment, keyspace_id).await?,
+            prefix: Bytes::new(),
+            is_salvage: moment.backup.summary.is_salvage,
+            is_between: !moment.is_backup(),
+        })
+    }
+
+    /// Returns the first cut at or after `revision` of the keyspace `name`, in the newest backup
+    /// that has that revision and the keys with `prefix`. Pass it to [`Snapshot::open`], and then
+    /// call [`Snapshot::at_revision`].
+    ///
+    /// # Errors
+    /// [`Error::Invalid`]: the keyspace has several ranges, or no backup has the revision.
+    /// Otherwise a manifest cannot be read.
+    pub async fn find_revision<'a>(
+        catalog: &'a Catalog,
+        name: &str,
+        prefix: &[u8],
+        revision: u64,
+    ) -> Result<Moment<'a>> {
+        let mut ranges = 1;
+        let (mut below, mut above) = (None, None);
+        for backup in catalog.backups().iter().rev() {
+            let Some(found) = backup.moment().keyspace(name) else { continue };
+            if !prefix.starts_with(&backup.summary.scope.prefix) {
+                continue;
+            }
+            let manifest = catalog.manifest(&backup.summary.id).await?;
+            let Some(keyspace) = manifest.keyspace(found.id) else { continue };
+            let [span] = keyspace.spans.as_slice() else {
+                ranges = keyspace.spans.len();
+                continue;
+            };
+            if span.upto < revision {
+                below = below.max(Some(span.upto));
+            } else if span.since > revision {
+                above = Some(above.map_or(span.since, |above: u64| above.min(span.since)));
+            } else {
+                let reaches =
+                    |points: Vec<SpanPoint>| points.iter().all(|p| p.revision >= revision);
+                let mut cuts = backup.summary.cuts.iter();
+                let cut = cuts.find(|cut| keyspace.points(cut.wall_ms).is_some_and(reaches));
+                return Ok(cut.map_or(backup.moment(), |cut| Moment { backup, cut }));
+            }
+        }
+        if let Some(unreadable) = catalog.unreadable().last() {
+            return Err(unreadable.error.clone());
+        }
+        let nearest: Vec<String> = below.iter().chain(&above).map(u64::to_string).collect();
+        Err(Error::Invalid(match nearest.is_empty() {
+            true if ranges > 1 => format!(
+                "keyspace {name:?} has {ranges} ranges, and each counts its own revisions; choose \
+                 a time instead"
+            ),
+            true => format!("no backup has these keys of keyspace {name:?}"),
+            false => format!(
+                "no backup has revision {revision} of keyspace {name:?}; the nearest is {}",
+                nearest.join(" or ")
+            ),
+        }))
+    }
+
+    /// Moves the snapshot back to a revision of its last backup. TTLs still count from the cut.
+    ///
+    /// # Panics
+    /// If the cut was not found with [`Snapshot::find_revision`].
+    #[must_use]
+    pub fn at_revision(mut self, revision: u64) -> Self {
+        let [point] = self.resolved.points.as_mut_slice() else { panic!("several ranges") };
+        assert!(revision <= point.revision);
+        self.is_between |= revision < point.revision;
+        point.revision = revision;
+        self
+    }
+
+    /// Limits the snapshot to the keys with `prefix`.
+    #[must_use]
+    pub fn with_prefix(self, prefix: Bytes) -> Self {
+        Self { prefix, ..self }
+    }
+
+    /// Returns the ID, name and settings of the keyspace.
+    pub fn settings(&self) -> &Keyspace {
+        &self.resolved.settings
+    }
+
+    /// Returns the time of the cut.
+    pub fn wall_ms(&self) -> u64 {
+        self.resolved.wall_ms
+    }
+
+    /// Returns the revision and clock of each span at the cut.
+    pub fn points(&self) -> &[SpanPoint] {
+        &self.resolved.points
+    }
+
+    /// Returns the spans that a salvage found on no node.
+    pub fn missing_spans(&self) -> Vec<Span> {
+        let spans = self.last_layer().spans.iter();
+        spans.filter(|span| span.is_missing).map(|span| span.span()).collect()
+    }
+
+    /// Returns the live keys, including those whose lease ended soon after the cut. The stream
+    /// holds at most 160 MiB, and far less unless hundreds of increments are large.
+    pub fn entries(&self) -> Entries<'_> {
+        Entries { snapshot: self, spans: self.sources().into_iter(), merge: None }
+    }
+
+    /// Reads every version, and returns the digest of the live keys. It calls `progress` with the
+    /// number of versions that were read since the last call.
+    ///
+    /// # Errors
+    /// An object is corrupt, is missing or cannot be read.
+    pub async fn digest(&self, progress: &(dyn Fn(u64) + Sync)) -> Result<Digest> {
+        let memory = Memory::new();
+        let mut parts = Vec::new();
+        for span in self.sources() {
+            parts.push(self.digest_of(span, &memory, progress));
+        }
+        let mut parts = stream::iter(parts).buffer_unordered(MERGES_MAX);
+        let mut digest = Digest::default();
+        while let Some(part) = parts.next().await {
+            digest += part?;
+        }
+        Ok(digest)
+    }
+
+    async fn digest_of(
+        &self,
+        span: Span,
+        memory: &Memory,
+        progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<Digest> {
+        let _memory = memory.reserve(self.layers(), span).await;
+        let mut merge = self.merge(span).await?;
+        merge.check_all_values();
+        let mut digest = Digest::default();
+        while let Some(merged) = merge.next(|_, _| true).await? {
+            if self.time_left_ms(&merged) != Some(0) {
+                digest.add(&merged.version);
+            }
+            if digest.entries.is_multiple_of(1_024) {
+                progress(merge.take_progress());
+            }
+        }
+        progress(merge.take_progress());
+        Ok(digest)
+    }
+
+    pub(crate) fn layers(&self) -> &[Layer] {
+        &self.resolved.layers
+    }
+
+    pub(crate) fn last_layer(&self) -> &Layer {
+        self.layers().last().expect("a keyspace has a base")
+    }
+
+    /// Returns the spans that are merged one by one. They are those of the base, so that each run
+    /// is read once, unless ranges have split so often that their frames would not fit in memory.
+    pub(crate) fn sources(&self) -> Vec<Span> {
+        let mut sources = Vec::new();
+        for base in self.layers().iter().take(1).flat_map(|layer| &layer.spans) {
+            if merge::frames_bytes(self.layers(), base.span()) <= FRAMES_BYTES_MAX {
+                sources.push(base.span());
+            } else {
+                let parts = self.last_layer().spans.iter();
+                sources.extend(parts.filter_map(|part| overlap(part.span(), base.span())));
+            }
+        }
+        sources
+    }
+
+    pub(crate) async fn merge(&self, span: Span) -> Result<Merge<'_>> {
+        Merge::open(self.layers(), self.points(), span, &self.prefix).await
+    }
+
+    /// Returns the leases around `span` that the backups before and after the cut list.
+    pub(crate) fn leases(&self, span: Span) -> LeaseMerge<'_> {
+        let first = self.layers().len().saturating_sub(if self.is_between { 2 } else { 1 });
+        LeaseMerge::new(&self.layers()[first..], span)
+    }
+
+    /// Returns the users and roles of an etcd keyspace, which has one span.
+    pub(crate) fn auth(&self) -> RunReader<SavedAuthRecord> {
+        let layer = self.last_layer();
+        layer.objects.auth(layer.spans.first().expect("spans cover the ring"), FRAME_BYTES)
+    }
+
+    /// Returns the time that a key with a TTL had left at the cut, which is 0 if it had expired.
+    pub(crate) fn time_left_ms(&self, merged: &Merged) -> Option<u64> {
+        // The clock of a replica without a leader stands still, but its keys must not live longer.
+        let now_ms = merged.point.clock_ms.max(if self.is_salvage { self.wall_ms() } else { 0 });
+        let expires_at_ms = merged.version.expires_at_ms;
+        (expires_at_ms != 0).then(|| expires_at_ms.saturating_sub(now_ms))
+    }
+}
+
+impl Entries<'_> {
+    /// Returns the next key, or `None` after the last one.
+    ///
+    /// # Errors
+    /// An object is corrupt, is missing or cannot be read. Drop the stream then.
+    pub async fn next(&mut self) -> Result<Option<Entry>> {
+        loop {
+            let Some(merge) = &mut self.merge else {
+                let Some(span) = self.spans.next() else { return Ok(None) };
+                self.merge = Some(self.snapshot.merge(span).await?);
+                continue;
+            };
+            let Some(merged) = merge.next(|_, _| true).await? else {
+                self.merge = None;
+                continue;
+            };
+            let left_ms = self.snapshot.time_left_ms(&merged);
+            if left_ms != Some(0) {
+                let cut_ms = self.snapshot.wall_ms();
+                let expires_wall_ms = left_ms.map(|left_ms| cut_ms.saturating_add(left_ms));
+                return Ok(Some(Entry { version: detached(merged.version), expires_wall_ms }));
+            }
+        }
+    }
+}
+
+/// Returns a version that does not keep the frame in memory that it was read from.
+pub(crate) fn detached(version: KeyVersion) -> KeyVersion {
+    let is_own_frame = version.value.len() > FRAME_BYTES;
+    let value = if is_own_frame { version.value } else { Bytes::copy_from_slice(&version.value) };
+    KeyVersion { key: Bytes::copy_from_slice(&version.key), value, ..version }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::test_chain::{Chain, KEYSPACE_ID};
+
+    async fn read(snapshot: &Snapshot) -> BTreeMap<Bytes, (KeyVersion, u64)> {
+        let mut found = BTreeMap::new();
+        let mut entries = snapshot.entries();
+        while let Some(Entry { version, expires_wall_ms }) = entries.next().await.unwrap() {
+            let left_ms = expires_wall_ms.map_or(0, |wall_ms| wall_ms - snapshot.wall_ms());
+            assert!(found.insert(version.key.clone(), (version, left_ms)).is_none());
+        }
+        found
+    }
+
+    #[tokio::test]
+    async fn every_cut_of_a_random_chain_equals_the_model() {
+        for seed in 0..24 {
+            let chain = Chain::random(seed).await;
+            for cut in &chain.cuts {
+                for prefix in ["", "a", "ab/1", "aa", "c"] {
+                    let snapshot = chain.snapshot(cut).await.with_prefix(prefix.into());
+                    let mut expected = cut.live.clone();
+                    expected.retain(|key, _| key.starts_with(prefix.as_bytes()));
+                    assert!(read(&snapshot).await == expected, "seed {seed}, prefix {prefix}");
+                    let mut digest = Digest::default();
+                    expected.values().for_each(|(version, _)| digest.add(version));
+                    assert_eq!(snapshot.digest(&|_| ()).await, Ok(digest), "seed {seed}");
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn keyspace_of_one_range_is_read_at_every_revision() {
+        let mut chain = Chain::new(1, 1);
+        for revision in 2..=13 {
+            chain.put("key", revision.to_string().into(), 0, 0);
+            match revision {
+                4 | 9 | 13 => chain.back_up().await,
+                6 => chain.cut(),
+                _ => {}
+            }
+        }
+        let catalog = chain.catalog().await;
+        for revision in 4..=13 {
+            let moment = Snapshot::find_revision(&catalog, "shop", b"", revision).await.unwrap();
+            let snapshot = Snapshot::open(&catalog, moment, KEYSPACE_ID).await.unwrap();
+            let found = read(&snapshot.at_revision(revision)).await;
+            assert_eq!(found[&b"key"[..]].0.value, revision.to_string());
+        }
+        for (revision, nearest) in [(3, "nearest is 4"), (14, "nearest is 13")] {
+            let error = Snapshot::find_revision(&catalog, "shop", b"", revision).await.unwrap_err();
+            assert!(error.to_string().ends_with(nearest), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn large_values_that_a_later_increment_overwrites_are_not_read() {
+        let mut chain = Chain::new(1, 1);
+        let mut value = vec![0; 2 * FRAME_BYTES];
+        for _ in 0..3 {
+            holdfast_env::Entropy::fill(&*chain.random, &mut value);
+            chain.put("key", value.clone().into(), 0, 0);
+            chain.back_up().await;
+        }
+        // Only a reader that loads the first value notices this.
+        let objects = chain.store.objects();
+        let (name, content) = objects.iter().find(|(_, found)| found.len() > FRAME_BYTES).unwrap();
+        let mut content = content.to_vec();
+        content[FRAME_BYTES] ^= 1;
+        chain.archive.store().put(name, content.into()).await.unwrap();
+        let snapshot = chain.snapshot(&chain.cuts[2]).await;
+        assert!(read(&snapshot).await[&b"key"[..]].0.value == value);
+        assert!(snapshot.digest(&|_| ()).await.unwrap_err().is_damage());
+    }
+}

@@ -1,0 +1,183 @@
+//! A point in time as people type it after `--at`.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use holdfast_model::parse_duration;
+use time::{Date, Month, PrimitiveDateTime, Time};
+
+const FORMS: &str = "write a time with its zone, such as 2026-05-04T12:30:00Z or \
+                     \"2026-05-04 14:30 +02:00\", or an age, such as 10m";
+
+/// A point in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum When {
+    /// Milliseconds since the Unix epoch.
+    At(u64),
+    /// A duration before now.
+    Ago(Duration),
+}
+
+impl When {
+    /// Returns the milliseconds since the Unix epoch, if the wall time is `now`.
+    pub fn wall_ms(self, now: Duration) -> u64 {
+        match self {
+            Self::At(wall_ms) => wall_ms,
+            Self::Ago(age) => now.saturating_sub(age).as_millis().try_into().unwrap_or(u64::MAX),
+        }
+    }
+}
+
+impl FromStr for When {
+    type Err = String;
+
+    /// Parses RFC 3339, also with spaces, without seconds or with `UTC` as the zone, or an age like
+    /// `10m` and `2 hours ago`. A time without a zone is refused: a wrong guess would restore a
+    /// state that is hours off, and nobody might notice.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let lower = text.to_ascii_lowercase();
+        let mut rest = Scanner(&lower);
+        let Some(date) = rest.date() else { return age(text) };
+        let invalid = |what| format!("{text:?} has an invalid {what}; {FORMS}");
+        let date = date.ok_or_else(|| invalid("date"))?;
+        if rest.0.is_empty() {
+            return Err(format!("{text:?} has no time of day; {FORMS}"));
+        }
+        let time = rest.time().ok_or_else(|| invalid("time of day"))?;
+        if rest.0.is_empty() {
+            return Err(format!(
+                "{text:?} has no time zone; append Z for UTC, or an offset such as +02:00"
+            ));
+        }
+        let offset_seconds = rest.zone().ok_or_else(|| invalid("time zone"))?;
+        let seconds = PrimitiveDateTime::new(date, time).assume_utc().unix_timestamp();
+        let wall_ms = (seconds - offset_seconds) * 1_000 + i64::from(time.millisecond());
+        wall_ms.try_into().map(Self::At).map_err(|_| format!("{text:?} is before 1970"))
+    }
+}
+
+fn age(text: &str) -> Result<When, String> {
+    let age = text.strip_suffix("ago").or_else(|| text.strip_prefix('-')).unwrap_or(text).trim();
+    // A bare number could be seconds, a year, a revision or a Unix time.
+    let has_unit = age.ends_with(|last: char| last.is_ascii_alphabetic());
+    let age = parse_duration(age).ok().filter(|_| has_unit);
+    age.map(When::Ago).ok_or_else(|| format!("{text:?} is not a time; {FORMS}"))
+}
+
+/// The rest of a text in lower case.
+struct Scanner<'a>(&'a str);
+
+impl Scanner<'_> {
+    /// Returns `None` if the text does not look like a date, and `Some(None)` if there is no such
+    /// day.
+    fn date(&mut self) -> Option<Option<Date>> {
+        let year = self.number(4)?;
+        self.skip("-").then_some(())?;
+        let month: u8 = self.number(2)?;
+        self.skip("-").then_some(())?;
+        let day = self.number(2)?;
+        let month = Month::try_from(month).ok();
+        Some(month.and_then(|month| Date::from_calendar_date(year, month, day).ok()))
+    }
+
+    fn time(&mut self) -> Option<Time> {
+        if !self.skip("t") {
+            self.0 = self.0.strip_prefix(' ')?.trim_start();
+        }
+        let hour = self.number(2).or_else(|| self.number(1))?;
+        self.skip(":").then_some(())?;
+        let minute = self.number(2)?;
+        let second = if self.skip(":") { self.number(2)? } else { 0 };
+        let mut millisecond = 0;
+        if self.skip(".") || self.skip(",") {
+            let rest = self.0.trim_start_matches(|digit: char| digit.is_ascii_digit());
+            let digits = self.0.strip_suffix(rest).filter(|digits| !digits.is_empty())?;
+            millisecond = format!("{digits:0<3.3}").parse().ok()?;
+            self.0 = rest;
+        }
+        self.0 = self.0.trim_start();
+        Time::from_hms_milli(hour, minute, second, millisecond).ok()
+    }
+
+    /// Returns the offset from UTC in seconds, if it is all that is left.
+    fn zone(&mut self) -> Option<i64> {
+        if ["z", "utc", "gmt"].contains(&self.0) {
+            return Some(0);
+        }
+        let sign = if self.skip("+") { 1 } else { self.skip("-").then_some(-1)? };
+        let hours: i64 = self.number(2)?;
+        let has_minutes = self.skip(":") || !self.0.is_empty();
+        let minutes: i64 = if has_minutes { self.number(2)? } else { 0 };
+        let is_valid = hours < 24 && minutes < 60 && self.0.is_empty();
+        is_valid.then_some(sign * (hours * 60 + minutes) * 60)
+    }
+
+    fn number<T: FromStr>(&mut self, digits: usize) -> Option<T> {
+        let (number, rest) = self.0.split_at_checked(digits)?;
+        number.bytes().all(|digit| digit.is_ascii_digit()).then_some(())?;
+        self.0 = rest;
+        number.parse().ok()
+    }
+
+    fn skip(&mut self, text: &str) -> bool {
+        self.0.strip_prefix(text).map(|rest| self.0 = rest).is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2026-05-04T12:30:00Z.
+    const NOON_MS: u64 = 1_777_897_800_000;
+
+    #[test]
+    fn times_are_read_as_people_type_them() {
+        for (text, after_ms) in [
+            ("2026-05-04T12:30:00Z", 0),
+            ("2026-05-04t12:30z", 0),
+            (" 2026-05-04  12:30:07 UTC\n", 7_000),
+            ("2026-05-04 12:30:00.25 GMT", 250),
+            ("2026-05-04T12:30:00,123456789+00:00", 123),
+            ("2026-05-04 14:30:00+02", 0),
+            ("2026-05-04 18:00:00 +0530", 0),
+            ("2026-05-04 5:30-07:00", 0),
+            ("2026-05-05T01:30:00+13:00", 0),
+        ] {
+            assert_eq!(text.parse(), Ok(When::At(NOON_MS + after_ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn ages_count_back_from_now() {
+        for text in ["90m", "1h30m", "-90m", "90m ago", "1 hour 30 minutes ago"] {
+            let when: When = text.parse().unwrap();
+            assert_eq!(when.wall_ms(Duration::from_millis(NOON_MS)), NOON_MS - 5_400_000);
+        }
+    }
+
+    #[test]
+    fn nothing_is_guessed() {
+        for (text, reason) in [
+            ("2026-05-04 12:30:00", "has no time zone"),
+            ("2026-05-04T12:30", "has no time zone"),
+            ("2026-05-04", "has no time of day"),
+            ("2026-05-04 12:30 CST", "invalid time zone"),
+            ("2026-05-04 12:30+2", "invalid time zone"),
+            ("2026-05-04 12:30+02:", "invalid time zone"),
+            ("2026-05-04 12:30 pm +02:00", "invalid time zone"),
+            ("2026-02-30T12:30Z", "invalid date"),
+            ("2026-05-04T24:30Z", "invalid time of day"),
+            ("1969-05-04T12:30Z", "before 1970"),
+            ("1777897800", "is not a time"),
+            ("12:30", "is not a time"),
+            ("04/05/2026", "is not a time"),
+            ("202é-05-04", "is not a time"),
+            ("", "is not a time"),
+        ] {
+            let error = text.parse::<When>().unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
+        }
+    }
+}
