@@ -61,7 +61,7 @@ pub use options::{
 pub use peers::{
     PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotSource, SnapshotTurn,
 };
-pub use proposer::{Committed, grows};
+pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, grows};
 pub use raft::transfers::SnapshotProgress;
 pub use read::{Bound, ReadLevel, ReadRequest, ReadView};
 pub use renewals::Renewed;

@@ -1,5 +1,6 @@
 //! Admits commands, queues them for the [`Packer`], and returns their outcomes to the callers.
 
+mod gate;
 mod growth;
 mod packer;
 
@@ -14,6 +15,8 @@ use holdfast_runtime::{Deadline, Pool, sleep};
 use openraft::errors::ForwardToLeader;
 use tokio::sync::{mpsc, oneshot};
 
+use self::gate::ClosedGate;
+pub use self::gate::{Gate, MarkError, Marked, PendingMark};
 pub use self::growth::grows;
 use self::growth::pause;
 pub(crate) use self::growth::{Growth, NoGrowth};
@@ -75,6 +78,8 @@ pub(crate) struct Proposal {
     keys_removed: u64,
     /// The shortest lifetime that it may start.
     lifetime_ms: Option<u64>,
+    /// Set for the mark of a cut, until its gate has opened.
+    gate: Option<Box<ClosedGate>>,
     claim: Arc<Claim>,
     answer: Answer,
 }
@@ -82,7 +87,7 @@ pub(crate) struct Proposal {
 /// The receiver of the outcome, and the command's share of the budgets until then.
 struct Answer {
     sender: oneshot::Sender<Result<Committed, ProposeError>>,
-    _permits: [Permit; 2],
+    _permits: Option<[Permit; 2]>,
 }
 
 /// The callers' side of the proposer.
@@ -141,7 +146,7 @@ impl Proposer {
         let permits = self.admit(command.weight() as u64)?;
         let claim = Arc::new(Claim::default());
         let (sender, outcome) = oneshot::channel();
-        let answer = Answer { sender, _permits: permits };
+        let answer = Answer { sender, _permits: Some(permits) };
         let keys_removed = match keys_removed(command, &self.reader, &self.intervals) {
             Some(keys) => keys,
             None => {
@@ -155,6 +160,7 @@ impl Proposer {
             command: encoded,
             keys_removed,
             lifetime_ms: shortest_lifetime_ms(command),
+            gate: None,
             claim: claimed,
             answer,
         };

@@ -168,13 +168,20 @@ impl Packer {
     /// Packs and proposes until the replica stops.
     pub(crate) async fn run(mut self) {
         loop {
-            let first = match self.carried.take() {
+            let mut first = match self.carried.take() {
                 Some(proposal) => proposal,
                 None => match self.proposals.recv().await {
                     Some(proposal) => proposal,
                     None => return,
                 },
             };
+            if let Some(gate) = first.gate.take()
+                && let Err(next) = Box::pin(gate.pass(&mut self.proposals)).await
+            {
+                self.carried = next;
+                answer_all([first.answer], &ProposeError::Deadline);
+                continue;
+            }
             self.sleep.rouse().await;
             // Before every entry: a range that wrote nothing for a while does not know that the
             // journal is full by now.
@@ -257,7 +264,8 @@ impl Packer {
             let removed = keys_removed.saturating_add(proposal.keys_removed);
             let is_too_much = self.load.bytes + proposal.command.len() > together_max
                 || proposal.keys_removed > 0 && removed > KEYS_PER_ENTRY_MAX;
-            if self.load.bytes > 0 && is_too_much {
+            // A mark has to wait for its gate, and so begins the next entry.
+            if self.load.bytes > 0 && is_too_much || proposal.gate.is_some() {
                 self.carried = Some(proposal);
                 break;
             }

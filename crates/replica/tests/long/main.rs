@@ -7,6 +7,7 @@ mod clocks;
 mod cluster;
 mod damage;
 mod elections;
+mod gates;
 mod history;
 mod lifetimes;
 mod members;

@@ -1,0 +1,182 @@
+//! The gate of a consistent cut, which holds back a range's commands until the range is marked.
+//!
+//! Closing a gate queues the cut's `Mark` like any other command. The packer waits at that command
+//! until the gate opens. The order of the queue is therefore the only synchronization between the
+//! thread that closes a gate and the reactors, and writes share no flag between cuts.
+//!
+//! Invariants:
+//! * The mark follows every command that was queued before the close, and precedes all later ones.
+//! * The mark is appended after [`Gate::open`], or never.
+//! * A mark counts only if it commits in the term that the replica led before the close.
+//!
+//! `docs/internals/cuts.md` explains why these make a cut consistent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_kv::command::Mark;
+use holdfast_kv::{Command, Outcome};
+use holdfast_model::{Revision, Span, Term};
+use holdfast_runtime::Deadline;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{Answer, Claim, Committed, Proposal};
+use crate::error::ProposeError;
+use crate::leadership::Role;
+use crate::replica::Replica;
+
+/// The gate of one cut, shared by the ranges of a node. Dropping it lets their commands pass
+/// without a mark.
+#[derive(Debug)]
+pub struct Gate {
+    is_open: watch::Sender<bool>,
+    held_until: Deadline,
+}
+
+/// The mark of one range, which waits for its gate. Dropping it withdraws the mark if that is still
+/// possible.
+#[derive(Debug)]
+pub struct PendingMark {
+    term: Term,
+    claim: Arc<Claim>,
+    outcome: oneshot::Receiver<Result<Committed, ProposeError>>,
+}
+
+/// The place of a cut in one range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marked {
+    /// The revision of the range at the mark.
+    pub revision: Revision,
+    /// Range time at the mark, milliseconds.
+    pub clock_ms: u64,
+    /// The span of the range at the mark.
+    pub span: Span,
+}
+
+/// The reason why a range has no valid mark.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MarkError {
+    /// The replica has not led the range in one term from the close to the commit.
+    #[error("its leader changed")]
+    LeaderChanged,
+    /// Commands were let through before [`Gate::open`].
+    #[error("its node had to resume writes before all nodes had paused them")]
+    Expired,
+    /// The deadline passed.
+    #[error("its leader did not commit in time")]
+    TimedOut,
+    /// The command failed for another reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// The packer's end of a [`Gate`].
+pub(super) struct ClosedGate {
+    is_open: watch::Receiver<bool>,
+    held_until: Deadline,
+}
+
+impl Gate {
+    /// Creates a gate that holds back commands for at most `hold` from now.
+    pub fn new(hold: Duration) -> Self {
+        Self { is_open: watch::Sender::new(false), held_until: Deadline::after(hold) }
+    }
+
+    /// Lets the ranges append their marks. Must not be called before the gates of all ranges of the
+    /// cut, on all nodes, have closed.
+    pub fn open(self) {
+        self.is_open.send_replace(true);
+    }
+}
+
+impl Replica {
+    /// Closes `gate` for this range. Once this returns, later commands are appended after `mark`.
+    /// It waits only while the queue of commands is full. Reads are not affected.
+    ///
+    /// # Errors
+    /// [`MarkError::LeaderChanged`] if this replica does not lead, or has stopped.
+    pub async fn close_gate(&self, gate: &Gate, mark: Mark) -> Result<PendingMark, MarkError> {
+        // Read before the close: a leader that is elected later may have later writes.
+        let leader = self.leader();
+        if leader.role != Role::Leader || !self.inner.health.is_good() {
+            return Err(MarkError::LeaderChanged);
+        }
+        let claim = Arc::new(Claim::default());
+        let (sender, outcome) = oneshot::channel();
+        let closed = ClosedGate { is_open: gate.is_open.subscribe(), held_until: gate.held_until };
+        let proposal = Proposal {
+            command: Command::single(mark).to_bytes(),
+            keys_removed: 0,
+            lifetime_ms: None,
+            gate: Some(Box::new(closed)),
+            claim: claim.clone(),
+            // A range that is overloaded or short of disk space must still be backed up.
+            answer: Answer { sender, _permits: None },
+        };
+        let queued = self.inner.proposer.queue.send(Box::new(proposal)).await;
+        queued.map_err(|_| MarkError::LeaderChanged)?;
+        Ok(PendingMark { term: leader.term, claim, outcome })
+    }
+}
+
+impl PendingMark {
+    /// Waits until the mark is committed and applied.
+    ///
+    /// # Errors
+    /// [`MarkError`]: the cut is invalid. The range may keep the mark nevertheless, until the next
+    /// mark of the same holder.
+    pub async fn committed(mut self, deadline: Deadline) -> Result<Marked, MarkError> {
+        let outcome = deadline.limit(&mut self.outcome).await.map_err(|_| MarkError::TimedOut)?;
+        let committed = outcome.unwrap_or(Err(ProposeError::Stopped)).map_err(mark_error)?;
+        if committed.term != self.term {
+            return Err(MarkError::LeaderChanged);
+        }
+        match committed.outcomes.first() {
+            Some(&Outcome::Marked { revision, clock_ms, span }) => {
+                Ok(Marked { revision, clock_ms, span })
+            }
+            Some(Outcome::Refused(refusal)) => Err(MarkError::Failed(refusal.to_string())),
+            _ => Err(MarkError::Failed("its mark had an unexpected outcome".into())),
+        }
+    }
+}
+
+impl Drop for PendingMark {
+    fn drop(&mut self) {
+        self.claim.withdraw();
+    }
+}
+
+impl ClosedGate {
+    /// Waits until the gate opens.
+    ///
+    /// # Errors
+    /// The mark must not be appended: the gate was dropped, or the hold has ended and another
+    /// command waits. That command has been taken from `behind`, and is returned. A range without
+    /// writers therefore stays in its cut, however late the gate opens.
+    pub(super) async fn pass(
+        mut self: Box<Self>,
+        behind: &mut mpsc::Receiver<Box<Proposal>>,
+    ) -> Result<(), Option<Box<Proposal>>> {
+        let held_until = self.held_until;
+        let overdue = async {
+            held_until.wait().await;
+            behind.recv().await
+        };
+        tokio::select! {
+            biased;
+            opened = self.is_open.wait_for(|is_open| *is_open) => opened.map(drop).or(Err(None)),
+            next = overdue => Err(next),
+        }
+    }
+}
+
+fn mark_error(error: ProposeError) -> MarkError {
+    match error {
+        ProposeError::Deadline => MarkError::Expired,
+        ProposeError::NotLeader { .. } | ProposeError::Unknown(_) | ProposeError::Stopped => {
+            MarkError::LeaderChanged
+        }
+        other => MarkError::Failed(other.to_string()),
+    }
+}
