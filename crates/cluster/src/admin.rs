@@ -95,6 +95,50 @@ impl ClusterAdmin for Admin {
         Box::pin(self.0.shared.follower.look_for_keyspace(name, call.deadline))
     }
 
+    fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse> {
+        Box::pin(self.0.cuts.cut(request, call.deadline))
+    }
+
+    fn release_marks<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ReleaseMarksRequest,
+    ) -> Reply<'a, v1::ReleaseMarksResponse> {
+        Box::pin(async move {
+            self.0.backups.release_marks(&request, call.deadline).await?;
+            Ok(v1::ReleaseMarksResponse {})
+        })
+    }
+
+    fn claim_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ClaimScheduleRequest,
+    ) -> Reply<'a, v1::ClaimScheduleResponse> {
+        Box::pin(async move { self.0.backups.claim(&request, call.deadline).await })
+    }
+
+    fn list_schedules<'a>(
+        &'a self,
+        call: &'a Call,
+        _: v1::ListSchedulesRequest,
+    ) -> Reply<'a, v1::ListSchedulesResponse> {
+        Box::pin(async move {
+            Ok(v1::ListSchedulesResponse { schedules: self.0.backups.list(call.deadline).await? })
+        })
+    }
+
+    fn forget_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ForgetScheduleRequest,
+    ) -> Reply<'a, v1::ForgetScheduleResponse> {
+        Box::pin(async move {
+            let existed = self.0.backups.forget(&request.name, call.deadline).await?;
+            Ok(v1::ForgetScheduleResponse { existed })
+        })
+    }
+
     fn look_for_range<'a>(&'a self, call: &'a Call, range: RangeId) -> Reply<'a, ()> {
         Box::pin(self.0.shared.follower.look_for_range(range, call.deadline))
     }

@@ -16,9 +16,10 @@ use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, StoreId};
 use holdfast_replica::{GroupId, Hosted};
 use holdfast_runtime::Pool;
 use holdfast_wire::peer::v1::{
-    CreateReplicaRequest, DigestRequest, DigestResponse, FoundRequest, FoundResponse,
-    HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest,
-    ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
+    CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, DigestResponse,
+    FoundRequest, FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport,
+    RangeSize, ReadMapRequest, ReportRequest, Room, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{
     EmptyRange, EntryId, ForcedRange, RecoverRequest, RecoverResponse, RecoveryRecord,
@@ -285,6 +286,11 @@ pub trait OtherNodes: Send + Sync + 'static {
         None
     }
 
+    /// The wall time on which the nodes agree; `None` while too few do.
+    fn agreed_wall(&self) -> Option<Duration> {
+        None
+    }
+
     /// The nodes that answer now.
     fn connected(&self) -> Vec<NodeId>;
 
@@ -365,6 +371,9 @@ pub trait OtherNodes: Send + Sync + 'static {
     /// Asks `node` for its report. The connection is kept for the next one if it has answered.
     fn report(&self, node: NodeId, request: ReportRequest) -> Asked<NodeReport>;
 
+    /// Sends a step of a cut to `node`. The connection is kept for the next one.
+    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> Asked<CutStepResponse>;
+
     /// Asks `node` for its status.
     fn status(&self, node: NodeId, request: ReportRequest) -> Asked<v1::StatusResponse>;
 
@@ -407,6 +416,9 @@ pub trait SystemHandler: Send + Sync + 'static {
 
     /// Returns this node's report.
     fn report(&self) -> NodeReport;
+
+    /// Executes a step of a cut.
+    fn cut_step(&self, request: CutStepRequest) -> BoxFuture<'static, CutStepResponse>;
 
     /// Reads a replica of this node and returns its digests.
     fn digest(&self, request: DigestRequest) -> Digests;

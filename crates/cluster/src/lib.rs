@@ -32,8 +32,10 @@
 //! 4. Route its requests to it: those of operators in `admin.rs`, those of peers in `system.rs`.
 
 mod admin;
+mod backups;
 mod bootstrap;
 mod consistency;
+mod cuts;
 mod deps;
 mod health;
 mod keyspaces;
@@ -54,6 +56,7 @@ mod users;
 pub mod versions;
 
 pub use admin::Admin;
+pub use backups::BackupSchedules;
 pub use bootstrap::Bootstrap;
 pub use consistency::Verdicts;
 pub use deps::{

@@ -9,8 +9,10 @@ use holdfast_runtime::Tasks;
 use holdfast_wire::peer::v1 as wire;
 use holdfast_wire::v1::MapResponse;
 
+use crate::backups::BackupSchedules;
 use crate::bootstrap::{Bootstrap, Joiner};
 use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
+use crate::cuts::Cuts;
 use crate::deps::{Digests, SystemDeps, SystemHandler};
 use crate::health::Health;
 use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplicaCreator};
@@ -43,6 +45,8 @@ pub struct System {
     pub users: Arc<Users>,
     /// The cluster's version.
     pub upgrades: Arc<Upgrades>,
+    /// The backup schedules.
+    pub backups: BackupSchedules,
     /// The quotas of keyspaces.
     pub quotas: Arc<Quotas>,
     /// The transfers of leadership.
@@ -57,6 +61,7 @@ pub struct System {
     pub health: Health,
     pub(crate) admission: NodeAdmission,
     pub(crate) keyspaces: Keyspaces,
+    pub(crate) cuts: Cuts,
     pub(crate) commands: MoveCommands,
     pub(crate) checker: Arc<Checker>,
     creator: Arc<ReplicaCreator>,
@@ -83,6 +88,8 @@ impl System {
             bootstrap: Arc::new(Bootstrap::new(deps, shared)),
             users: Arc::new(Users::new(deps, shared)),
             upgrades: Arc::new(Upgrades::new(deps, shared)),
+            backups: BackupSchedules::new(deps, shared),
+            cuts: Cuts::new(deps, shared),
             transfers: Arc::new(Transfers::new(deps, shared)),
             health: Health::new(deps, shared, &moves, &verdicts, &quotas),
             admission: NodeAdmission::new(deps, shared),
@@ -154,6 +161,11 @@ impl SystemHandler for Arc<System> {
 
     fn report(&self) -> wire::NodeReport {
         self.shared.reporter.own_report()
+    }
+
+    fn cut_step(&self, request: wire::CutStepRequest) -> BoxFuture<'static, wire::CutStepResponse> {
+        let system = self.clone();
+        Box::pin(async move { system.cuts.on_step(request).await })
     }
 
     fn digest(&self, request: wire::DigestRequest) -> Digests {

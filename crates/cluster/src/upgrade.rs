@@ -177,6 +177,11 @@ impl VersionFollower {
         let versions = &self.versions;
         let map = self.map.load();
         let current = versions.current();
+        // A schedule is recorded only once all nodes have reached its version. Without this proof,
+        // a node that restarts while another one is down would refuse backups until that is back.
+        if !self.system_range.peek().backups.is_empty() {
+            versions.all_reached(current.min(crate::versions::BACKUP_SCHEDULES));
+        }
         if versions.common() < current {
             let announced =
                 join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;

@@ -180,15 +180,18 @@ impl v1::cluster_server::Cluster for Service {
         self.administer(request, Gateway::maintain_node).await
     }
 
-    async fn cut(&self, _: Request<v1::CutRequest>) -> Result<Response<v1::CutResponse>, Status> {
-        Err(Status::unimplemented("cut"))
+    async fn cut(
+        &self,
+        request: Request<v1::CutRequest>,
+    ) -> Result<Response<v1::CutResponse>, Status> {
+        self.administer(request, Gateway::cut).await
     }
 
     async fn release_marks(
         &self,
-        _: Request<v1::ReleaseMarksRequest>,
+        request: Request<v1::ReleaseMarksRequest>,
     ) -> Result<Response<v1::ReleaseMarksResponse>, Status> {
-        Err(Status::unimplemented("release_marks"))
+        self.administer(request, Gateway::release_marks).await
     }
 
     async fn replace_keyspace(

@@ -19,6 +19,7 @@ mod lease;
 mod lock;
 mod messages;
 mod recovery;
+mod schedules;
 mod session;
 mod transport;
 mod watch;
@@ -106,42 +107,20 @@ pub fn port(gateway: &Gateway, adapters: &[Adapter], stop: Stop) -> Result<Port,
     let arrivals = gateway.arrivals();
     let service = || Service { gateway: gateway.clone(), ends: None };
     // The guard refuses over-long messages first, with a better error; tonic's limit is a fallback.
+    macro_rules! guarded {
+        ($server:ty) => {
+            Guard::new(<$server>::new(service()).max_decoding_message_size(limit), limit, arrivals)
+        };
+    }
     let routes = Routes::default()
-        .add_service(Guard::new(
-            v1::session_server::SessionServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::backup_server::BackupServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::lease_server::LeaseServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::recovery_server::RecoveryServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::lock_server::LockServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::cluster_server::ClusterServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ))
-        .add_service(Guard::new(
-            v1::auth_server::AuthServer::new(service()).max_decoding_message_size(limit),
-            limit,
-            arrivals,
-        ));
+        .add_service(guarded!(v1::session_server::SessionServer<Service>))
+        .add_service(guarded!(v1::backup_server::BackupServer<Service>))
+        .add_service(guarded!(v1::backup_schedules_server::BackupSchedulesServer<Service>))
+        .add_service(guarded!(v1::lease_server::LeaseServer<Service>))
+        .add_service(guarded!(v1::recovery_server::RecoveryServer<Service>))
+        .add_service(guarded!(v1::lock_server::LockServer<Service>))
+        .add_service(guarded!(v1::cluster_server::ClusterServer<Service>))
+        .add_service(guarded!(v1::auth_server::AuthServer<Service>));
     let routes = adapters.iter().fold(routes, |routes, one| (one.mount)(gateway, routes));
     let others = routes.add_service(reflections.0).add_service(reflections.1).add_service(health);
     let direct = adapters.iter().flat_map(|one| (one.directly)(gateway)).collect();

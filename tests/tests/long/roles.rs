@@ -52,6 +52,8 @@ fn users_of(method: &str) -> For {
         ("holdfast.v1.Cluster", "Map" | "Moves" | "Status" | "WatchMap") => For::Users,
         ("holdfast.v1.Cluster", "CountKeys") => For::UsersOfKeyspace,
         ("holdfast.v1.Cluster", _) => For::Administrators,
+        ("holdfast.v1.BackupSchedules", "List") => For::Users,
+        ("holdfast.v1.BackupSchedules", _) => For::Administrators,
         ("holdfast.v1.Session", _) => For::UsersOfKeyspace,
         ("etcdserverpb.Cluster", "MemberList") => For::UsersOfKeyspace,
         ("etcdserverpb.Maintenance", "Alarm" | "Status") => For::UsersOfKeyspace,

@@ -17,6 +17,7 @@ use holdfast_runtime::{Deadline, timeout};
 use holdfast_wire::peer::v1::ReportRequest;
 use holdfast_wire::v1;
 
+use crate::backups::describe_all;
 use crate::consistency::Verdicts;
 use crate::deps::{CertificateExpiry, LocalReplicas, OtherNodes, SystemDeps};
 use crate::moves::MoveStatus;
@@ -25,6 +26,7 @@ use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::voters::votes;
+use crate::system_range::SystemRange;
 use crate::versions::{VERSION, Versions};
 
 pub use ranges::RangeView;
@@ -43,6 +45,7 @@ pub struct Health {
     map: Arc<MapCache>,
     versions: Versions,
     own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
     roles: Arc<Roles>,
     fitness: Arc<Fitness>,
     moves: Arc<MoveStatus>,
@@ -70,6 +73,7 @@ impl Health {
             map: deps.map.clone(),
             versions: deps.versions.clone(),
             own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
             roles: shared.roles.clone(),
             fitness: shared.fitness.clone(),
             moves: moves.clone(),
@@ -98,6 +102,7 @@ impl Health {
             room_bytes: self.registry.space().room_bytes.unwrap_or_default(),
             problems: self.problems(),
             waits: self.moves.waiting(),
+            backups: describe_all(&self.system_range.peek(), self.clock.wall()),
             format_version: current,
             cluster_version: current,
             newest_version: self.versions.newest(),

@@ -13,6 +13,7 @@ use holdfast_ring::{Placement, RingNode};
 use super::Transfers;
 use crate::deps::{LocalReplicas, SystemDeps};
 use crate::shared::Shared;
+use crate::shared::cut_pause::CutPause;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::OwnNode;
 use crate::shared::preferences::{SETTLED, leader_preferences, ring_nodes};
@@ -32,6 +33,7 @@ pub(crate) struct Balancer {
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
     rounds: Arc<Rounds>,
+    cut_pause: Arc<CutPause>,
     fitness: Arc<Fitness>,
     transfers: Arc<Transfers>,
     targets: Targets,
@@ -47,6 +49,7 @@ impl Balancer {
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
             rounds: shared.rounds.clone(),
+            cut_pause: shared.cut_pause.clone(),
             fitness: shared.fitness.clone(),
             transfers: transfers.clone(),
             targets: Targets::default(),
@@ -71,6 +74,9 @@ impl Balancer {
         if !misplaced.is_empty() {
             // Some have to wait until a replica has caught up, which no look shows.
             self.rounds.go_on();
+        }
+        if self.cut_pause.is_active() {
+            return;
         }
         let may_go = misplaced
             .into_iter()

@@ -178,6 +178,7 @@ impl OtherNodes for Network {
         found(&str, wire::FoundRequest) -> Asked<wire::FoundResponse>;
         report(NodeId, wire::ReportRequest) -> Asked<wire::NodeReport>;
         status(NodeId, wire::ReportRequest) -> Asked<holdfast_wire::v1::StatusResponse>;
+        cut_step(NodeId, wire::CutStepRequest) -> Asked<wire::CutStepResponse>;
         end_reports();
         digest(NodeId, wire::DigestRequest) -> Result<Digests, String>;
         create_replicas(NodeId, wire::CreateReplicaRequest) -> Asked<()>;

@@ -1,6 +1,7 @@
 //! The services and the pure functions that several parts use.
 
 pub(crate) mod cluster_view;
+pub(crate) mod cut_pause;
 pub(crate) mod first_placement;
 pub(crate) mod fitness;
 mod links;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 
 use holdfast_gateway::roles::Roles;
 
+use self::cut_pause::CutPause;
 use self::fitness::Fitness;
 use self::own_node::OwnNode;
 use self::reports::Reporter;
@@ -29,6 +31,7 @@ pub(crate) struct Shared {
     pub(crate) roles: Arc<Roles>,
     pub(crate) follower: Arc<Follower>,
     pub(crate) rounds: Arc<Rounds>,
+    pub(crate) cut_pause: Arc<CutPause>,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) reporter: Arc<Reporter>,
 }
@@ -41,6 +44,7 @@ impl Shared {
         Self {
             follower: Arc::new(Follower::new(deps, &own, &system_range, &roles)),
             rounds: Arc::new(Rounds::new(deps.clock.clone())),
+            cut_pause: Arc::default(),
             fitness: Arc::new(Fitness::new(deps, &own)),
             reporter: Arc::new(Reporter::new(deps, &own)),
             own,

@@ -12,6 +12,8 @@
 //!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
 //!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range
 //!  sys/divergences/<id>   DivergenceRecord: a range whose replicas differ
+//!  sys/backups/<name>     BackupScheduleRecord: interval and last success of a backup schedule
+//!  sys/backup-runners/<name>  BackupRunnerRecord: the process that runs it, under a lease
 //!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
 //!  sys/agreement          empty; rewritten whenever a check deletes a DivergenceRecord
 //! ```
@@ -29,8 +31,9 @@ use holdfast_placement as placement;
 use holdfast_placement::NodeState;
 use holdfast_replica::GroupId;
 use holdfast_wire::system::v1::{
-    AuthRecord, Cluster, ClusterVersion, DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord,
-    RangeRecord, ReplicaRecord, replica_record,
+    AuthRecord, BackupRunnerRecord, BackupScheduleRecord, Cluster, ClusterVersion,
+    DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord,
+    replica_record,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -52,6 +55,8 @@ pub(crate) const AUTH: &[u8] = b"sys/auth";
 pub(crate) const REPLACEMENT: &[u8] = b"sys/replacement";
 /// The record whose revision is that of the last deletion of a divergence record by a check.
 pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
+const BACKUPS: &str = "sys/backups/";
+const BACKUP_RUNNERS: &str = "sys/backup-runners/";
 const NODES: &str = "sys/nodes/";
 const KEYSPACES: &str = "sys/keyspaces/";
 const RANGES: &str = "sys/ranges/";
@@ -71,6 +76,14 @@ pub(crate) fn node_key(id: u64) -> Bytes {
 
 pub(crate) fn keyspace_key(name: &str) -> Bytes {
     Bytes::from(format!("{KEYSPACES}{name}"))
+}
+
+pub(crate) fn backup_key(name: &str) -> Bytes {
+    Bytes::from(format!("{BACKUPS}{name}"))
+}
+
+pub(crate) fn backup_runner_key(name: &str) -> Bytes {
+    Bytes::from(format!("{BACKUP_RUNNERS}{name}"))
 }
 
 pub(crate) fn range_key(id: RangeId) -> Bytes {
@@ -105,6 +118,8 @@ pub(crate) struct Records {
     pub(crate) version: Option<Versioned<ClusterVersion>>,
     pub(crate) auth: Option<Versioned<Arc<AuthRecord>>>,
     pub(crate) user_records: UserRecords,
+    pub(crate) backups: BTreeMap<String, Versioned<BackupScheduleRecord>>,
+    pub(crate) backup_runners: BTreeMap<String, Versioned<BackupRunnerRecord>>,
     pub(crate) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
     pub(crate) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
     pub(crate) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
@@ -124,6 +139,8 @@ enum Name<'a> {
     Auth,
     User(&'a str),
     Role(&'a str),
+    Backup(&'a str),
+    BackupRunner(&'a str),
     Node(u64),
     Keyspace(&'a str),
     Range(RangeId),
@@ -150,6 +167,12 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if let Some(name) = key.strip_prefix(ROLES) {
         return Some(Name::Role(name));
+    }
+    if let Some(name) = key.strip_prefix(BACKUPS) {
+        return Some(Name::Backup(name));
+    }
+    if let Some(name) = key.strip_prefix(BACKUP_RUNNERS) {
+        return Some(Name::BackupRunner(name));
     }
     let number = |text: &str| text.parse::<u64>().ok();
     if let Some(id) = key.strip_prefix(NODES) {
@@ -203,6 +226,14 @@ impl Records {
             }
             Name::User(name) => self.user_records.set_user(name, Some(decode(key, value)?)),
             Name::Role(name) => self.user_records.set_role(name, Some(decode(key, value)?)),
+            Name::Backup(name) => {
+                let value = decode(key, value)?;
+                self.backups.insert(name.to_owned(), Versioned { value, revision });
+            }
+            Name::BackupRunner(name) => {
+                let value = decode(key, value)?;
+                self.backup_runners.insert(name.to_owned(), Versioned { value, revision });
+            }
             Name::Node(id) => {
                 self.nodes.insert(id, Versioned { value: decode(key, value)?, revision });
             }
@@ -234,6 +265,8 @@ impl Records {
             Name::Auth => self.auth = None,
             Name::User(name) => self.user_records.set_user(name, None),
             Name::Role(name) => self.user_records.set_role(name, None),
+            Name::Backup(name) => drop(self.backups.remove(*name)),
+            Name::BackupRunner(name) => drop(self.backup_runners.remove(*name)),
             Name::Node(id) => drop(self.nodes.remove(id)),
             Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
             Name::Range(id) => drop(self.ranges.remove(id)),

@@ -8,6 +8,7 @@ pub(crate) mod follow;
 pub(crate) mod layout;
 pub(crate) mod map_discovery;
 pub(crate) mod map_file;
+pub(crate) mod past;
 pub(crate) mod store;
 pub(crate) mod transaction;
 mod user_records;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{
-    ApiError, BatchWrite, BatchWriteItem, Call, Get, Items, Kv, ReadLevel, ReadOptions, Scan,
-    Watch, WatchItem, Write,
+    ApiError, BatchWrite, BatchWriteItem, Call, Get, Items, Kv, RangeRequest, ReadLevel,
+    ReadOptions, Scan, Watch, WatchItem, Write,
 };
 use holdfast_gateway::auth::Identity;
 use holdfast_kv as kv;
@@ -95,7 +95,8 @@ impl SystemStore {
         Self { kv }
     }
 
-    fn call(deadline: Deadline) -> Call {
+    /// Returns the context of one access by the cluster itself.
+    pub(crate) fn call(deadline: Deadline) -> Call {
         let deadline = deadline.min(Deadline::after(ACCESS_TIMEOUT));
         Call { identity: Identity::system(), deadline, direct: false }
     }
@@ -186,6 +187,17 @@ impl SystemStore {
     ) -> Result<bool, ApiError> {
         let (compares, steps) = one_by_one(cluster, compares, steps);
         self.transact(compares, steps, deadline).await
+    }
+
+    /// Carries out an operation of the cluster on any range.
+    pub(crate) async fn command_range(
+        &self,
+        range: RangeId,
+        operation: Operation,
+        deadline: Deadline,
+    ) -> Result<Outcome, ApiError> {
+        let request = RangeRequest { range, operation };
+        Ok(self.kv.command_range(&Self::call(deadline), request).await?.value)
     }
 
     /// Returns all records, read at `level`, and the revision they reflect.

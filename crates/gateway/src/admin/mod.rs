@@ -2,6 +2,7 @@
 
 mod changes;
 mod counting;
+mod cuts;
 mod inspection;
 mod users;
 pub(crate) mod validation;

@@ -37,6 +37,37 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     /// Brings this node's copy of the map up to date with range 0.
     fn catch_up<'a>(&'a self, call: &'a Call) -> Reply<'a, ()>;
 
+    /// Takes a consistent cut, and tries again until the deadline while attempts fail.
+    fn cut<'a>(&'a self, call: &'a Call, request: v1::CutRequest) -> Reply<'a, v1::CutResponse>;
+
+    /// Releases the marks of a holder, whose name must not be empty.
+    fn release_marks<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ReleaseMarksRequest,
+    ) -> Reply<'a, v1::ReleaseMarksResponse>;
+
+    /// Acquires, renews or releases the right to run a backup schedule, and records a success.
+    fn claim_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ClaimScheduleRequest,
+    ) -> Reply<'a, v1::ClaimScheduleResponse>;
+
+    /// Lists the backup schedules, linearizably.
+    fn list_schedules<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ListSchedulesRequest,
+    ) -> Reply<'a, v1::ListSchedulesResponse>;
+
+    /// Deletes a backup schedule that has no runner, and releases its marks.
+    fn forget_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ForgetScheduleRequest,
+    ) -> Reply<'a, v1::ForgetScheduleResponse>;
+
     /// Hands the leadership of a range to a node, or to any up-to-date voter.
     fn transfer_leader<'a>(
         &'a self,

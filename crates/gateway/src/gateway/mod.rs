@@ -6,6 +6,7 @@
 mod admin;
 mod backup;
 mod coordination;
+mod cuts;
 mod etcd;
 mod keys;
 #[cfg(test)]

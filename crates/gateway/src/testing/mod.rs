@@ -127,6 +127,11 @@ impl ClusterAdmin for SystemRange {
 
     not_asked!(
         init: InitRequest -> InitResponse,
+        cut: CutRequest -> CutResponse,
+        release_marks: ReleaseMarksRequest -> ReleaseMarksResponse,
+        claim_schedule: ClaimScheduleRequest -> ClaimScheduleResponse,
+        list_schedules: ListSchedulesRequest -> ListSchedulesResponse,
+        forget_schedule: ForgetScheduleRequest -> ForgetScheduleResponse,
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
         create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,
         alter_keyspace: AlterKeyspaceRequest -> AlterKeyspaceResponse,

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use holdfast_cluster::System;
-use holdfast_gateway::api::{Gateway, Kv};
+use holdfast_gateway::api::{Gateway, Kv, Lease};
 use holdfast_gateway::{MapCache, users};
 use holdfast_grpc as grpc;
 use holdfast_runtime::net::Net;
@@ -132,6 +132,8 @@ pub struct Node {
     gateway: Gateway,
     /// The same gateway, kept alive for the system part, which holds it weakly.
     kv: Arc<dyn Kv>,
+    /// The same for leases.
+    leases: Arc<dyn Lease>,
     metrics: Arc<Metrics>,
     map: Arc<MapCache>,
     tasks: Tasks,

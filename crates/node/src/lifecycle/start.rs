@@ -57,6 +57,7 @@ impl Node {
         self.tasks.spawn(self.registry.clone().free_removed(self.tasks.stop_signal()));
         self.introduce().await?;
         self.check_address().await?;
+        self.system.backups.attach(&self.leases);
         self.system.start(&self.kv, &self.tasks);
         self.tasks.spawn(self.registry.clone().tend(self.tasks.stop_signal()));
         self.tasks.spawn(self.registry.clone().watch_space(self.tasks.stop_signal()));
@@ -121,6 +122,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
         registry,
         transport,
         kv: Arc::new(gateway.clone()),
+        leases: Arc::new(gateway.clone()),
         gateway,
         metrics,
         map,

@@ -9,9 +9,9 @@ use holdfast_cluster::{Asked, ClockSkew, Digests, OtherNodes, Reach, Slots};
 use holdfast_kv::LiveData;
 use holdfast_model::{NodeId, RangeId};
 use holdfast_wire::peer::v1::{
-    CreateReplicaRequest, DigestRequest, FoundRequest, FoundResponse, HandshakeResponse,
-    JoinRequest, JoinResponse, NodeReport, RangeSize, ReadMapRequest, ReportRequest, Room,
-    TransferLeadershipRequest, TransferLeadershipResponse,
+    CreateReplicaRequest, CutStepRequest, CutStepResponse, DigestRequest, FoundRequest,
+    FoundResponse, HandshakeResponse, JoinRequest, JoinResponse, NodeReport, RangeSize,
+    ReadMapRequest, ReportRequest, Room, TransferLeadershipRequest, TransferLeadershipResponse,
 };
 use holdfast_wire::peer::v1::{RecoverRequest, RecoverResponse};
 use holdfast_wire::v1::{MapResponse, StatusResponse};
@@ -26,6 +26,10 @@ impl OtherNodes for Transport {
 
     fn clock_skew(&self) -> Option<ClockSkew> {
         self.clock().skew()
+    }
+
+    fn agreed_wall(&self) -> Option<Duration> {
+        self.clock().agreed()
     }
 
     fn connected(&self) -> Vec<NodeId> {
@@ -143,6 +147,10 @@ impl OtherNodes for Transport {
     fn status(&self, node: NodeId, request: ReportRequest) -> Asked<StatusResponse> {
         let mut client = self.dial_node(node)?;
         Ok(Box::pin(async move { answered(client.status(request).await) }))
+    }
+
+    fn cut_step(&self, node: NodeId, request: CutStepRequest) -> Asked<CutStepResponse> {
+        self.send_cut_step(node, request)
     }
 
     fn end_reports(&self) {

@@ -407,7 +407,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         self.check_accepted()?;
-        Err(Status::unimplemented("cut"))
+        Ok(Response::new(self.system.cut_step(request).await))
     }
 
     async fn transfer_leadership(

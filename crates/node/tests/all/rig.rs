@@ -214,6 +214,10 @@ impl SystemHandler for Services {
         wire::NodeReport::default()
     }
 
+    fn cut_step(&self, _: wire::CutStepRequest) -> BoxFuture<'static, wire::CutStepResponse> {
+        Box::pin(async { wire::CutStepResponse::default() })
+    }
+
     fn digest(&self, _: wire::DigestRequest) -> Digests {
         futures_util::stream::empty().boxed()
     }

@@ -5,6 +5,7 @@
 mod checks;
 mod cluster;
 mod coordination;
+mod cuts;
 #[allow(dead_code)] // The programs `all` and `long` each use a part of it.
 #[path = "../all/harness.rs"]
 mod harness;
@@ -14,5 +15,6 @@ mod moves;
 mod outside;
 mod returning;
 mod roles;
+mod schedules;
 mod users;
 mod watches;

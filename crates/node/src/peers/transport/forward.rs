@@ -125,7 +125,7 @@ impl Transport {
     }
 
     /// Returns a client for calls outside the streams; each size of windows has its own connection.
-    fn forward_client(
+    pub(super) fn forward_client(
         &self,
         node: &PeerNode,
         range: RangeId,

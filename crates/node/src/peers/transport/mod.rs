@@ -2,6 +2,7 @@
 //!
 //! [`raft`] sends the messages of replicas over them, and [`forward`] the requests of clients.
 
+mod cuts;
 mod forward;
 mod raft;
 

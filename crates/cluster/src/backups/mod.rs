@@ -1,0 +1,272 @@
+//! Backup schedules: their runners, their last successes, and the marks that they keep.
+//!
+//! The cluster takes no backups itself. It records them, so that it can report a late one.
+//!
+//! Invariants:
+//! * A schedule has at most one runner. Its record is attached to a lease in range 0, so it expires
+//!   by range time, whatever the wall clocks say.
+//! * Renewing a claim changes no key. It makes no revision, and no node rebuilds its map.
+//! * Every write compares both records of its schedule.
+
+mod marks;
+mod schedule;
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use holdfast_env::Clock;
+use holdfast_gateway::api::{ApiError, Lease, LeaseGrant};
+use holdfast_kv::command::{Put, TxnOperation, TxnStep};
+use holdfast_model::limits::TTL_MIN;
+use holdfast_model::{LeaseId, SYSTEM_KEYSPACE};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
+use holdfast_wire::v1;
+use prost::Message;
+
+use self::schedule::{describe, millis, updated};
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::system_range::layout::{Records, Versioned, backup_key, backup_runner_key};
+use crate::system_range::store::{SystemStore, at_revision, delete_step, put_step};
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
+
+pub(crate) use schedule::describe_all;
+
+/// Maximum number of schedules of a cluster.
+const SCHEDULES_MAX: usize = 32;
+
+/// Serves the requests about backup schedules.
+pub struct BackupSchedules {
+    clock: Arc<dyn Clock>,
+    system_range: Arc<SystemRange>,
+    /// The node's own gateway. Weak for the same reason as in [`SystemRange`].
+    leases: OnceLock<Weak<dyn Lease>>,
+}
+
+/// The records of one schedule.
+struct Stored {
+    schedule: Option<Versioned<BackupScheduleRecord>>,
+    runner: Option<Versioned<BackupRunnerRecord>>,
+}
+
+impl BackupSchedules {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            system_range: shared.system_range.clone(),
+            leases: OnceLock::new(),
+        }
+    }
+
+    /// Sets the gateway through which leases of range 0 are reached. It is held weakly: the caller
+    /// must keep it alive.
+    ///
+    /// # Panics
+    /// On a second call.
+    pub fn attach(&self, leases: &Arc<dyn Lease>) {
+        assert!(self.leases.set(Arc::downgrade(leases)).is_ok(), "the system part is started once");
+    }
+
+    /// Returns the schedules in this node's copy of range 0.
+    pub fn known(&self) -> Vec<v1::BackupSchedule> {
+        describe_all(&self.system_range.peek(), self.clock.wall())
+    }
+
+    /// Returns the schedules with every change that was acknowledged before the call.
+    pub(crate) async fn list(
+        &self,
+        deadline: Deadline,
+    ) -> Result<Vec<v1::BackupSchedule>, ApiError> {
+        Ok(describe_all(&*self.current_records(deadline).await?, self.clock.wall()))
+    }
+
+    /// Acquires, renews or releases the right to run a schedule, and records a success.
+    pub(crate) async fn claim(
+        &self,
+        request: &v1::ClaimScheduleRequest,
+        deadline: Deadline,
+    ) -> Result<v1::ClaimScheduleResponse, ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(response) = self.try_claim(request, deadline).await? {
+                return Ok(response);
+            }
+            sleep(POLL).await;
+        }
+        Err(ApiError::NotReady(BUSY.into()))
+    }
+
+    /// Deletes a schedule that has no runner, and releases its marks. Returns whether it existed.
+    pub(crate) async fn forget(&self, name: &str, deadline: Deadline) -> Result<bool, ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let stored = self.read(name, deadline).await?;
+            if let Some(runner) = &stored.runner {
+                let BackupRunnerRecord { description, hold_ms, .. } = &runner.value;
+                return Err(ApiError::FailedPrecondition(format!(
+                    "backup schedule {name:?} is being run by {description:?}; stop that process, \
+                     or wait up to {} s if it has crashed",
+                    hold_ms.div_ceil(1_000)
+                )));
+            }
+            // First, so that marks never outlast the record by which operators can find them.
+            let release = v1::ReleaseMarksRequest { holder: name.into(), ..<_>::default() };
+            self.release_marks(&release, deadline).await?;
+            if stored.schedule.is_none() {
+                return Ok(false);
+            }
+            if self.write(name, &stored, vec![delete_step(backup_key(name))], deadline).await? {
+                return Ok(true);
+            }
+        }
+        Err(ApiError::NotReady(BUSY.into()))
+    }
+
+    /// Returns `None` if the records have changed meanwhile.
+    async fn try_claim(
+        &self,
+        request: &v1::ClaimScheduleRequest,
+        deadline: Deadline,
+    ) -> Result<Option<v1::ClaimScheduleResponse>, ApiError> {
+        let name = &request.name;
+        let stored = self.read(name, deadline).await?;
+        let respond = |granted, schedule: &BackupScheduleRecord, runner: Option<&_>| {
+            let schedule = Some(describe(name, schedule, runner, self.clock.wall()));
+            Some(v1::ClaimScheduleResponse { granted, schedule })
+        };
+        let old = stored.schedule.as_ref().map(|record| record.value.clone()).unwrap_or_default();
+        let old_runner = stored.runner.as_ref().map(|record| &record.value);
+        if old_runner.is_some_and(|runner| runner.runner_id != request.runner_id) {
+            return Ok(respond(false, &old, old_runner));
+        }
+        let new = updated(&old, request, self.clock.wall());
+        let runner = self.hold(old_runner, request, deadline).await?;
+        let mut steps = Vec::new();
+        // A late release alone does not bring back a schedule that was deleted.
+        if new != old || stored.schedule.is_none() && runner.is_some() {
+            steps.push(put_step(backup_key(name), new.encode_to_vec()));
+        }
+        if runner.as_ref() != old_runner {
+            steps.push(runner_step(name, runner.as_ref()));
+        }
+        let is_written = steps.is_empty() || self.write(name, &stored, steps, deadline).await?;
+        let lease_of = |runner: Option<&BackupRunnerRecord>| runner.map(|runner| runner.lease_id);
+        let (old_lease, new_lease) = (lease_of(old_runner), lease_of(runner.as_ref()));
+        let unused = if is_written { old_lease } else { new_lease };
+        if let Some(unused) = unused.filter(|_| old_lease != new_lease) {
+            let call = SystemStore::call(deadline);
+            // If this fails, the lease expires.
+            let _ = self.leases()?.revoke(&call, SYSTEM_KEYSPACE, LeaseId(unused), None).await;
+        }
+        Ok(respond(true, &new, runner.as_ref()).filter(|_| is_written))
+    }
+
+    /// Returns the caller's record as a runner, whose lease has just been renewed or granted;
+    /// `None` if it releases its claim.
+    async fn hold(
+        &self,
+        current: Option<&BackupRunnerRecord>,
+        request: &v1::ClaimScheduleRequest,
+        deadline: Deadline,
+    ) -> Result<Option<BackupRunnerRecord>, ApiError> {
+        if request.hold_ms == 0 {
+            return Ok(None);
+        }
+        let hold_ms = request.hold_ms.max(millis(TTL_MIN));
+        let record = |lease: LeaseId| BackupRunnerRecord {
+            runner_id: request.runner_id.clone(),
+            description: request.runner.clone(),
+            lease_id: lease.0,
+            hold_ms,
+        };
+        let (leases, call) = (self.leases()?, SystemStore::call(deadline));
+        if let Some(current) = current.filter(|current| current.hold_ms == hold_ms) {
+            let lease = LeaseId(current.lease_id);
+            if leases.renew(&call, SYSTEM_KEYSPACE, lease).await?.value.ttl_ms > 0 {
+                return Ok(Some(record(lease)));
+            }
+        }
+        let grant = LeaseGrant {
+            keyspace: SYSTEM_KEYSPACE.into(),
+            ttl_ms: hold_ms,
+            key: backup_runner_key(&request.name),
+            id: LeaseId(0),
+            session: None,
+        };
+        Ok(Some(record(leases.grant(&call, grant).await?.value.id)))
+    }
+
+    /// Returns the records with all acknowledged changes: this node's copy, unless it lags.
+    async fn current_records(&self, deadline: Deadline) -> Result<Arc<Records>, ApiError> {
+        let newest = self.system_range.store()?.newest_revision(deadline).await?;
+        let copy = self.system_range.load();
+        match copy.revision >= newest.0 {
+            true => Ok(copy),
+            false => self.system_range.current_records(true, deadline).await,
+        }
+    }
+
+    async fn read(&self, name: &str, deadline: Deadline) -> Result<Stored, ApiError> {
+        let store = self.system_range.store()?;
+        // The runner first: a standby must see the last success of a runner that has gone.
+        let runner = read_record(&store, backup_runner_key(name), deadline).await?;
+        Ok(Stored { runner, schedule: read_record(&store, backup_key(name), deadline).await? })
+    }
+
+    /// Applies `steps` if the records of the schedule are still `stored`. Returns whether it did.
+    async fn write(
+        &self,
+        name: &str,
+        stored: &Stored,
+        steps: Vec<TxnStep>,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let compares = vec![
+            at_revision(backup_key(name), revision_of(stored.schedule.as_ref())),
+            at_revision(backup_runner_key(name), revision_of(stored.runner.as_ref())),
+        ];
+        let written = match stored.schedule {
+            Some(_) => self.system_range.store()?.transact(compares, steps, deadline).await,
+            None => {
+                // As a decision, so that concurrent creations cannot exceed the limit.
+                let records = self.current_records(deadline).await?;
+                if records.backups.len() >= SCHEDULES_MAX && !records.backups.contains_key(name) {
+                    return Err(ApiError::FailedPrecondition(format!(
+                        "cannot create backup schedule {name:?}: the cluster has reached the limit \
+                         of {SCHEDULES_MAX} schedules; use an existing name, or forget a schedule"
+                    )));
+                }
+                let transaction = Transaction { compares, steps, ..Transaction::new(&records) };
+                self.system_range.commit(&records, transaction, deadline).await
+            }
+        };
+        match written {
+            // A short lease can expire before its key is written.
+            Err(ApiError::LeaseNotFound) => Ok(false),
+            written => written,
+        }
+    }
+
+    fn leases(&self) -> Result<Arc<dyn Lease>, ApiError> {
+        let leases = self.leases.get().and_then(Weak::upgrade);
+        leases.ok_or_else(|| ApiError::NotReady("the node is starting or has stopped".into()))
+    }
+}
+
+async fn read_record<M: Message + Default>(
+    store: &SystemStore,
+    key: Bytes,
+    deadline: Deadline,
+) -> Result<Option<Versioned<M>>, ApiError> {
+    let Some(entry) = store.get(key, deadline).await? else { return Ok(None) };
+    Ok(Some(Versioned { value: decode(&entry.value)?, revision: entry.revision.0 }))
+}
+
+/// Returns the step that stores the runner of a schedule, or deletes it.
+fn runner_step(name: &str, runner: Option<&BackupRunnerRecord>) -> TxnStep {
+    let key = backup_runner_key(name);
+    let Some(runner) = runner else { return delete_step(key) };
+    let value = runner.encode_to_vec().into();
+    let put = Put { key, value, lease: runner.lease_id, ..Put::default() };
+    TxnStep { operation: Some(TxnOperation::Put(put)) }
+}

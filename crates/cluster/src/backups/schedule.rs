@@ -1,0 +1,128 @@
+//! The record of a schedule: how a claim changes it, and when its next backup is due or late.
+
+use std::time::Duration;
+
+use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
+use holdfast_wire::v1;
+
+use crate::system_range::layout::Records;
+
+/// A backup is late one interval after it was due, but within these bounds. The due time counts
+/// from the cut of the last backup, so the grace period must cover the time that a backup takes.
+const GRACE_MIN: Duration = Duration::from_secs(60);
+const GRACE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Returns the record after a granted claim at wall time `now`.
+pub(super) fn updated(
+    old: &BackupScheduleRecord,
+    request: &v1::ClaimScheduleRequest,
+    now: Duration,
+) -> BackupScheduleRecord {
+    let mut new = old.clone();
+    new.interval_ms = request.interval_ms.unwrap_or(old.interval_ms);
+    // A runner that restarts without ever succeeding does not postpone its first backup.
+    if old.interval_ms == 0 && new.interval_ms != 0 {
+        new.expected_since_ms = millis(now);
+    }
+    if let Some(success) = &request.success {
+        // A late retry must not replace a newer success. One in the future had a wrong clock.
+        let is_newer = |last: &v1::BackupSuccess| {
+            success.cut_wall_ms < last.cut_wall_ms && last.cut_wall_ms <= millis(now + GRACE_MIN)
+        };
+        if !old.last.as_ref().is_some_and(is_newer) {
+            new.last = Some(success.clone());
+        }
+    }
+    new
+}
+
+/// Describes all schedules at wall time `now`, by name.
+pub(crate) fn describe_all(records: &Records, now: Duration) -> Vec<v1::BackupSchedule> {
+    let runner = |name| records.backup_runners.get(name).map(|runner| &runner.value);
+    let schedules = records.backups.iter();
+    schedules.map(|(name, record)| describe(name, &record.value, runner(name), now)).collect()
+}
+
+/// Describes one schedule at wall time `now`.
+pub(super) fn describe(
+    name: &str,
+    record: &BackupScheduleRecord,
+    runner: Option<&BackupRunnerRecord>,
+    now: Duration,
+) -> v1::BackupSchedule {
+    let now_ms = millis(now);
+    let last_ms = record.last.as_ref().map(|last| last.cut_wall_ms);
+    let due_wall_ms = match record.interval_ms {
+        0 => 0,
+        interval_ms => last_ms.unwrap_or(record.expected_since_ms).saturating_add(interval_ms),
+    };
+    let grace_ms = record.interval_ms.clamp(millis(GRACE_MIN), millis(GRACE_MAX));
+    let runner = runner.map(|runner| match runner.description.as_str() {
+        // An empty description would mean that there is no runner.
+        "" => "an unnamed process",
+        description => description,
+    });
+    v1::BackupSchedule {
+        name: name.to_owned(),
+        interval_ms: record.interval_ms,
+        last: record.last.clone(),
+        due_wall_ms,
+        late: due_wall_ms != 0 && now_ms > due_wall_ms.saturating_add(grace_ms),
+        runner: runner.unwrap_or_default().to_owned(),
+        age_ms: last_ms.map_or(0, |last_ms| now_ms.saturating_sub(last_ms)),
+    }
+}
+
+/// Returns a duration in milliseconds.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE_MS: u64 = 60_000;
+
+    fn minutes(minutes: u64) -> Duration {
+        Duration::from_millis(minutes * MINUTE_MS)
+    }
+
+    fn claim(every: Option<u64>, cut_at: Option<u64>) -> v1::ClaimScheduleRequest {
+        let success = |at| v1::BackupSuccess { cut_wall_ms: at * MINUTE_MS, ..<_>::default() };
+        v1::ClaimScheduleRequest {
+            interval_ms: every.map(|every| every * MINUTE_MS),
+            success: cut_at.map(success),
+            ..v1::ClaimScheduleRequest::default()
+        }
+    }
+
+    /// Returns the first minute at which the schedule is late.
+    fn late_from(record: &BackupScheduleRecord) -> Option<u64> {
+        (0..10_000).find(|minute| describe("a", record, None, minutes(*minute)).late)
+    }
+
+    #[test]
+    fn schedule_is_late_one_interval_after_its_due_time_but_at_most_an_hour() {
+        let late = |every| {
+            late_from(&updated(&<_>::default(), &claim(Some(every), Some(100)), minutes(101)))
+        };
+        assert_eq!([5, 1_440, 0].map(late), [Some(111), Some(1_601), None]);
+    }
+
+    #[test]
+    fn schedule_that_never_succeeds_becomes_late_although_its_runner_restarts() {
+        let first = updated(&<_>::default(), &claim(Some(5), None), minutes(100));
+        assert_eq!(late_from(&first), Some(111));
+        assert_eq!(updated(&first, &claim(Some(5), None), minutes(109)), first);
+        assert_eq!(updated(&first, &claim(None, None), minutes(109)), first);
+    }
+
+    #[test]
+    fn older_success_replaces_only_one_from_the_future() {
+        let newer = updated(&<_>::default(), &claim(None, Some(100)), minutes(101));
+        assert_eq!(updated(&newer, &claim(None, Some(90)), minutes(101)), newer);
+        let corrected = updated(&newer, &claim(None, Some(50)), minutes(51));
+        assert_eq!(describe("a", &corrected, None, minutes(52)).age_ms, 2 * MINUTE_MS);
+    }
+}

@@ -1,0 +1,217 @@
+//! The part of range 0's leader in a cut: it runs one attempt at a time, until one is valid.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::{Clock, Entropy};
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::MARK_KEEP_MS_MAX;
+use holdfast_model::{RangeId, Revision};
+use holdfast_replica::{Hosted, ReadLevel, ReadRequest};
+use holdfast_runtime::{Deadline, Pool, sleep};
+use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
+use holdfast_wire::v1;
+use tokio::sync::{Mutex, Semaphore};
+
+use super::pace::{Hold, backoff, micros, step_timeout};
+use super::scope::{Scope, system_unavailable};
+use super::steps::Steps;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::layout::Records;
+use crate::system_range::{SystemRange, past};
+
+/// Maximum number of cuts in progress, including those that wait for their turn.
+const CUTS_WAITING_MAX: usize = 64;
+/// Time that a client is asked to wait if there are more.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Takes cuts while this node leads range 0.
+pub(super) struct Coordinator {
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    pool: Pool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    steps: Arc<Steps>,
+    places: Semaphore,
+    /// Held during an attempt, on purpose. It is released between attempts, so that a cut of an
+    /// unavailable keyspace does not delay the cuts of others.
+    turn: Mutex<Carried>,
+}
+
+/// The state that carries over from one attempt to the next.
+#[derive(Debug, Default)]
+struct Carried {
+    hold: Hold,
+    /// The time of the last valid cut.
+    wall_ms: u64,
+}
+
+/// The progress of one request.
+struct Job<'a> {
+    request: &'a v1::CutRequest,
+    deadline: Deadline,
+    failures: u32,
+    paused_us: u64,
+}
+
+/// The marks of an attempt in which all gates were closed at one instant.
+struct Marks {
+    id: u64,
+    wall_ms: u64,
+    ranges: Vec<CutRange>,
+}
+
+impl Job<'_> {
+    /// Returns the deadline of a step that begins now.
+    fn step(&self) -> Deadline {
+        self.deadline.min(Deadline::after(step_timeout(self.failures)))
+    }
+}
+
+impl Coordinator {
+    pub(super) fn new(deps: &SystemDeps, shared: &Shared, steps: &Arc<Steps>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            entropy: deps.entropy.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            pool: deps.pool.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            steps: steps.clone(),
+            places: Semaphore::new(CUTS_WAITING_MAX),
+            turn: Mutex::default(),
+        }
+    }
+
+    /// Takes a cut. Returns `None` if this node does not lead range 0, or no longer does.
+    ///
+    /// # Errors
+    /// The reason why the last attempt before the deadline failed.
+    pub(super) async fn cut(
+        &self,
+        request: &v1::CutRequest,
+        deadline: Deadline,
+    ) -> Result<Option<v1::CutResponse>, ApiError> {
+        let _place = self.places.try_acquire().map_err(|_| overloaded())?;
+        let mut job = Job { request, deadline, failures: 0, paused_us: 0 };
+        let mut error = overloaded();
+        while let Ok(mut carried) = deadline.limit(self.turn.lock()).await {
+            let system = self.registry.hosted().get(&RangeId(0)).cloned();
+            let Some(system) = system.filter(|system| system.leads()) else { return Ok(None) };
+            match self.attempt(&system, &mut job, &mut carried).await {
+                Ok(cut) => return Ok(Some(cut)),
+                Err(failure) if !failure.is_retryable() => return Err(failure),
+                // An attempt that the deadline interrupted says less than the one before it.
+                Err(_) if job.failures > 0 && deadline.has_passed() => {}
+                Err(failure) => error = failure,
+            }
+            drop(carried);
+            tracing::debug!(%error, "an attempt to take a cut failed");
+            let pause = backoff(job.failures);
+            if deadline.remaining() <= pause {
+                break;
+            }
+            job.failures += 1;
+            sleep(pause).await;
+        }
+        Err(error)
+    }
+
+    async fn attempt(
+        &self,
+        system: &Hosted,
+        job: &mut Job<'_>,
+        carried: &mut Carried,
+    ) -> Result<v1::CutResponse, ApiError> {
+        let names = &job.request.keyspaces;
+        let current = system.replica.read(&ReadRequest::new(ReadLevel::Lease, job.step())).await;
+        let current = current.map_err(|_| system_unavailable())?.point.revision;
+        let planned = Scope::of(&*self.records_at(system, current, job).await?, names)?;
+        let marks = self.mark(&planned, job, &mut carried.hold).await?;
+        let of_system = marks.ranges.iter().find(|range| range.range_id == 0);
+        let point = of_system.and_then(|range| range.span?.point).ok_or_else(system_unavailable)?;
+        let scope =
+            Scope::of(&*self.records_at(system, Revision(point.revision), job).await?, names)?;
+        let spans = scope.spans(&marks.ranges)?;
+        carried.hold.note_valid();
+        carried.wall_ms = carried.wall_ms.max(marks.wall_ms);
+        Ok(v1::CutResponse {
+            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            id: marks.id,
+            wall_ms: carried.wall_ms,
+            system_revision: point.revision,
+            keyspaces: scope.keyspaces,
+            spans,
+            paused_us: job.paused_us,
+        })
+    }
+
+    /// Closes the gates of all ranges of `scope`, and then has each range marked.
+    async fn mark(
+        &self,
+        scope: &Scope,
+        job: &mut Job<'_>,
+        hold: &mut Hold,
+    ) -> Result<Marks, ApiError> {
+        let leaders = self.steps.prepare(&scope.range_ids(), job.step()).await;
+        scope.check_leaders(|id| leaders.ranges.get(&id).map(|(_, range)| range))?;
+        let assignment = leaders.assignment();
+        let held = hold.for_attempt(leaders.round_trip);
+        // A new ID for each attempt, so that a late step of an earlier one finds no gate.
+        let cut_id = self.entropy.u64().max(1);
+        let request = job.request;
+        let close = CutClose {
+            cut_id,
+            range_ids: Vec::new(),
+            hold_us: micros(held),
+            holder: request.holder.clone(),
+            keep_ms: if request.keep_ms == 0 { MARK_KEEP_MS_MAX } else { request.keep_ms },
+            retain_cut_id: request.retain_cut_id,
+        };
+        let closed = self.steps.close(&assignment, &close, job.step()).await;
+        // If no gate has failed to close, this is the instant of the cut.
+        let wall = self.transport.agreed_wall().unwrap_or_else(|| self.clock.wall());
+        let mark = closed.failures.is_empty();
+        // After the hold, no writer is left to release.
+        let deadline = if mark { job.step() } else { job.step().min(Deadline::after(held)) };
+        let opened = self.steps.open(&assignment, CutOpen { cut_id, mark }, deadline).await;
+        job.paused_us = job.paused_us.max(opened.paused_us);
+        scope.check_step(&closed.failures)?;
+        if opened.failures.iter().any(|failure| failure.expired) {
+            hold.note_expired(held);
+        }
+        scope.check_step(&opened.failures)?;
+        let wall_ms = u64::try_from(wall.as_millis()).unwrap_or(u64::MAX);
+        Ok(Marks { id: cut_id, wall_ms, ranges: opened.ranges })
+    }
+
+    /// Returns the records of range 0 at `revision`, which are usually this node's copy.
+    async fn records_at(
+        &self,
+        system: &Hosted,
+        revision: Revision,
+        job: &Job<'_>,
+    ) -> Result<Arc<Records>, ApiError> {
+        let copy = self.system_range.load();
+        if copy.revision == revision.0 {
+            return Ok(copy);
+        }
+        let reader = system.replica.reader().clone();
+        let read = self.pool.run(move || past::records_at(&reader, revision));
+        match job.deadline.limit(read).await {
+            Ok(Ok(records)) => records.map(Arc::new),
+            _ => Err(ApiError::NotReady("cannot read the system range (range 0) in time".into())),
+        }
+    }
+}
+
+fn overloaded() -> ApiError {
+    let what = "too many cuts are in progress".into();
+    ApiError::Overloaded { what, retry_after: RETRY_AFTER }
+}

@@ -1,0 +1,138 @@
+//! Consistent cuts: one read point for each span, as of one instant.
+//!
+//! Any node accepts a request, and forwards it to the leader of range 0. That node is the
+//! `coordinator`. It sends three steps to the `participant` of each node that leads ranges of the
+//! cut, and checks their marks against the `scope`. `docs/internals/cuts.md` has the protocol.
+//!
+//! Invariants:
+//! * No gate is opened for a mark before the gates of all ranges of the cut have closed.
+//! * The keyspaces of a cut are those that range 0 has at its own mark.
+//! * Timers bound the waiting. The validity of a cut depends on none of them.
+
+mod coordinator;
+mod pace;
+mod participant;
+mod scope;
+mod steps;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
+use holdfast_model::{NodeId, RangeId};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::peer::v1::cut_step_request::Step;
+use holdfast_wire::peer::v1::{CutStepRequest, CutStepResponse};
+use holdfast_wire::v1;
+
+use self::coordinator::Coordinator;
+use self::pace::before;
+use self::participant::Participant;
+use self::steps::Steps;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+
+/// Interval at which a node that waits for a cut checks which node leads range 0.
+const LEADER_POLL: Duration = Duration::from_millis(50);
+
+/// Serves the requests for cuts, and the steps that other nodes send.
+pub(crate) struct Cuts {
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    own: Arc<OwnNode>,
+    participant: Arc<Participant>,
+    steps: Arc<Steps>,
+    coordinator: Coordinator,
+}
+
+impl Cuts {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        let participant = Arc::new(Participant::new(deps, shared));
+        let steps = Arc::new(Steps::new(deps, shared, &participant));
+        Self {
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            own: shared.own.clone(),
+            coordinator: Coordinator::new(deps, shared, &steps),
+            participant,
+            steps,
+        }
+    }
+
+    /// Has the leader of range 0 take a cut.
+    pub(crate) async fn cut(
+        &self,
+        request: v1::CutRequest,
+        deadline: Deadline,
+    ) -> Result<v1::CutResponse, ApiError> {
+        // The reason for a failure must reach the client before its own deadline passes.
+        let deadline = before(deadline);
+        loop {
+            let cut = match self.system_leader() {
+                Some(node) if node == self.own.id() => {
+                    self.coordinator.cut(&request, deadline).await?
+                }
+                Some(node) => self.forward(node, &request, deadline).await?,
+                None => None,
+            };
+            if let Some(cut) = cut {
+                return Ok(cut);
+            }
+            if deadline.remaining() <= LEADER_POLL {
+                return Err(scope::system_unavailable());
+            }
+            sleep(LEADER_POLL).await;
+        }
+    }
+
+    /// Executes a step for another node.
+    pub(crate) async fn on_step(&self, request: CutStepRequest) -> CutStepResponse {
+        let timeout = Duration::from_millis(request.timeout_ms).min(REQUEST_DEADLINE_MAX);
+        let deadline = Deadline::after(timeout);
+        let done = match request.step {
+            Some(Step::Coordinate(request)) => self.coordinator.cut(&request, deadline).await,
+            Some(step) => return self.participant.execute(step, deadline).await,
+            None => Err(ApiError::Unimplemented("this step of a cut".into())),
+        };
+        match done {
+            Ok(cut) => CutStepResponse { cut, ..CutStepResponse::default() },
+            Err(error) => CutStepResponse { error: Some(error.info()), ..<_>::default() },
+        }
+    }
+
+    /// Returns the node that leads range 0 as far as this one knows, if it is reachable.
+    fn system_leader(&self) -> Option<NodeId> {
+        let hosted = self.registry.hosted();
+        let local = hosted.get(&RangeId(0)).filter(|hosted| hosted.replica.is_led());
+        let leader = local.and_then(|hosted| hosted.replica.leader().leader).map(|(_, node)| node);
+        let leader = leader.or_else(|| self.map.peek().ranges.get(&RangeId(0))?.leader);
+        leader.filter(|node| *node == self.own.id() || self.transport.is_connected(*node))
+    }
+
+    /// Asks `node` for a cut. Returns `None` if it does not respond or does not lead range 0.
+    async fn forward(
+        &self,
+        node: NodeId,
+        request: &v1::CutRequest,
+        deadline: Deadline,
+    ) -> Result<Option<v1::CutResponse>, ApiError> {
+        let lost = async {
+            while self.transport.is_connected(node) {
+                sleep(LEADER_POLL).await;
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = self.steps.send(node, Step::Coordinate(request.clone()), deadline) => {
+                response.unwrap_or_default()
+            }
+            () = lost => CutStepResponse::default(),
+        };
+        response.error.map_or(Ok(response.cut), |error| Err(ApiError::from_info(error)))
+    }
+}

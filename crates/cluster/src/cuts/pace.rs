@@ -1,0 +1,105 @@
+//! The timers of a cut, which adapt so that a slow cluster still gets its cuts.
+
+use std::time::Duration;
+
+use holdfast_runtime::Deadline;
+
+/// Shortest time after which a gate opens by itself.
+const HOLD_MIN: Duration = Duration::from_millis(10);
+/// Longest time for which a cut can hold back writes.
+pub(super) const HOLD_MAX: Duration = Duration::from_secs(1);
+/// A gate holds for at least this many round trips.
+const HOLD_ROUND_TRIPS: u32 = 3;
+/// Time limit of a step in the first attempt, and the most that it grows to.
+const STEP_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+/// Pause after the first failed attempt, and the most that it grows to.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Longest time that is reserved for a response to travel back.
+const RESPONSE_MAX: Duration = Duration::from_millis(250);
+
+/// The time after which gates open by themselves. It carries over from one cut to the next.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Hold {
+    /// The hold that earlier attempts suggest.
+    learned: Duration,
+}
+
+impl Hold {
+    /// Returns the hold for an attempt whose slowest node is `round_trip` away.
+    pub(super) fn for_attempt(self, round_trip: Duration) -> Duration {
+        round_trip.saturating_mul(HOLD_ROUND_TRIPS).max(self.learned).clamp(HOLD_MIN, HOLD_MAX)
+    }
+
+    /// Notes that gates opened by themselves after `hold`.
+    pub(super) fn note_expired(&mut self, hold: Duration) {
+        self.learned = hold * 2;
+    }
+
+    /// Notes a valid cut. The hold shrinks slowly, so that most cuts need only one attempt.
+    pub(super) fn note_valid(&mut self) {
+        self.learned = self.learned * 7 / 8;
+    }
+}
+
+/// Returns the time limit of each step after `failures` failed attempts.
+pub(super) fn step_timeout(failures: u32) -> Duration {
+    doubled(STEP_TIMEOUT_MIN, failures).min(STEP_TIMEOUT_MAX)
+}
+
+/// Returns the pause after a failed attempt that followed `failures` others.
+pub(super) fn backoff(failures: u32) -> Duration {
+    doubled(BACKOFF_MIN, failures).min(BACKOFF_MAX)
+}
+
+/// Returns the deadline for work whose result has to reach another process by `deadline`.
+pub(super) fn before(deadline: Deadline) -> Deadline {
+    let remaining = deadline.remaining();
+    Deadline::after(remaining.saturating_sub((remaining / 10).min(RESPONSE_MAX)))
+}
+
+/// Returns a duration in microseconds.
+pub(super) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn doubled(first: Duration, times: u32) -> Duration {
+    first.saturating_mul(2u32.saturating_pow(times))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn hold_is_three_round_trips_within_its_bounds() {
+        let holds = [0, 3, 40, 5_000].map(|trip| Hold::default().for_attempt(ms(trip)));
+        assert_eq!(holds, [10, 10, 120, 1_000].map(ms));
+    }
+
+    #[test]
+    fn hold_grows_until_a_slow_node_fits_and_then_shrinks() {
+        let mut hold = Hold::default();
+        let mut tried = Vec::new();
+        while hold.for_attempt(ms(1)) < ms(100) {
+            tried.push(hold.for_attempt(ms(1)));
+            hold.note_expired(hold.for_attempt(ms(1)));
+        }
+        assert_eq!(tried, [10, 20, 40, 80].map(ms));
+        hold.note_valid();
+        assert_eq!(hold.for_attempt(ms(1)), ms(140));
+        (0..20).for_each(|_| hold.note_valid());
+        assert_eq!(hold.for_attempt(ms(1)), HOLD_MIN);
+    }
+
+    #[test]
+    fn retries_slow_down_within_bounds() {
+        assert_eq!([0, 1, u32::MAX].map(backoff), [20, 40, 500].map(ms));
+        assert_eq!([0, 1, u32::MAX].map(step_timeout), [1_000, 2_000, 8_000].map(ms));
+    }
+}

@@ -1,0 +1,201 @@
+//! One node's part in a cut: it wakes the ranges that it leads, closes their gates, and opens them.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use holdfast_env::Clock;
+use holdfast_env::lock::Mutex;
+use holdfast_kv::command::Mark;
+use holdfast_model::RangeId;
+use holdfast_replica::{Gate, Hosted, MarkError, PendingMark, ReadLevel, ReadRequest};
+use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::cut_step_request::Step;
+use holdfast_wire::peer::v1::{
+    CutClose, CutFailure, CutOpen, CutPrepare, CutRange, CutStepResponse,
+};
+use holdfast_wire::v1;
+
+use super::pace::{HOLD_MAX, micros};
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cut_pause::CutPause;
+
+/// Number of cuts that a node remembers. Earlier ones have long been abandoned.
+const CUTS_REMEMBERED_MAX: usize = 16;
+
+/// Executes the steps of cuts on this node's replicas.
+pub(super) struct Participant {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    pause: Arc<CutPause>,
+    /// The latest cuts by ID, each with its gate while that is closed. Every cut has its own gate,
+    /// so a late step of one cannot open or close another. A lock, because steps arrive on any
+    /// reactor.
+    cuts: Mutex<VecDeque<(u64, Option<Closed>)>>,
+}
+
+/// A closed gate with the marks that wait for it.
+struct Closed {
+    gate: Gate,
+    /// The time of the close, on the monotonic clock.
+    since: Duration,
+    hold: Duration,
+    marks: Vec<(RangeId, PendingMark)>,
+}
+
+impl Participant {
+    pub(super) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            pause: shared.cut_pause.clone(),
+            cuts: Mutex::default(),
+        }
+    }
+
+    /// Executes a step by `deadline`. A range that the response does not list among its `ranges`
+    /// has not taken the step.
+    pub(super) async fn execute(&self, step: Step, deadline: Deadline) -> CutStepResponse {
+        match step {
+            Step::Prepare(prepare) => self.prepare(&prepare, deadline).await,
+            Step::Close(close) => self.close(close, deadline).await,
+            Step::Open(open) => self.open(open, deadline).await,
+            Step::Coordinate(_) => CutStepResponse::default(),
+        }
+    }
+
+    /// Has a quorum confirm each leader, so that no writer waits for a cut that cannot succeed, or
+    /// for a sleeping range to wake up.
+    async fn prepare(&self, prepare: &CutPrepare, deadline: Deadline) -> CutStepResponse {
+        let began = self.clock.monotonic();
+        self.pause.begin();
+        let hosted = self.registry.hosted();
+        let wanted = prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
+        let led: Vec<_> = wanted.filter(|hosted| hosted.leads()).collect();
+        let request = ReadRequest::new(ReadLevel::Lease, deadline);
+        let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
+        let mut response = CutStepResponse::default();
+        for (hosted, confirmed) in led.into_iter().zip(confirmed) {
+            if let Ok(view) = confirmed
+                && hosted.leads()
+            {
+                response.ranges.push(CutRange { term: view.term.0, ..state_of(hosted) });
+            }
+        }
+        response.elapsed_us = micros(self.clock.monotonic().saturating_sub(began));
+        response
+    }
+
+    async fn close(&self, close: CutClose, deadline: Deadline) -> CutStepResponse {
+        let mut response = CutStepResponse::default();
+        if !self.remember(close.cut_id) {
+            return response;
+        }
+        self.pause.begin();
+        let hold = Duration::from_micros(close.hold_us).min(HOLD_MAX);
+        let since = self.clock.monotonic();
+        let mut closed = Closed { gate: Gate::new(hold), since, hold, marks: Vec::new() };
+        let kept = Mark {
+            holder: close.holder.into(),
+            cut: close.cut_id,
+            keep_ms: close.keep_ms,
+            retain_cut: close.retain_cut_id,
+        };
+        let hosted = self.registry.hosted();
+        for range in close.range_ids.into_iter().map(RangeId) {
+            // No backup reads range 0 at its mark later.
+            let mark = if range == RangeId(0) { Mark::default() } else { kept.clone() };
+            let pending = match hosted.get(&range) {
+                Some(hosted) => deadline.limit(hosted.replica.close_gate(&closed.gate, mark)).await,
+                None => Ok(Err(MarkError::LeaderChanged)),
+            };
+            match pending.unwrap_or(Err(MarkError::TimedOut)) {
+                Ok(pending) => closed.marks.push((range, pending)),
+                // Dropping the gate releases the other ranges.
+                Err(error) => {
+                    return CutStepResponse { failures: vec![failure(range, &error)], ..response };
+                }
+            }
+        }
+        let listed = |(range, _): &(RangeId, _)| CutRange { range_id: range.0, ..<_>::default() };
+        response.ranges = closed.marks.iter().map(listed).collect();
+        if let Some((_, slot)) = self.cuts.lock().iter_mut().find(|(id, _)| *id == close.cut_id) {
+            *slot = Some(closed);
+        }
+        response
+    }
+
+    async fn open(&self, open: CutOpen, deadline: Deadline) -> CutStepResponse {
+        let mut response = CutStepResponse::default();
+        let Some(Closed { gate, since, hold, marks }) = self.take(open.cut_id) else {
+            return response;
+        };
+        response.elapsed_us = micros(self.clock.monotonic().saturating_sub(since).min(hold));
+        if !open.mark {
+            self.pause.finish();
+            return response;
+        }
+        gate.open();
+        let (ranges, marks): (Vec<_>, Vec<_>) = marks.into_iter().unzip();
+        let marks = join_all(marks.into_iter().map(|mark| mark.committed(deadline))).await;
+        self.pause.finish();
+        let hosted = self.registry.hosted();
+        for (range, marked) in ranges.into_iter().zip(marks) {
+            match (marked, hosted.get(&range)) {
+                (Ok(marked), Some(hosted)) => {
+                    let point = v1::ReadPoint {
+                        revision: marked.revision.0,
+                        clock_ms: marked.clock_ms,
+                        range_id: range.0,
+                    };
+                    let span = v1::CutSpan {
+                        keyspace_id: hosted.range.keyspace.0,
+                        start: marked.span.start,
+                        end: marked.span.end,
+                        point: Some(point),
+                        data_bytes: hosted.data_bytes(),
+                    };
+                    response.ranges.push(CutRange { span: Some(span), ..state_of(hosted) });
+                }
+                (Ok(_), None) => response.failures.push(failure(range, &MarkError::LeaderChanged)),
+                (Err(error), _) => response.failures.push(failure(range, &error)),
+            }
+        }
+        response
+    }
+
+    /// Notes a cut. Returns false if it is known: its gate closes at most once, and never after a
+    /// request to open it has overtaken the request to close it.
+    fn remember(&self, id: u64) -> bool {
+        let mut cuts = self.cuts.lock();
+        if cuts.iter().any(|(known, _)| *known == id) {
+            return false;
+        }
+        if cuts.len() >= CUTS_REMEMBERED_MAX {
+            cuts.pop_front();
+        }
+        cuts.push_back((id, None));
+        true
+    }
+
+    /// Removes the gate of a cut, if it is closed.
+    fn take(&self, id: u64) -> Option<Closed> {
+        self.remember(id);
+        self.cuts.lock().iter_mut().find(|(known, _)| *known == id)?.1.take()
+    }
+}
+
+fn state_of(hosted: &Hosted) -> CutRange {
+    CutRange {
+        range_id: hosted.group.range.0,
+        suspended: hosted.replica.reader().is_suspended(),
+        ..CutRange::default()
+    }
+}
+
+fn failure(range: RangeId, error: &MarkError) -> CutFailure {
+    let expired = *error == MarkError::Expired;
+    CutFailure { range_id: range.0, reason: error.to_string(), expired }
+}

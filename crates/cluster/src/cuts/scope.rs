@@ -1,0 +1,239 @@
+//! The keyspaces and ranges that a cut has to cover, and the check that its marks do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_gateway::api::ApiError;
+use holdfast_model::SYSTEM_KEYSPACE;
+use holdfast_placement::NodeState;
+use holdfast_wire::peer::v1::{CutFailure, CutRange};
+use holdfast_wire::system::v1::KeyspaceRecord;
+use holdfast_wire::v1;
+
+use crate::system_range::convert;
+use crate::system_range::layout::Records;
+
+/// The reason why a range cannot be marked if no node can speak for it.
+const NO_QUORUM: &str = "it has no reachable leader with a quorum";
+
+/// The requested keyspaces and their ranges, as of one revision of range 0.
+#[derive(Debug)]
+pub(super) struct Scope {
+    /// By name.
+    pub(super) keyspaces: Vec<v1::Keyspace>,
+    /// The index in `keyspaces` for each range ID.
+    ranges: BTreeMap<u64, usize>,
+}
+
+impl Scope {
+    /// Selects the keyspaces with these `names`, or without names all that are in service. Those
+    /// that are being created or dropped do not exist for clients.
+    ///
+    /// # Errors
+    /// [`ApiError::UnknownKeyspace`].
+    pub(super) fn of(records: &Records, names: &[String]) -> Result<Self, ApiError> {
+        let existing = records.keyspaces.values().map(|record| &record.value);
+        let existing = existing.filter(|record| !record.creating && !record.dropping);
+        let is_selected = |keyspace: &v1::Keyspace| match names.is_empty() {
+            true => !keyspace.suspended,
+            false => names.contains(&keyspace.name),
+        };
+        let keyspaces: Vec<_> = existing
+            .map(|record| settings(records, record))
+            .filter(|keyspace| keyspace.name != SYSTEM_KEYSPACE && is_selected(keyspace))
+            .collect();
+        if let Some(name) = names.iter().find(|name| keyspaces.iter().all(|k| k.name != **name)) {
+            return Err(ApiError::UnknownKeyspace(name.clone()));
+        }
+        let indexes: BTreeMap<u64, usize> = keyspaces.iter().map(|k| k.id).zip(0..).collect();
+        let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+        let ranges = ranges.filter_map(|range| Some((range.id, *indexes.get(&range.keyspace_id)?)));
+        Ok(Self { ranges: ranges.collect(), keyspaces })
+    }
+
+    /// Returns the IDs of the ranges to mark, including range 0.
+    pub(super) fn range_ids(&self) -> BTreeSet<u64> {
+        self.ranges.keys().copied().chain([0]).collect()
+    }
+
+    /// Checks that every range has a leader, of which `state` returns the report.
+    pub(super) fn check_leaders<'a>(
+        &self,
+        state: impl Fn(u64) -> Option<&'a CutRange>,
+    ) -> Result<(), ApiError> {
+        let ids = self.range_ids();
+        let missing: Vec<u64> = ids.iter().copied().filter(|id| state(*id).is_none()).collect();
+        if let Some((first, others)) = missing.split_first() {
+            let text = self.sentence(*first, NO_QUORUM, others.len());
+            return Err(ApiError::NoQuorum(text));
+        }
+        ids.into_iter().filter_map(state).try_for_each(|range| self.check_service(range))
+    }
+
+    /// Returns the spans of the keyspaces among `marked`, by keyspace ID and position.
+    ///
+    /// # Errors
+    /// The cut is invalid: a keyspace is not covered exactly once, or is being replaced.
+    pub(super) fn spans(&self, marked: &[CutRange]) -> Result<Vec<v1::CutSpan>, ApiError> {
+        marked.iter().try_for_each(|range| self.check_service(range))?;
+        let mut spans: BTreeMap<u64, Vec<v1::CutSpan>> =
+            self.keyspaces.iter().map(|keyspace| (keyspace.id, Vec::new())).collect();
+        for span in marked.iter().filter_map(|range| range.span) {
+            spans.entry(span.keyspace_id).and_modify(|spans| spans.push(span));
+        }
+        spans.values_mut().for_each(|spans| spans.sort_by_key(|span| span.start));
+        let is_covered = |keyspace: &v1::Keyspace| {
+            spans.get(&keyspace.id).is_some_and(|spans| cover_ring(spans))
+        };
+        if let Some(keyspace) = self.keyspaces.iter().find(|keyspace| !is_covered(keyspace)) {
+            return Err(ApiError::NotReady(format!(
+                "cannot take a consistent cut: the ranges of keyspace {:?} are changing",
+                keyspace.name
+            )));
+        }
+        Ok(spans.into_values().flatten().collect())
+    }
+
+    /// Returns the error for the failures of a step, if there are any.
+    pub(super) fn check_step(&self, failures: &[CutFailure]) -> Result<(), ApiError> {
+        let Some((first, others)) = failures.split_first() else { return Ok(()) };
+        Err(ApiError::NotReady(self.sentence(first.range_id, &first.reason, others.len())))
+    }
+
+    /// Refuses a suspended range of a keyspace in service. The keyspace that replaces it may accept
+    /// writes before range 0 shows the swap.
+    fn check_service(&self, range: &CutRange) -> Result<(), ApiError> {
+        if range.suspended && self.keyspace_of(range.range_id).is_some_and(|k| !k.suspended) {
+            let reason = "it is suspended while its keyspace is being restored or replaced";
+            return Err(ApiError::NotReady(self.sentence(range.range_id, reason, 0)));
+        }
+        Ok(())
+    }
+
+    fn keyspace_of(&self, range: u64) -> Option<&v1::Keyspace> {
+        self.keyspaces.get(*self.ranges.get(&range)?)
+    }
+
+    fn sentence(&self, range: u64, reason: &str, others: usize) -> String {
+        let keyspace = self.keyspace_of(range).map_or(SYSTEM_KEYSPACE, |keyspace| &keyspace.name);
+        let others = match others {
+            0 => String::new(),
+            others => format!(" (and {})", holdfast_health::count(others, "other range")),
+        };
+        format!(
+            "cannot take a consistent cut of range {range} of keyspace {keyspace:?}{others}: \
+             {reason}"
+        )
+    }
+}
+
+/// Returns the error of a cut that finds no coordinator.
+pub(super) fn system_unavailable() -> ApiError {
+    let text = format!("cannot take a consistent cut of the system range (range 0): {NO_QUORUM}");
+    ApiError::NoQuorum(text)
+}
+
+/// Returns a keyspace with the replication factors that the cluster map shows for it.
+fn settings(records: &Records, record: &KeyspaceRecord) -> v1::Keyspace {
+    let nodes = records.nodes.values().map(|node| convert::node_state(&node.value));
+    let nodes = nodes.filter(|state| *state != NodeState::Removed).count();
+    let requested = records.replicas_wanted(record);
+    v1::Keyspace {
+        replication_factor: requested.min(u32::try_from(nodes).unwrap_or(u32::MAX)).max(1),
+        replication_factor_requested: requested,
+        ..record.keyspace.clone().unwrap_or_default()
+    }
+}
+
+/// Whether sorted spans contain each position of the ring exactly once.
+fn cover_ring(spans: &[v1::CutSpan]) -> bool {
+    let mut next = Some(0);
+    for span in spans {
+        if next != Some(span.start) {
+            return false;
+        }
+        next = (span.end != 0).then_some(span.end);
+    }
+    next.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::RangeId;
+    use holdfast_wire::system::v1::RangeRecord;
+
+    use super::*;
+    use crate::system_range::layout::Versioned;
+
+    /// Keyspace N has the ranges 10 × N and 10 × N + 1.
+    fn records() -> Records {
+        let mut records = Records::default();
+        for (name, id) in ["sys", "shop", "new", "dropped", "old"].into_iter().zip(0..) {
+            let suspended = name == "old";
+            let keyspace = v1::Keyspace { id, name: name.into(), suspended, ..<_>::default() };
+            let value = KeyspaceRecord {
+                keyspace: Some(keyspace),
+                creating: name == "new",
+                dropping: name == "dropped",
+                ..KeyspaceRecord::default()
+            };
+            records.keyspaces.insert(name.into(), Versioned { value, revision: 1 });
+            for range in [10 * id, 10 * id + 1] {
+                let copy = v1::Range { id: range, keyspace_id: id, ..v1::Range::default() };
+                let value = RangeRecord { range: Some(copy) };
+                records.ranges.insert(RangeId(range), Versioned { value, revision: 1 });
+            }
+        }
+        records
+    }
+
+    fn scope(names: &[&str]) -> Result<Scope, ApiError> {
+        Scope::of(&records(), &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>())
+    }
+
+    fn marked(range_id: u64, start: u64, end: u64) -> CutRange {
+        let span = v1::CutSpan { keyspace_id: range_id / 10, start, end, ..<_>::default() };
+        CutRange { range_id, span: Some(span), ..CutRange::default() }
+    }
+
+    #[test]
+    fn scope_has_the_keyspaces_in_service_and_suspended_ones_only_by_name() {
+        assert_eq!(scope(&[]).unwrap().range_ids(), [0, 10, 11].into());
+        assert_eq!(scope(&["old", "old"]).unwrap().range_ids(), [0, 40, 41].into());
+        for name in ["new", "dropped", "sys", "missing"] {
+            let error = scope(&["shop", name]).unwrap_err();
+            assert!(matches!(error, ApiError::UnknownKeyspace(unknown) if unknown == name));
+        }
+    }
+
+    #[test]
+    fn marks_must_cover_each_keyspace_exactly_once() {
+        let shop = scope(&[]).unwrap();
+        let starts = |marks: &[CutRange]| {
+            shop.spans(marks).ok().map(|spans| spans.iter().map(|s| s.start).collect::<Vec<_>>())
+        };
+        // The third range belongs to a keyspace that was dropped during the cut.
+        let whole = [marked(11, 8, 0), marked(10, 0, 8), marked(30, 0, 0), marked(0, 0, 0)];
+        assert_eq!(starts(&whole), Some(vec![0, 8]));
+        assert_eq!(starts(&[]), None);
+        assert_eq!(starts(&[marked(10, 0, 8)]), None);
+        assert_eq!(starts(&[marked(10, 0, 4), marked(11, 8, 0)]), None);
+        assert_eq!(starts(&[marked(10, 0, 0), marked(11, 8, 0)]), None);
+        assert_eq!(starts(&[marked(10, 0, 0), marked(11, 0, 0)]), None);
+    }
+
+    #[test]
+    fn suspended_range_invalidates_a_cut_only_if_its_keyspace_is_in_service() {
+        let suspended = |range| [CutRange { suspended: true, ..marked(range, 0, 0) }];
+        let error = scope(&["shop"]).unwrap().spans(&suspended(10)).unwrap_err().to_string();
+        assert!(error.contains("range 10 of keyspace \"shop\": it is suspended"), "{error}");
+        assert!(scope(&["old"]).unwrap().spans(&suspended(40)).is_ok());
+    }
+
+    #[test]
+    fn range_without_a_leader_is_named() {
+        let led = CutRange::default();
+        let checked = scope(&[]).unwrap().check_leaders(|range| (range == 0).then_some(&led));
+        let error = checked.unwrap_err().to_string();
+        assert!(error.contains("range 10 of keyspace \"shop\" (and 1 other range)"), "{error}");
+    }
+}

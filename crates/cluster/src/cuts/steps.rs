@@ -1,0 +1,216 @@
+//! Sends the steps of one attempt to the nodes, and collects their responses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use holdfast_env::Clock;
+use holdfast_model::NodeId;
+use holdfast_runtime::Deadline;
+use holdfast_wire::peer::v1::cut_step_request::Step;
+use holdfast_wire::peer::v1::{
+    CutClose, CutFailure, CutOpen, CutPrepare, CutRange, CutStepRequest, CutStepResponse,
+};
+
+use super::pace::before;
+use super::participant::Participant;
+use crate::deps::{OtherNodes, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+
+/// Delivers steps to this node and to others.
+pub(super) struct Steps {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    own: Arc<OwnNode>,
+    participant: Arc<Participant>,
+}
+
+/// The leaders that responded to the first step.
+#[derive(Debug, Default)]
+pub(super) struct Leaders {
+    /// By range ID.
+    pub(super) ranges: BTreeMap<u64, (NodeId, CutRange)>,
+    /// The longest round trip to one of them.
+    pub(super) round_trip: Duration,
+}
+
+/// The combined responses to a later step.
+#[derive(Debug, Default)]
+pub(super) struct Responses {
+    pub(super) ranges: Vec<CutRange>,
+    /// Empty if and only if the step succeeded in all ranges.
+    pub(super) failures: Vec<CutFailure>,
+    /// The longest time for which a gate was closed.
+    pub(super) paused_us: u64,
+}
+
+/// The IDs of the ranges that each node leads.
+pub(super) type Assignment = BTreeMap<NodeId, Vec<u64>>;
+
+impl Steps {
+    pub(super) fn new(deps: &SystemDeps, shared: &Shared, participant: &Arc<Participant>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            own: shared.own.clone(),
+            participant: participant.clone(),
+        }
+    }
+
+    /// Finds the leaders of `ranges`, which also opens the connections for the later steps. Returns
+    /// as soon as all are found, so a slow node that leads none of them delays nothing.
+    pub(super) async fn prepare(&self, ranges: &BTreeSet<u64>, deadline: Deadline) -> Leaders {
+        let began = self.clock.monotonic();
+        let step = Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect() });
+        let mut responses = FuturesUnordered::new();
+        for node in self.transport.connected().into_iter().chain([self.own.id()]) {
+            let response = self.send(node, step.clone(), deadline);
+            responses.push(async move { (node, response.await) });
+        }
+        let mut leaders = Leaders::default();
+        while leaders.ranges.len() < ranges.len()
+            && let Some((node, response)) = responses.next().await
+        {
+            let elapsed = self.clock.monotonic().saturating_sub(began);
+            let mut response = response.unwrap_or_default();
+            response.ranges.retain(|range| ranges.contains(&range.range_id));
+            leaders.add(node, response, elapsed);
+        }
+        leaders
+    }
+
+    /// Closes the gates. `close` is the step without its ranges.
+    pub(super) async fn close(
+        &self,
+        assignment: &Assignment,
+        close: &CutClose,
+        deadline: Deadline,
+    ) -> Responses {
+        let step =
+            |ranges: &[u64]| Step::Close(CutClose { range_ids: ranges.to_vec(), ..close.clone() });
+        self.send_to_all(assignment, step, deadline).await
+    }
+
+    /// Opens the gates, and waits for the marks.
+    pub(super) async fn open(
+        &self,
+        assignment: &Assignment,
+        open: CutOpen,
+        deadline: Deadline,
+    ) -> Responses {
+        self.send_to_all(assignment, |_| Step::Open(open), deadline).await
+    }
+
+    async fn send_to_all(
+        &self,
+        assignment: &Assignment,
+        step: impl Fn(&[u64]) -> Step,
+        deadline: Deadline,
+    ) -> Responses {
+        let sent = assignment.iter().map(|(node, ranges)| self.send(*node, step(ranges), deadline));
+        let received = join_all(sent.collect::<Vec<_>>()).await;
+        let mut responses = Responses::default();
+        for ((node, ranges), response) in assignment.iter().zip(received) {
+            responses.add(*node, ranges, response);
+        }
+        responses
+    }
+
+    /// Has `node` execute a step. An error says why there is no response.
+    pub(super) async fn send(
+        &self,
+        node: NodeId,
+        step: Step,
+        deadline: Deadline,
+    ) -> Result<CutStepResponse, String> {
+        if node == self.own.id() {
+            return Ok(self.participant.execute(step, deadline).await);
+        }
+        let request = CutStepRequest {
+            cluster_id: self.own.cluster().to_bytes().to_vec().into(),
+            timeout_ms: u64::try_from(before(deadline).remaining().as_millis()).unwrap_or(u64::MAX),
+            step: Some(step),
+        };
+        let response = self.transport.cut_step(node, request)?;
+        deadline.limit(response).await.map_err(|_| "the request timed out".to_owned())?
+    }
+}
+
+impl Leaders {
+    /// Adds the response that `node` sent after `elapsed`.
+    fn add(&mut self, node: NodeId, response: CutStepResponse, elapsed: Duration) {
+        for range in response.ranges {
+            if self.ranges.get(&range.range_id).is_none_or(|(_, known)| known.term < range.term) {
+                self.ranges.insert(range.range_id, (node, range));
+                let round_trip = elapsed.saturating_sub(Duration::from_micros(response.elapsed_us));
+                self.round_trip = self.round_trip.max(round_trip);
+            }
+        }
+    }
+
+    /// Returns the ranges of each node.
+    pub(super) fn assignment(&self) -> Assignment {
+        let mut assignment = Assignment::new();
+        for (range, (node, _)) in &self.ranges {
+            assignment.entry(*node).or_default().push(*range);
+        }
+        assignment
+    }
+}
+
+impl Responses {
+    /// Adds the response of `node`, which was asked about `ranges`.
+    fn add(&mut self, node: NodeId, ranges: &[u64], response: Result<CutStepResponse, String>) {
+        let reason = match &response {
+            Ok(_) => format!("its leader, node {}, has left the cut", node.0),
+            Err(error) => format!("its leader, node {}, did not respond: {error}", node.0),
+        };
+        let response = response.unwrap_or_default();
+        let done: BTreeSet<u64> = response.ranges.iter().map(|range| range.range_id).collect();
+        if let Some(&range_id) = ranges.iter().find(|range| !done.contains(range))
+            && response.failures.is_empty()
+        {
+            self.failures.push(CutFailure { range_id, reason, expired: false });
+        }
+        self.ranges.extend(response.ranges);
+        self.failures.extend(response.failures);
+        self.paused_us = self.paused_us.max(response.elapsed_us);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(ranges: &[u64], term: u64) -> CutStepResponse {
+        let range = |id: &u64| CutRange { range_id: *id, term, ..CutRange::default() };
+        CutStepResponse { ranges: ranges.iter().map(range).collect(), ..<_>::default() }
+    }
+
+    #[test]
+    fn leader_with_the_later_term_wins_and_other_nodes_do_not_count() {
+        let mut leaders = Leaders::default();
+        leaders.add(NodeId(1), response(&[0, 1], 3), Duration::from_millis(1));
+        leaders.add(NodeId(2), response(&[1], 4), Duration::from_millis(2));
+        leaders.add(NodeId(3), response(&[1], 2), Duration::from_secs(1));
+        assert_eq!(leaders.assignment(), [(NodeId(1), vec![0]), (NodeId(2), vec![1])].into());
+        assert_eq!(leaders.round_trip, Duration::from_millis(2));
+    }
+
+    #[test]
+    fn step_fails_unless_every_range_is_confirmed() {
+        let failed = |response| {
+            let mut responses = Responses::default();
+            responses.add(NodeId(2), &[4, 5], response);
+            responses.failures.iter().map(|failure| failure.range_id).collect::<Vec<_>>()
+        };
+        assert!(failed(Ok(response(&[4, 5], 1))).is_empty());
+        assert_eq!(failed(Ok(response(&[4], 1))), [5]);
+        assert_eq!(failed(Ok(CutStepResponse::default())), [4]);
+        assert_eq!(failed(Err("connection refused".into())), [4]);
+    }
+}

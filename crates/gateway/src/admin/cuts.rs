@@ -1,0 +1,191 @@
+//! Checks the requests about consistent cuts, their marks, and backup schedules.
+
+use holdfast_kv::command::MARK_KEEP_MS_MAX;
+use holdfast_wire::v1;
+
+use super::AdminService;
+use super::validation::own_keyspace;
+use crate::api::{ApiError, Call};
+use crate::auth::{Access, Keys, Verb};
+use crate::limits::at_most;
+
+/// Maximum number of keyspaces that a request can name.
+const KEYSPACES_MAX: usize = 1_024;
+/// Longest name of a schedule, bytes.
+const NAME_BYTES_MAX: usize = 64;
+/// Longest description of a runner, and longest name of a backup, bytes.
+const TEXT_BYTES_MAX: usize = 255;
+/// Length of the ID of a runner, bytes.
+const RUNNER_ID_BYTES: usize = 16;
+/// Longest time for which a runner holds its claim: ten minutes.
+const HOLD_MS_MAX: u64 = 10 * 60 * 1_000;
+/// Most by which the cut of a success can be ahead of this node's clock: one hour. A later one
+/// would hide late backups.
+const CUT_AHEAD_MS_MAX: u64 = 3_600 * 1_000;
+
+impl AdminService {
+    /// Serves [`crate::api::Gateway::cut`].
+    pub(crate) async fn cut(
+        &self,
+        call: &Call,
+        request: v1::CutRequest,
+    ) -> Result<v1::CutResponse, ApiError> {
+        self.allow_backup_of(call, &request.keyspaces)?;
+        if !request.holder.is_empty() {
+            schedule_name(&request.holder)?;
+        }
+        at_most_ms("keep_ms", MARK_KEEP_MS_MAX, request.keep_ms)?;
+        self.topology.require_backups("a consistent cut")?;
+        self.cluster.cut(call, request).await
+    }
+
+    /// Serves [`crate::api::Gateway::release_marks`].
+    pub(crate) async fn release_marks(
+        &self,
+        call: &Call,
+        request: v1::ReleaseMarksRequest,
+    ) -> Result<v1::ReleaseMarksResponse, ApiError> {
+        self.allow_backup_of(call, &request.keyspaces)?;
+        schedule_name(&request.holder)?;
+        self.topology.require_backups("releasing marks")?;
+        self.cluster.release_marks(call, request).await
+    }
+
+    /// Serves [`crate::api::Gateway::claim_schedule`].
+    pub(crate) async fn claim_schedule(
+        &self,
+        call: &Call,
+        request: v1::ClaimScheduleRequest,
+    ) -> Result<v1::ClaimScheduleResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.permit(&call.identity, Access::ScheduleBackups)?;
+        let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        claim(&request, now_ms)?;
+        self.topology.require_backups("a backup schedule")?;
+        self.cluster.claim_schedule(call, request).await
+    }
+
+    /// Serves [`crate::api::Gateway::list_schedules`].
+    pub(crate) async fn list_schedules(
+        &self,
+        call: &Call,
+    ) -> Result<v1::ListSchedulesResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.permit(&call.identity, Access::Observe)?;
+        self.cluster.list_schedules(call, v1::ListSchedulesRequest {}).await
+    }
+
+    /// Serves [`crate::api::Gateway::forget_schedule`].
+    pub(crate) async fn forget_schedule(
+        &self,
+        call: &Call,
+        request: v1::ForgetScheduleRequest,
+    ) -> Result<v1::ForgetScheduleResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.administer(call)?;
+        schedule_name(&request.name)?;
+        self.topology.require_backups("a backup schedule")?;
+        self.cluster.forget_schedule(call, request).await
+    }
+
+    /// Checks that the caller may back up each of `keyspaces`, or all if there are none.
+    fn allow_backup_of(&self, call: &Call, keyspaces: &[String]) -> Result<(), ApiError> {
+        self.topology.local.admit()?;
+        let permit = |keyspace: &str| {
+            let access = Access::In { keyspace, verb: Verb::Backup, keys: Keys::None };
+            self.authorizer.permit(&call.identity, access)
+        };
+        if keyspaces.is_empty() {
+            return permit("*");
+        }
+        at_most("number of keyspaces", KEYSPACES_MAX, keyspaces.len())?;
+        keyspaces.iter().try_for_each(|name| own_keyspace(name).and_then(|()| permit(name)))
+    }
+}
+
+fn claim(request: &v1::ClaimScheduleRequest, now_ms: u64) -> Result<(), ApiError> {
+    schedule_name(&request.name)?;
+    let id_bytes = request.runner_id.len();
+    if id_bytes != RUNNER_ID_BYTES {
+        let text = format!("runner_id must be {RUNNER_ID_BYTES} bytes long, got {id_bytes}");
+        return Err(ApiError::Invalid(text));
+    }
+    line("runner description", &request.runner)?;
+    at_most_ms("hold_ms", HOLD_MS_MAX, request.hold_ms)?;
+    let Some(success) = &request.success else { return Ok(()) };
+    line("backup name", &success.backup)?;
+    if !(1..=now_ms.saturating_add(CUT_AHEAD_MS_MAX)).contains(&success.cut_wall_ms) {
+        return Err(ApiError::Invalid(format!(
+            "cut_wall_ms must be the time of a past cut, got {}; the time is now {now_ms}",
+            success.cut_wall_ms
+        )));
+    }
+    Ok(())
+}
+
+fn schedule_name(name: &str) -> Result<(), ApiError> {
+    at_most("schedule name in bytes", NAME_BYTES_MAX, name.len())?;
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);
+    if name.is_empty() || !name.bytes().all(is_allowed) {
+        return Err(ApiError::Invalid(format!(
+            "schedule name must be 1 to {NAME_BYTES_MAX} characters from a-z, 0-9, '.', '_' and \
+             '-', got {name:?}"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks a text that other users will see in their terminals.
+fn line(what: &str, text: &str) -> Result<(), ApiError> {
+    at_most(&format!("{what} in bytes"), TEXT_BYTES_MAX, text.len())?;
+    if text.chars().any(char::is_control) {
+        let text = format!("{what} must not contain control characters, got {text:?}");
+        return Err(ApiError::Invalid(text));
+    }
+    Ok(())
+}
+
+fn at_most_ms(what: &str, limit: u64, given: u64) -> Result<(), ApiError> {
+    match given <= limit {
+        true => Ok(()),
+        false => Err(ApiError::TooLarge { what: what.to_owned(), limit, given }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_is_refused_for_each_field_beyond_its_limit() {
+        const NOW_MS: u64 = 1_000;
+        let success = |backup: &str, cut_wall_ms| {
+            Some(v1::BackupSuccess { backup: backup.into(), cut_wall_ms, ..<_>::default() })
+        };
+        let valid = || v1::ClaimScheduleRequest {
+            name: "a".repeat(NAME_BYTES_MAX),
+            runner_id: vec![7; RUNNER_ID_BYTES].into(),
+            runner: "r".repeat(TEXT_BYTES_MAX),
+            hold_ms: HOLD_MS_MAX,
+            interval_ms: Some(u64::MAX),
+            success: success("b", NOW_MS + CUT_AHEAD_MS_MAX),
+        };
+        claim(&valid(), NOW_MS).unwrap();
+        type Request = v1::ClaimScheduleRequest;
+        for (request, complaint) in [
+            (Request { name: String::new(), ..valid() }, "schedule name must be"),
+            (Request { name: "a/b".into(), ..valid() }, "schedule name must be"),
+            (Request { name: "a".repeat(65), ..valid() }, "65 exceeds the limit of 64"),
+            (Request { runner_id: vec![7; 15].into(), ..valid() }, "got 15"),
+            (Request { runner: "r".repeat(256), ..valid() }, "256 exceeds the limit of 255"),
+            (Request { runner: "\u{1b}[2J".into(), ..valid() }, "control characters"),
+            (Request { hold_ms: HOLD_MS_MAX + 1, ..valid() }, "hold_ms"),
+            (Request { success: success("a\nb", 1), ..valid() }, "control characters"),
+            (Request { success: success("b", 0), ..valid() }, "past cut"),
+            (Request { success: success("b", u64::MAX), ..valid() }, "past cut"),
+        ] {
+            let error = claim(&request, NOW_MS).unwrap_err().to_string();
+            assert!(error.contains(complaint), "{error}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The gateway's requests about consistent cuts, their marks, and backup schedules.
+
+use holdfast_wire::v1;
+
+use super::Gateway;
+use crate::api::{Call, Reply};
+use crate::audit::{Class, Steps};
+use crate::auditing::{Recorded, done};
+
+impl Gateway {
+    /// Returns one read point for each span of the keyspaces, as of one instant.
+    ///
+    /// # Errors
+    /// [`crate::api::ApiError::NoQuorum`] with the range that has no quorum.
+    pub fn cut<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::CutRequest,
+    ) -> Reply<'a, v1::CutResponse> {
+        let target = of_marks(&request.keyspaces, &request.holder);
+        let noted = self.shared.auditor.note_cluster(call, "cut", target);
+        self.services.admin.cut(call, request).recorded(noted, done)
+    }
+
+    /// Releases the marks that cuts have kept for a holder.
+    pub fn release_marks<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ReleaseMarksRequest,
+    ) -> Reply<'a, v1::ReleaseMarksResponse> {
+        let target = of_marks(&request.keyspaces, &request.holder);
+        let noted = self.shared.auditor.note_cluster(call, "release_marks", target);
+        self.services.admin.release_marks(call, request).recorded(noted, done)
+    }
+
+    /// Acquires, renews or releases the right to run a backup schedule, and records a success.
+    pub fn claim_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ClaimScheduleRequest,
+    ) -> Reply<'a, v1::ClaimScheduleResponse> {
+        // Runners and standbys repeat their claim every few seconds, which would flood the log.
+        let class = if request.success.is_some() { Class::Admin } else { Class::Check };
+        let steps = || Steps::Whole(class, "claim_schedule", request.name.clone());
+        let noted = self.shared.auditor.note_change(call, steps);
+        self.services.admin.claim_schedule(call, request).recorded(noted, done)
+    }
+
+    /// Lists the backup schedules.
+    pub fn list_schedules<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListSchedulesResponse> {
+        Box::pin(self.services.admin.list_schedules(call))
+    }
+
+    /// Deletes a backup schedule, and releases its marks.
+    ///
+    /// # Errors
+    /// [`crate::api::ApiError::FailedPrecondition`]: the schedule has a runner.
+    pub fn forget_schedule<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ForgetScheduleRequest,
+    ) -> Reply<'a, v1::ForgetScheduleResponse> {
+        let noted = self.shared.auditor.note_cluster(call, "forget_schedule", &request.name);
+        self.services.admin.forget_schedule(call, request).recorded(noted, done)
+    }
+}
+
+/// Describes the target of a request about marks, for the audit log.
+fn of_marks(keyspaces: &[String], holder: &str) -> String {
+    let keyspaces = if keyspaces.is_empty() { "*".to_owned() } else { keyspaces.join(",") };
+    if holder.is_empty() { keyspaces } else { format!("{keyspaces} for {holder}") }
+}

@@ -1,0 +1,31 @@
+//! The service `BackupSchedules`.
+
+use holdfast_gateway::api::Gateway;
+use holdfast_wire::v1;
+use tonic::{Request, Response, Status};
+
+use crate::Service;
+
+#[tonic::async_trait]
+impl v1::backup_schedules_server::BackupSchedules for Service {
+    async fn claim(
+        &self,
+        request: Request<v1::ClaimScheduleRequest>,
+    ) -> Result<Response<v1::ClaimScheduleResponse>, Status> {
+        self.administer(request, Gateway::claim_schedule).await
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListSchedulesRequest>,
+    ) -> Result<Response<v1::ListSchedulesResponse>, Status> {
+        self.administer(request, |gateway, call, _| gateway.list_schedules(call)).await
+    }
+
+    async fn forget(
+        &self,
+        request: Request<v1::ForgetScheduleRequest>,
+    ) -> Result<Response<v1::ForgetScheduleResponse>, Status> {
+        self.administer(request, Gateway::forget_schedule).await
+    }
+}
