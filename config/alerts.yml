@@ -90,6 +90,14 @@ groups:
         annotations:
           summary: "{{ $value }} ranges have been waiting to move replicas for an hour; `holdfast cluster moves` shows the reason."
 
+      - alert: HoldfastBackupLate
+        # All nodes must agree, because one that is cut off has not seen the latest backups.
+        expr: min by (job, schedule) (holdfast_backup_late) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The next backup of schedule {{ $labels.schedule }} is overdue; `holdfast cluster status` shows whether a process is running it."
+
       - alert: HoldfastAuditLogIncomplete
         expr: increase(holdfast_audit_lost_records_total[10m]) > 0
         labels: { severity: warning }

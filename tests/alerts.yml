@@ -246,6 +246,20 @@ tests:
           - { labels: '{alertname="HoldfastClockSkew"}', value: 1 }
           - { labels: '{alertname="HoldfastFilesRunOut"}', value: 1 }
 
+  - name: a backup is late only if all nodes report it
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_backup_late{instance="a",schedule="main"}', values: 1x30 }
+      - { series: 'holdfast_backup_late{instance="b",schedule="main"}', values: 0x9 1x10 0x9 }
+      - { series: 'holdfast_backup_late{instance="a",schedule="weekly"}', values: 0x30 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 14m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="HoldfastBackupLate"}', value: 1 }
+      - { expr: *firing, eval_time: 22m, exp_samples: [] }
+
   - name: 30 ms is slow for a get, but not for a put
     interval: 1m
     input_series:

@@ -55,6 +55,23 @@ export const views = ({ nodes, open, close, put }) => ({
     await close(page, "read-only");
   },
 
+  async "the overview shows the last backups as text, or how to create one"() {
+    const page = await open("overview");
+    await page.getByText("holdfast backup create STORE").waitFor();
+    const last = { name: "first", age_ms: 3 * 3_600_000, bytes: 1 << 20, full: true };
+    const backups = [
+      { name: "hourly", interval_ms: 3_600_000, late: true, runner: "<b>host</b>", last },
+      { name: "new", interval_ms: 0, late: false, runner: "", last: null },
+    ];
+    await change(page, "/console/api/overview", (found) => ({ ...found, backups }));
+    const cells = (name) => page.locator("tbody tr", { hasText: name }).locator("td");
+    await page.getByText("3 h ago (late)").waitFor();
+    const expected = ["hourly", "3 h ago (late)", "full", "1.0 MiB", "1 h", "<b>host</b>"];
+    assert.deepEqual(await cells("hourly").allInnerTexts(), expected);
+    assert.equal(await cells("none yet").first().innerText(), "new");
+    await close(page, "backups");
+  },
+
   async "the ring shows leaders, replicas, zones and moves, also by keyboard"() {
     const page = await open("overview");
     const found = ranges();

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin::health::{Health, health};
-use holdfast_health::{Kind, Presence, named};
+use holdfast_health::{Kind, Presence, describe_backups, named};
 use holdfast_model::NodeDescriptor;
-use holdfast_wire::v1::StatusResponse;
+use holdfast_wire::v1::{BackupSchedule, StatusResponse};
 use serde_json::json;
 
 use crate::args::Cli;
@@ -97,8 +97,25 @@ impl<'a> Row<'a> {
             "cannot_reach": told.map(|_| &self.unreachable), "problems": problems,
             "cluster_problems": health.problems, "cluster_warnings": health.warnings,
             "unwritable_ranges": health.assessment.unwritable(),
+            "backups": health.assessment.backups.iter().map(schedule_json).collect::<Vec<_>>(),
         })
     }
+}
+
+fn schedule_json(schedule: &BackupSchedule) -> serde_json::Value {
+    let last = schedule.last.as_ref().map(|last| {
+        json!({
+            "backup": last.backup, "cut_wall_ms": last.cut_wall_ms, "age_ms": schedule.age_ms,
+            "bytes": last.bytes, "full": last.full,
+        })
+    });
+    let is_expected = schedule.interval_ms > 0;
+    json!({
+        "schedule": schedule.name, "last": last, "late": schedule.late,
+        "interval_ms": is_expected.then_some(schedule.interval_ms),
+        "due_wall_ms": is_expected.then_some(schedule.due_wall_ms),
+        "runner": Some(&schedule.runner).filter(|runner| !runner.is_empty()),
+    })
 }
 
 fn data_bytes(status: &StatusResponse) -> u64 {
@@ -122,6 +139,9 @@ pub async fn show(cli: &Cli) -> Result<Exit> {
     print(cli, &table, || rows.iter().map(|row| row.json(&health)).collect())?;
     let notes = moves::notes(cli, &health, limit).await;
     let unfinished = upgrade::unfinished(&health.answers);
+    // The late ones are among the warnings.
+    let punctual = health.assessment.backups.iter().filter(|schedule| !schedule.late);
+    punctual.for_each(|schedule| output::note(&describe_backups(schedule)));
     health.problems.iter().for_each(|problem| output::note(problem));
     warn(&health.warnings);
     unfinished.iter().chain(&notes).for_each(|note| output::note(note));

@@ -1,4 +1,4 @@
-// The state of the cluster: one sentence, the figures behind it, its nodes and keyspaces.
+// The state of the cluster: one sentence, the figures behind it, its nodes, keyspaces and backups.
 
 import { h, s, show, table } from "./dom.js";
 import { consoleOf, onOverview } from "./data.js";
@@ -166,6 +166,34 @@ const keyspaceTable = (overview) =>
     })),
   );
 
+function backups({ backups = [] }) {
+  const rows = backups.map(({ name, last, late, interval_ms, runner }) => {
+    const age = last ? `${span(last.age_ms)} ago` : "none yet";
+    return {
+      key: name,
+      cells: [
+        name,
+        h("span", { class: late ? "bad" : null, title: last?.name }, late ? `${age} (late)` : age),
+        last ? (last.full ? "full" : "incremental") : "–",
+        last ? size(last.bytes) : "–",
+        interval_ms ? span(interval_ms) : "–",
+        runner || "–",
+      ],
+    };
+  });
+  const heads = ["Schedule", "Last backup", "Kind", ["Size"], ["Interval"], "Run by"];
+  if (rows.length) return table("Backups", heads, rows);
+  return h(
+    "p",
+    { class: "no-backup" },
+    "This cluster has no record of a backup. Create one with ",
+    h("code", null, "holdfast backup create STORE"),
+    ", or schedule them with ",
+    h("code", null, "holdfast backup run STORE"),
+    ".",
+  );
+}
+
 function page(overview) {
   const { health, moves } = overview;
   const others = health.problems.filter((problem) => !health.text.includes(problem));
@@ -184,6 +212,8 @@ function page(overview) {
     nodeTable(overview),
     h("h2", null, "Keyspaces"),
     keyspaceTable(overview),
+    h("h2", null, "Backups"),
+    backups(overview),
     seen.events.length
       ? [
           h("h2", null, "Events since you opened the console"),

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{ClusterMap, NodeId, RangeId};
-use holdfast_wire::v1::{Availability, StatusResponse};
+use holdfast_wire::v1::{Availability, BackupSchedule, StatusResponse};
 
+use crate::backups;
 use crate::findings::{self, Finding, Kind};
 use crate::ranges::{self, RangeHealth, can_commit};
 use crate::words::count;
@@ -69,6 +70,8 @@ pub struct Assessment {
     pub nodes: BTreeMap<NodeId, NodeHealth>,
     /// The health of every range in the map.
     pub ranges: BTreeMap<RangeId, RangeHealth>,
+    /// The backup schedules, by name.
+    pub backups: Vec<BackupSchedule>,
     /// Everything that is wrong, the most severe first.
     pub findings: Vec<Finding>,
 }
@@ -78,7 +81,8 @@ impl Assessment {
     pub fn of(map: &ClusterMap, observations: &Observations<'_>) -> Self {
         let nodes = nodes(observations);
         let ranges = ranges::judge(map, observations, &nodes);
-        let mut assessment = Self { nodes, ranges, findings: Vec::new() };
+        let backups = backups::newest(observations);
+        let mut assessment = Self { nodes, ranges, backups, findings: Vec::new() };
         assessment.findings = findings::of(map, observations, &assessment);
         assessment
     }

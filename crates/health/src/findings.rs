@@ -6,6 +6,7 @@ use holdfast_model::{ClusterMap, NodeId, RangeId};
 use holdfast_wire::v1::{Availability, StatusResponse};
 
 use crate::assessment::{Assessment, Observation, Observations, Presence};
+use crate::backups::describe_backups;
 use crate::links;
 use crate::ranges::voters;
 use crate::words::{self, count, of_ranges};
@@ -58,6 +59,8 @@ pub(crate) fn of(
     add(Kind::Link, links::describe(&assessment.nodes));
     add(Kind::Behind, behind(assessment));
     add(Kind::Growth, growth(assessment));
+    let late = assessment.backups.iter().filter(|schedule| schedule.late);
+    add(Kind::Warning, late.map(describe_backups).collect());
     add(Kind::Warning, without_third_node(map, assessment).into_iter().collect());
     add(Kind::Warning, relayed(observations).into_iter().collect());
     findings.sort_by_key(|finding| finding.kind);

@@ -12,6 +12,7 @@
 //! * A range whose state could not be observed is unknown, and the cluster is then not healthy.
 
 mod assessment;
+mod backups;
 mod findings;
 mod links;
 mod ranges;
@@ -23,6 +24,7 @@ mod words;
 pub use assessment::{
     Assessment, Level, NodeHealth, Observation, Observations, Presence, impostor,
 };
+pub use backups::describe_backups;
 pub use findings::{Finding, Kind};
 pub use holdfast_wire::v1::Availability;
 pub use ranges::{RangeHealth, can_commit, voters};

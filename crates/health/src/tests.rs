@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeDescriptor, RangeId, Revision};
-use holdfast_wire::v1::{Range, Replica, ReplicaStatus, StatusResponse};
+use holdfast_wire::v1::{
+    BackupSchedule, BackupSuccess, Range, Replica, ReplicaStatus, StatusResponse,
+};
 
 use super::*;
 use crate::Availability::{DiskFull, NoQuorum, QuotaReached, Stalled, Unspecified, Writable};
@@ -207,6 +209,34 @@ fn the_problems_and_warnings_of_a_node_are_those_of_the_cluster() {
         "node 1: the certificate expires",
     ];
     assert_eq!(texts(&cluster.assess()), expected);
+}
+
+#[test]
+fn late_backup_is_one_warning_by_the_node_with_the_newest_records() {
+    let mut cluster = Cluster::new(3, &[&[1, 2, 3]]);
+    let late = BackupSchedule {
+        name: "main".into(),
+        interval_ms: 300_000,
+        last: Some(BackupSuccess::default()),
+        late: true,
+        age_ms: 12_030_000,
+        ..BackupSchedule::default()
+    };
+    (1..=3).for_each(|node| cluster.node(node).backups = vec![late.clone()]);
+    let assessment = cluster.assess();
+    let expected = "backup schedule \"main\" is late: the last backup is 3 h 20 min old, and one \
+                    is expected every 5 min; no process is running it: start `holdfast backup run`";
+    assert_eq!(texts(&assessment), [expected]);
+    assert_eq!(assessment.findings[0].kind, crate::Kind::Warning);
+
+    cluster.node(2).map_revision += 1;
+    cluster.node(2).backups[0].late = false;
+    assert!(cluster.assess().findings.is_empty());
+
+    let first = BackupSchedule { last: None, runner: "host-7".into(), ..late };
+    let text = crate::describe_backups(&first);
+    assert!(text.contains("no backup has completed yet"), "{text}");
+    assert!(text.contains("host-7 is still running it"), "{text}");
 }
 
 #[test]

@@ -17,6 +17,19 @@ pub fn count(count: usize, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
+/// Returns a duration in its two largest units, such as `3 h 20 min`.
+pub(crate) fn duration(ms: u64) -> String {
+    const UNITS: [(&str, u64); 4] = [("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)];
+    let seconds = ms / 1_000;
+    let mut rest = seconds;
+    let mut parts = Vec::new();
+    for (unit, length) in UNITS.into_iter().skip_while(|(_, length)| seconds < *length).take(2) {
+        parts.extend((rest >= length).then(|| format!("{} {unit}", rest / length)));
+        rest %= length;
+    }
+    if parts.is_empty() { format!("{ms} ms") } else { parts.join(" ") }
+}
+
 /// Returns `node 1` or `nodes 1, 2`.
 pub(crate) fn nodes(ids: &[u64]) -> String {
     format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, named(ids))

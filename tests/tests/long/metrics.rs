@@ -263,6 +263,28 @@ async fn reach_limits(cluster: &Cluster) -> Result<()> {
     anyhow::bail!("nothing is refused")
 }
 
+/// Records a backup that is so old that the next one is late.
+async fn record_old_backup(cluster: &Cluster) -> Result<()> {
+    let channel = cluster.rpc(1).await?.channel();
+    let claim = v1::ClaimScheduleRequest {
+        name: "old".to_owned(),
+        runner_id: vec![1; 16].into(),
+        interval_ms: Some(60_000),
+        success: Some(v1::BackupSuccess { cut_wall_ms: 1, ..Default::default() }),
+        ..Default::default()
+    };
+    v1::backup_schedules_client::BackupSchedulesClient::new(channel).claim(claim).await?;
+    let status = eventually(PATIENCE, async || {
+        let status = cluster.cli().run("cluster status")?.expect_code(0)?;
+        ensure!(status.stderr.contains("warning: backup schedule \"old\" is late"), "{status:?}");
+        cluster.cli().run("-o json cluster status")?.expect_code(0)
+    });
+    let status: serde_json::Value = serde_json::from_slice(&status.await?.stdout)?;
+    let schedule = &status[0]["backups"][0];
+    ensure!(schedule["late"] == true && schedule["last"]["cut_wall_ms"] == 1, "{status}");
+    Ok(())
+}
+
 /// Runs a node under load, then one that considers its disk full.
 async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
@@ -272,6 +294,7 @@ async fn move_storage(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     let create = cluster.cli().run("keyspace create runs --ranges 1 --compaction tiered")?;
     create.expect_code(0)?;
     reach_limits(cluster).await?;
+    record_old_backup(cluster).await?;
     moved.look(cluster, 1);
     let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = load(&client.keyspace("load"), &stop);

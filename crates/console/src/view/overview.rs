@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use holdfast_model::{History, KeyspaceDescriptor, KeyspaceKind, NodeDescriptor};
-use holdfast_wire::v1::{NodeFigures, StatusResponse};
+use holdfast_wire::v1::{BackupSchedule, NodeFigures, StatusResponse};
 use serde::Serialize;
 
 use super::Snapshot;
@@ -26,6 +26,7 @@ pub(crate) struct Overview<'a> {
     moves: usize,
     nodes: Vec<Node<'a>>,
     keyspaces: Vec<Keyspace<'a>>,
+    backups: Vec<Schedule<'a>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -74,6 +75,27 @@ struct Keyspace<'a> {
     quota_bytes: u64,
 }
 
+/// A backup schedule.
+#[derive(Debug, Serialize)]
+struct Schedule<'a> {
+    name: &'a str,
+    /// 0 if no backup is expected.
+    interval_ms: u64,
+    late: bool,
+    /// Empty if no process runs it.
+    runner: &'a str,
+    /// Absent before the first success.
+    last: Option<Backup<'a>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Backup<'a> {
+    name: &'a str,
+    age_ms: u64,
+    bytes: u64,
+    full: bool,
+}
+
 impl<'a> Overview<'a> {
     /// Describes `snapshot`.
     pub fn of(snapshot: &'a Snapshot, may_write: bool) -> Self {
@@ -95,6 +117,7 @@ impl<'a> Overview<'a> {
             moves: moves.map_or(0, |moves| moves.moves.len()),
             nodes: map.nodes.values().map(node).collect(),
             keyspaces: map.keyspaces.values().map(Keyspace::of).collect(),
+            backups: snapshot.assessment.backups.iter().map(Schedule::of).collect(),
         }
     }
 }
@@ -159,6 +182,23 @@ impl<'a> Keyspace<'a> {
                 History::Manual => "manual".to_owned(),
             },
             quota_bytes: keyspace.quota_bytes,
+        }
+    }
+}
+
+impl<'a> Schedule<'a> {
+    fn of(schedule: &'a BackupSchedule) -> Self {
+        Self {
+            name: &schedule.name,
+            interval_ms: schedule.interval_ms,
+            late: schedule.late,
+            runner: &schedule.runner,
+            last: schedule.last.as_ref().map(|last| Backup {
+                name: &last.backup,
+                age_ms: schedule.age_ms,
+                bytes: last.bytes,
+                full: last.full,
+            }),
         }
     }
 }

@@ -134,6 +134,7 @@ impl Collector for Sources {
         self.ranges(&mut page)?;
         super::health::encode(&self.system.health, self.system.own.id(), &mut page)?;
         self.moves(&mut page)?;
+        super::backups::encode(&self.system.backups.known(), &mut page)?;
         self.limits(&mut page)?;
         self.audit(&mut page)?;
         self.journal(&mut page)?;

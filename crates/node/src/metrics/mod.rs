@@ -3,6 +3,7 @@
 //! One registry per node, so that many nodes can live in one process. Names begin with
 //! `holdfast_`; units are in the names.
 
+mod backups;
 mod collect;
 mod health;
 mod limited;

@@ -1,0 +1,36 @@
+//! The backup schedules of a cluster, in sentences for its operators.
+
+use holdfast_wire::v1::BackupSchedule;
+
+use crate::assessment::Observations;
+use crate::words::duration;
+
+/// Returns the schedules as the node with the newest copy of range 0 reports them. A node that is
+/// cut off has not seen the latest backups, and would call them late.
+pub(crate) fn newest(observations: &Observations<'_>) -> Vec<BackupSchedule> {
+    let statuses = observations.values().filter_map(|observation| observation.status);
+    // A node that has just started can have a saved map, but no records yet.
+    let newest = statuses.max_by_key(|status| (status.map_revision, status.backups.len()));
+    newest.map(|status| status.backups.clone()).unwrap_or_default()
+}
+
+/// Describes the state of a schedule in one sentence.
+pub fn describe_backups(schedule: &BackupSchedule) -> String {
+    let late = if schedule.late { " is late" } else { "" };
+    let last = match &schedule.last {
+        Some(_) => format!("the last backup is {} old", duration(schedule.age_ms)),
+        None => "no backup has completed yet".to_owned(),
+    };
+    let expected = match schedule.interval_ms {
+        0 => String::new(),
+        interval_ms => format!(", and one is expected every {}", duration(interval_ms)),
+    };
+    let runner = match (schedule.runner.as_str(), schedule.late) {
+        ("", true) => "; no process is running it: start `holdfast backup run`".to_owned(),
+        ("", false) if schedule.interval_ms > 0 => "; no process is running it now".to_owned(),
+        ("", false) => String::new(),
+        (runner, true) => format!("; {runner} is still running it: check its progress"),
+        (runner, false) => format!("; {runner} is running it"),
+    };
+    format!("backup schedule {:?}{late}: {last}{expected}{runner}", schedule.name)
+}
