@@ -22,6 +22,8 @@
 //!       key_offset        offset of the record, counted from the first record
 //!       value_offset      offset of its value, counted from the first value
 //! keys, for every record:
+//!       own base          only from version 2 on, and only if the record is too far from
+//!                         `base_seq`: the byte 3, then a u64 that replaces `base_seq` for it
 //!    0  control     u8    bits 0–1: bytes of `value_bytes` (0: 1, 1: 2, 2: 4)
 //!                         bits 2–3: bytes of `seq` less one
 //!                         bits 4–5: bytes of `ordinal` (0: none, it is 0; 1: 1, 2: 2, 3: 4)
@@ -61,6 +63,9 @@ const RECORD_BYTES_MIN: usize = 5;
 pub(crate) const WIDE_KEY: u8 = 1 << 6;
 /// Bit of the control byte: the block holds no value for the record.
 pub(crate) const NO_VALUE: u8 = 1 << 7;
+
+/// Precedes a record's own base. It is not a valid control byte.
+pub(crate) const OWN_BASE: u8 = 3;
 
 /// The value of a record as it is stored in a table.
 #[derive(Clone, Copy, Debug)]
@@ -188,15 +193,28 @@ impl Block {
 
     /// Returns the record at `position`; `None` if the block is damaged.
     #[inline]
-    pub(crate) fn parse(&self, position: Position) -> Option<Parsed> {
-        match self.content.get(position.key..)?.first_chunk() {
-            Some(fixed) => self.parse_fixed(fixed, position),
-            None => self.parse_fixed(&self.last_fixed(position.key), position),
+    pub(crate) fn parse(&self, mut position: Position) -> Option<Parsed> {
+        let mut rest = self.content.get(position.key..)?;
+        let mut base_seq = self.base_seq;
+        if let [OWN_BASE, after @ ..] = rest {
+            let (base, record) = after.split_first_chunk()?;
+            base_seq = u64::from_le_bytes(*base);
+            position.key += rest.len() - record.len();
+            rest = record;
+        }
+        match rest.first_chunk() {
+            Some(fixed) => self.parse_fixed(fixed, position, base_seq),
+            None => self.parse_fixed(&self.last_fixed(position.key), position, base_seq),
         }
     }
 
     #[inline(always)]
-    fn parse_fixed(&self, fixed: &[u8; FIXED_BYTES_MAX], position: Position) -> Option<Parsed> {
+    fn parse_fixed(
+        &self,
+        fixed: &[u8; FIXED_BYTES_MAX],
+        position: Position,
+        base_seq: u64,
+    ) -> Option<Parsed> {
         let control = fixed[0];
         if control & 3 == 3 {
             return None;
@@ -232,7 +250,7 @@ impl Block {
             value: position.value..value_end,
             is_tombstone,
             is_reference,
-            seq: self.base_seq.wrapping_add_signed(delta),
+            seq: base_seq.wrapping_add_signed(delta),
             ordinal,
         })
     }

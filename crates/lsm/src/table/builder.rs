@@ -5,9 +5,13 @@ use std::ops::Range;
 use crate::blob::REFERENCE_BYTES;
 use crate::codec::Encode;
 use crate::table::block::{
-    FIXED_BYTES_MAX, HEAD_BYTES, NARROW_BYTES_MAX, NO_VALUE, RESTART_HEAD_BYTES, Stored, WIDE_KEY,
-    restart_head,
+    FIXED_BYTES_MAX, HEAD_BYTES, NARROW_BYTES_MAX, NO_VALUE, OWN_BASE, RESTART_HEAD_BYTES, Stored,
+    WIDE_KEY, restart_head,
 };
+
+/// Sequence numbers from this one on exist only after a restore or a recovery has advanced the
+/// revision, which requires a cluster version whose nodes all read version 2 of tables.
+const ADVANCED_SEQ_MIN: u64 = 1 << 48;
 
 /// A restart: the range of its whole key in `keys`, and the offsets of its record and its value.
 struct Restart {
@@ -28,6 +32,8 @@ pub(crate) struct BlockBuilder {
     seq_min: u64,
     seq_max: u64,
     records: u32,
+    /// Whether any block so far has a record with its own base.
+    has_own_bases: bool,
     content: Vec<u8>,
 }
 
@@ -44,6 +50,7 @@ impl BlockBuilder {
             seq_min: u64::MAX,
             seq_max: 0,
             records: 0,
+            has_own_bases: false,
             content: Vec::new(),
         }
     }
@@ -70,9 +77,19 @@ impl BlockBuilder {
         (self.seq_min, self.seq_max)
     }
 
-    /// Whether the block's base can express `seq`.
+    /// Whether the block can express `seq`. Keys with old and with advanced revisions alternate, so
+    /// they have to share blocks: otherwise most blocks would hold one or two records.
     pub(crate) fn fits(&self, seq: u64) -> bool {
-        self.is_empty() || i32::try_from(seq.wrapping_sub(self.base_seq).cast_signed()).is_ok()
+        self.is_empty() || self.delta(seq).is_some() || seq.max(self.base_seq) >= ADVANCED_SEQ_MIN
+    }
+
+    /// Whether any block so far needs version 2 of the format.
+    pub(crate) fn has_own_bases(&self) -> bool {
+        self.has_own_bases
+    }
+
+    fn delta(&self, seq: u64) -> Option<i32> {
+        i32::try_from(seq.wrapping_sub(self.base_seq).cast_signed()).ok()
     }
 
     /// Adds a record that sorts after the last one and whose `seq` fits.
@@ -116,8 +133,13 @@ impl BlockBuilder {
             Stored::Blob(_) => (REFERENCE_BYTES, NO_VALUE),
         };
         let value_bytes = u32::try_from(value_bytes).expect("values are bounded");
-        let delta = i32::try_from(seq.wrapping_sub(self.base_seq).cast_signed())
-            .expect("the writer closes a block before a sequence number that does not fit");
+        let delta = self.delta(seq).unwrap_or_else(|| {
+            assert!(self.fits(seq), "the writer closes a block before a number that does not fit");
+            self.keys.put_u8(OWN_BASE);
+            self.keys.put_u64(seq);
+            self.has_own_bases = true;
+            0
+        });
         let zigzag = (delta << 1 ^ delta >> 31).cast_unsigned();
         let value_code = match value_bytes {
             0..=0xff => 0,
@@ -141,7 +163,7 @@ impl BlockBuilder {
         put_low(&mut self.keys, ordinal, ordinal_width);
     }
 
-    /// Returns the most bytes that a record can take.
+    /// Returns the most bytes that a record without its own base can take.
     pub(crate) fn record_bytes(key: &[u8], value: Stored<'_>) -> usize {
         let value_bytes = match value {
             Stored::Tombstone => 0,
@@ -312,6 +334,20 @@ mod tests {
             }
             assert!(matches!(block.find(b"b", 99), Some(BlockSearch::Absent)));
         }
+    }
+
+    #[test]
+    fn only_advanced_revisions_share_a_block_with_distant_ones() {
+        let seqs = [5, ADVANCED_SEQ_MIN, 9, u64::MAX >> 2];
+        let record = |n: usize| (format!("k{n:02}").into_bytes(), seqs[n % 4], 0, Some(n));
+        let records: Vec<Wanted> = (0..40).map(record).collect();
+        for restart_interval in [1, 3, 16] {
+            check(&records, restart_interval);
+            check(&records[1..3], restart_interval);
+        }
+        let mut builder = BlockBuilder::new(4);
+        builder.add(b"k", 5, 0, Stored::Tombstone);
+        assert!(!builder.fits(ADVANCED_SEQ_MIN - 1) && !builder.has_own_bases());
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //!  24   properties  offset u64, bytes u32
 //!  36   file_bytes  u64
 //!  44   birth       u128
-//!  60   version     u32
+//!  60   version     u32    2 if a record has its own base (`block.rs`), else 1
 //!  64   zero        u32
 //!  68   checksum    u64    xxh3 of [0, 68), seeded by birth id and the footer's offset
 //!  76   magic       8 bytes
@@ -34,7 +34,8 @@ const COVERED_BYTES: usize = 68;
 /// Bytes of a trailer.
 pub(crate) const TRAILER_BYTES: usize = 16;
 const MAGIC: &[u8; 8] = b"HFTABLE\n";
-const VERSION: u32 = 1;
+/// The newest version of the format.
+const VERSION: u32 = 2;
 const CODE_NONE: u32 = 0;
 const CODE_LZ4: u32 = 1;
 
@@ -69,6 +70,8 @@ pub(crate) struct Footer {
     pub(crate) properties: Handle,
     pub(crate) file_bytes: u64,
     pub(crate) birth: BirthId,
+    /// The oldest version of the format that has everything the table uses.
+    pub(crate) version: u32,
 }
 
 impl Footer {
@@ -79,7 +82,7 @@ impl Footer {
         self.properties.encode(&mut out);
         out.put_u64(self.file_bytes);
         out.put_u128(self.birth);
-        out.put_u32(VERSION);
+        out.put_u32(self.version);
         out.put_u32(0);
         let offset = self.file_bytes - FOOTER_BYTES as u64;
         out.put_u64(checksum::at(self.birth, offset, &out));
@@ -141,19 +144,19 @@ impl Footer {
             let properties = Handle::decode(&mut decoder)?;
             let file_bytes = decoder.u64()?;
             let birth = decoder.u128()?;
-            let footer = Self { top, tombstones, properties, file_bytes, birth };
             let version = decoder.u32()?;
+            let footer = Self { top, tombstones, properties, file_bytes, birth, version };
             decoder.u32()?;
-            Some((footer, version, decoder.u64()?))
+            Some((footer, decoder.u64()?))
         };
-        let (footer, version, checksum) = read().ok_or("footer is truncated")?;
+        let (footer, checksum) = read().ok_or("footer is truncated")?;
         let offset = file_bytes.saturating_sub(FOOTER_BYTES as u64);
         match () {
             () if footer.birth != birth => Err("table is not the one listed in the manifest"),
             () if checksum != checksum::at(birth, offset, covered) => {
                 Err("footer checksum mismatch")
             }
-            () if version != VERSION => Err("table has an unknown version"),
+            () if !(1..=VERSION).contains(&footer.version) => Err("table has an unknown version"),
             () if footer.file_bytes != file_bytes => Err("table has the wrong length"),
             () => Ok(footer),
         }
@@ -242,7 +245,7 @@ mod tests {
         let block = |offset| Handle { offset, bytes: 100 };
         let (top, properties, tombstones) = (block(0), block(100), Handle::default());
         let file_bytes = 200 + FOOTER_BYTES as u64;
-        let footer = Footer { top, tombstones, properties, file_bytes, birth: 7 };
+        let footer = Footer { top, tombstones, properties, file_bytes, birth: 7, version: 1 };
         let good = footer.encode();
         assert_eq!(Footer::decode(&good, file_bytes, 7), Ok(footer));
         for bit in 0..32 {

@@ -294,7 +294,8 @@ impl TableWriter {
         let properties = sink.append_block(&self.properties.encode(), Compression::None);
         let birth = sink.birth();
         let file_bytes = properties.end() + FOOTER_BYTES as u64;
-        let footer = Footer { top, tombstones, properties, file_bytes, birth };
+        let version = if self.block.has_own_bases() { 2 } else { 1 };
+        let footer = Footer { top, tombstones, properties, file_bytes, birth, version };
         sink.append(&footer.encode());
         sink.finish()
     }

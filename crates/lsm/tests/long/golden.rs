@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_env::sim::SimDisk;
 use holdfast_env::{Disk, OpenMode};
 use holdfast_lsm::{Compression, EngineOptions, Error, Family, check_formats};
+use holdfast_model::Revision;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::harness::{World, check, open_engine};
@@ -25,8 +26,16 @@ fn options(compression: Compression) -> EngineOptions {
 
 /// A little of everything a table can hold.
 fn written(compression: Compression) -> World {
+    written_with_jump(compression, 0)
+}
+
+/// The same with revisions that jump by `jump` halfway.
+fn written_with_jump(compression: Compression, jump: u64) -> World {
     let mut world = World::new(options(compression));
     for n in 0..20u32 {
+        if n == 15 {
+            world.model.point.revision = Revision(world.model.point.revision.0 + jump);
+        }
         let key = Bytes::from(format!("user/{:02}", n % 8));
         let bytes = if n % 7 == 6 { 120 } else { 40 };
         let value = (n % 5 != 4).then(|| Bytes::from(vec![b'0' + (n % 10) as u8; bytes]));
@@ -93,6 +102,24 @@ fn formats_of_version_1_are_written_byte_for_byte() {
     }
 }
 
+#[test]
+fn a_table_with_advanced_revisions_is_written_and_read_in_version_2() {
+    let world = written_with_jump(Compression::None, 1 << 50);
+    bless("v2", &world);
+    for (name, bytes) in files(&world) {
+        assert!(bytes == stored("v2", name), "{name} is written differently");
+        assert!(!name.ends_with(".tbl") || bytes[bytes.len() - 24] == 2);
+    }
+    let disk = stored_disk("v2", &world.dir);
+    let options = options(Compression::None);
+    check(&open_engine(&disk, &world.dir, &world.durable, &options, 3).unwrap(), &world.model);
+}
+
+/// Returns the newest version of a file's format.
+fn newest_version(name: &str) -> u8 {
+    if name.ends_with(".tbl") { 2 } else { 1 }
+}
+
 /// A disk with the stored files of an engine in `dir`.
 fn stored_disk(name: &str, dir: &Path) -> SimDisk {
     let disk = SimDisk::new();
@@ -114,7 +141,7 @@ fn raise_version(name: &str, bytes: &mut [u8]) {
         _ if name == "CURRENT" => (8, Some(24), None, 0..24),
         _ => (8, None, None, 0..0),
     };
-    bytes[version] += 1;
+    bytes[version] = newest_version(name) + 1;
     if let Some(checksum) = checksum {
         let birth = birth.map_or([0; 16], |at| *bytes[at..].first_chunk().unwrap());
         let seed = xxh3_64_with_seed(&birth, covered.start as u64);
@@ -139,8 +166,9 @@ fn files_of_a_newer_version_are_refused_by_name_before_anything_is_written() {
         let Err(opened) = opened else { panic!("{name} was opened") };
         for error in [checked, opened] {
             assert!(!error.is_corruption() && !error.is_fatal());
-            let Error::Newer { path: named, found: 2, known: 1 } = error else { panic!("{error}") };
-            assert_eq!(named, path);
+            let Error::Newer { path: named, found, known } = error else { panic!("{error}") };
+            let newest = u32::from(newest_version(name));
+            assert_eq!((named, found, known), (path.clone(), newest + 1, newest));
         }
     }
 }
