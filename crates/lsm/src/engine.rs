@@ -63,8 +63,8 @@ impl Engine {
 
     /// Applies `batch` atomically and publishes `point`: readers see all of it or nothing.
     ///
-    /// The versions of each data key must arrive in ascending order. A batch may have revisions that
-    /// are published already, as an import does; readers may then see a part of it.
+    /// The versions of each data key must arrive in ascending order. A batch may have revisions
+    /// that are published already, as an import does; readers may then see a part of it.
     ///
     /// `gate` is the journal's logical end after the entries of this batch: the batch does not
     /// become durable here before the journal is durable up to there. Cost: memory operations only;
@@ -307,8 +307,8 @@ impl Engine {
     }
 
     /// Returns a cursor over the versions of [`Family::Data`] that `query` describes, for the keys
-    /// that `selects` accepts. It pauses after examining about `records_max` records, and reads past
-    /// the caches.
+    /// that `selects` accepts. It pauses after examining about `records_max` records, and reads
+    /// past the caches.
     ///
     /// # Panics
     /// If an interval of the data was deleted as a whole: the cursor cannot list its keys.
@@ -328,9 +328,9 @@ impl Engine {
         Ok(VersionCursor::new(state, query, selects, records_max))
     }
 
-    /// Sets the watermark to the oldest revision that must stay readable: versions that only readers
-    /// below it need may be dropped, once the tables cover the log entry at `since`, which gave them
-    /// up. The watermark never moves back.
+    /// Sets the watermark to the oldest revision that must stay readable: versions that only
+    /// readers below it need may be dropped, once the tables cover the log entry at `since`, which
+    /// released them. The watermark never moves back.
     ///
     /// Entries before that one may be applied again after a crash, and must read what they
     /// read before.

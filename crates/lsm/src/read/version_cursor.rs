@@ -54,7 +54,7 @@ pub struct VersionQuery {
     pub with_base: bool,
 }
 
-/// What a cursor does next.
+/// The next step of a cursor.
 enum Phase {
     /// Seeks its position.
     Seek,

@@ -21,3 +21,4 @@ mod scrub;
 mod space;
 mod span;
 mod unread;
+mod versions;
