@@ -12,7 +12,7 @@ use holdfast_model::{ClientId, History, Span};
 use proptest::prelude::*;
 use prost::Message;
 
-use crate::stream::{Step, cases, stream};
+use crate::stream::{Step, cases, stream, stream_with_restores};
 use crate::world::{World, configure, open_tiny, position, revisions_of, run_jobs};
 
 /// Returns the log of a stream: commands with equal stamps may share an entry, at most
@@ -101,7 +101,10 @@ proptest! {
     #![proptest_config(cases(64))]
 
     #[test]
-    fn a_replica_without_callers_has_the_same_state(steps in stream(60), step in 1..20usize) {
+    fn a_replica_without_callers_has_the_same_state(
+        steps in stream_with_restores(60),
+        step in 1..20usize,
+    ) {
         let entries = log(&steps, 3);
         let (mut leader, mut follower) = (World::bare(), World::bare());
         leader.replay(&entries, 1);
@@ -113,7 +116,7 @@ proptest! {
     }
 
     #[test]
-    fn calls_may_be_cut_anywhere(steps in stream(60), step in 1..20usize) {
+    fn calls_may_be_cut_anywhere(steps in stream_with_restores(60), step in 1..20usize) {
         let entries = log(&steps, 1);
         let (mut one, mut many) = (World::bare(), World::bare());
         let first = told(one.replay(&entries, 1));
@@ -135,7 +138,7 @@ proptest! {
 
     #[test]
     fn flushes_compactions_and_power_cuts_leave_no_trace(
-        steps in stream(60),
+        steps in stream_with_restores(60),
         cut in 1..40usize,
         flushed in 0..40usize,
     ) {
@@ -162,7 +165,7 @@ proptest! {
 
     #[test]
     fn small_memtables_and_torn_power_cuts_leave_no_trace(
-        steps in stream(120),
+        steps in stream_with_restores(120),
         cuts in prop::collection::vec((1..30usize, any::<bool>()), 0..6),
         keep_percent in prop::sample::select(vec![0u8, 5, 50, 95, 100]),
     ) {

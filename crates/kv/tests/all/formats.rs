@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_env::Disk;
 use holdfast_env::real::RealDisk;
 use holdfast_kv::command::*;
-use holdfast_kv::{AuthAnswer, Kind, Operation, Outcome};
+use holdfast_kv::{AuthAnswer, BackupPart, BackupRequest, Kind, Operation, Outcome};
 use holdfast_lsm::Family;
 use holdfast_model::{ClientId, History, Span};
 use prost::Message;
@@ -99,7 +99,37 @@ fn operations() -> Vec<(&'static str, Operation)> {
     ]
     .into_iter()
     .chain(auth().into_iter().map(|(name, change)| (name, EtcdAuth::from(change).into())))
+    .chain(backups())
     .collect()
+}
+
+/// Every operation for backups, with every field set.
+fn backups() -> Vec<(&'static str, Operation)> {
+    let version = KeyVersion {
+        key: "k".into(),
+        value: "v".into(),
+        revision: 9,
+        create_revision: 8,
+        version: 2,
+        lease_id: 7,
+        expires_at_ms: 6_000,
+    };
+    let import = Import {
+        after: "a".into(),
+        cursor: "b".into(),
+        leases: vec![SavedLease { id: 7, ttl_ms: 5_000, owner: "ann".into() }],
+        versions: vec![version],
+        auth: vec![SavedAuthRecord { name: "role/r".into(), content: "\x01".into() }],
+        token_key: Bytes::from_static(&[7; AUTH_TOKEN_KEY_BYTES]),
+    };
+    vec![
+        ("mark", Mark { holder: "daily".into(), cut: 3, keep_ms: 1_000, retain_cut: 2 }.into()),
+        ("release_marks", ReleaseMarks { holder: "daily".into(), retain_cut: 3 }.into()),
+        ("suspend", Suspend { order: 4 }.into()),
+        ("resume", Resume { order: 5 }.into()),
+        ("import", import.into()),
+        ("advance", Advance { floor: 1 << 50, order: 6 }.into()),
+    ]
 }
 
 /// Every operation on users, with every field set.
@@ -142,7 +172,7 @@ fn auth() -> Vec<(&'static str, EtcdAuthChange)> {
 }
 
 /// Adds users of every kind, then enables authentication.
-fn add_users(world: &mut World) {
+pub fn add_users(world: &mut World) {
     let change = |world: &mut World, change: EtcdAuthChange| {
         let done = Outcome::EtcdAuth(AuthAnswer::Done);
         assert_eq!(world.one(EtcdAuth::from(change)), done);
@@ -308,6 +338,25 @@ fn records_keep_their_bytes() {
     let meta = records(&world, Family::Meta);
     lines.extend(meta.into_iter().filter(|line| line.starts_with("Meta etcd/")));
     compare("records-v1.txt", &lines.concat());
+}
+
+#[test]
+fn the_records_of_backups_keep_their_bytes() {
+    let mut world = World::new();
+    add_users(&mut world);
+    world.one(Suspend { order: 4 });
+    world.one(Resume { order: 5 });
+    world.one(Advance { floor: 1 << 50, order: 0 });
+    world.one(Suspend { order: 6 });
+    world.one(Import { cursor: "b".into(), ..Import::default() });
+    world.one(Mark { holder: "daily".into(), cut: 3, keep_ms: 1_000, retain_cut: 0 });
+    let mut lines = records(&world, Family::Meta);
+    lines.retain(|line| line.starts_with("Meta backup"));
+    let page = world.reader().backup_page(&BackupRequest::new(BackupPart::Auth, Span::ALL));
+    for SavedAuthRecord { name, content } in page.expect("page").auth {
+        lines.push(format!("Saved {} = {}\n", name.escape_ascii(), hex(&content)));
+    }
+    compare("backup-v1.txt", &lines.concat());
 }
 
 fn records(world: &World, family: Family) -> Vec<String> {

@@ -1,6 +1,7 @@
 //! Tests of the state machine through its public API, on a simulated disk.
 
 mod alarms;
+mod backups;
 mod batching;
 mod bounds;
 mod clearing;

@@ -25,6 +25,59 @@ pub fn stream(most: usize) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step(), 1..most)
 }
 
+/// Generates steps among which the range is also marked, suspended, filled and advanced.
+pub fn stream_with_restores(most: usize) -> impl Strategy<Value = Vec<Step>> {
+    let restore = prop::collection::vec(restore_step(), 1..8).prop_map(|mut steps| {
+        let step = |operation: Operation| Step { pause_ms: 0, command: Command::single(operation) };
+        // Numbers the imports, so that one takes effect unless an earlier one was refused.
+        let operations =
+            steps.iter_mut().filter_map(|step| match &mut step.command.items[0].operation {
+                Some(Operation::Import(import)) => Some(import),
+                _ => None,
+            });
+        for (number, import) in (0..).zip(operations) {
+            (import.after, import.cursor) = (vec![1; number].into(), vec![1; number + 1].into());
+        }
+        steps.insert(0, step(Suspend { order: 0 }.into()));
+        steps.push(step(Resume { order: 0 }.into()));
+        steps
+    });
+    let steps = prop_oneof![12 => step().prop_map(|step| vec![step]), 1 => restore];
+    prop::collection::vec(steps, 1..most).prop_map(|steps| steps.concat())
+}
+
+fn restore_step() -> impl Strategy<Value = Step> {
+    let version = (key(), 1..90u64, 0..3u64, 0..3u64, 0..2u64).prop_map(
+        |(key, revision, version, lease, expires)| match version {
+            0 => KeyVersion { key, revision, ..KeyVersion::default() },
+            _ => KeyVersion {
+                key,
+                value: "1".into(),
+                revision,
+                create_revision: 1,
+                version,
+                lease_id: lease,
+                expires_at_ms: expires * revision * 1_000,
+            },
+        },
+    );
+    let import = (prop::collection::vec(version, 0..3), ttl()).prop_map(|(versions, ttl_ms)| {
+        let leases = vec![SavedLease { id: 1, ttl_ms, owner: Bytes::new() }];
+        Import { leases, versions, ..Import::default() }.into()
+    });
+    let mark = (name(), 1..4u64, ttl(), 0..4u64)
+        .prop_map(|(holder, cut, keep_ms, retain_cut)| Mark { holder, cut, keep_ms, retain_cut });
+    let operation = prop_oneof![
+        6 => import,
+        1 => (1..70u64, 0..3u64).prop_map(|(floor, order)| Advance { floor, order }.into()),
+        1 => mark.prop_map(Operation::Mark),
+        1 => name().prop_map(|holder| ReleaseMarks { holder, retain_cut: 1 }.into()),
+        1 => operation(),
+    ];
+    (0..2_000u64, operation)
+        .prop_map(|(pause_ms, operation)| Step { pause_ms, command: Command::single(operation) })
+}
+
 fn step() -> impl Strategy<Value = Step> {
     let pause = prop_oneof![4 => Just(0), 3 => 1..1_500u64, 1 => 1_500..20_000u64];
     let tag = (1..3u128, 0..6u64, 0..12u64);

@@ -161,6 +161,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         ],
     ),
     (
+        d::INCREMENT_SKIPS_DELETIONS,
+        &[kv("backups", "an_increment_has_the_deletions_of_prefixes_leases_and_ttls")],
+    ),
+    (
         d::HISTORY_DROPPED_EARLY,
         &[
             lsm(

@@ -95,8 +95,53 @@ fn operation(line: &str) -> Operation {
             ..EtcdTxn::default()
         }),
         "noop" => Operation::Noop(()),
+        other => backup_operation(other, args),
+    }
+}
+
+fn backup_operation(command: &str, args: &[&str]) -> Operation {
+    let number = |option| Options(args).get(option).map_or(0, int);
+    let (order, retain_cut) = (number("order"), number("retain"));
+    let holder = || Bytes::from(name(args[0]));
+    match command {
+        "mark" => {
+            Mark { holder: holder(), cut: int(args[1]), keep_ms: millis(args[2]), retain_cut }
+                .into()
+        }
+        "release" => ReleaseMarks { holder: holder(), retain_cut }.into(),
+        "suspend" => Suspend { order }.into(),
+        "resume" => Resume { order }.into(),
+        "advance" => Advance { floor: int(args[0]), order }.into(),
+        "import" => import(args).into(),
         other => panic!("unknown command {other}"),
     }
+}
+
+fn import(args: &[&str]) -> Import {
+    let (after, cursor) = span(args[0]);
+    let mut import = Import { after, cursor, ..Import::default() };
+    for record in &args[1..] {
+        let words: Vec<&str> = record.split(':').collect();
+        if words[0] == "lease" {
+            let (id, ttl_ms) = (int(words[1]), millis(words[2]));
+            import.leases.push(SavedLease { id, ttl_ms, owner: Bytes::new() });
+            continue;
+        }
+        let (key, value) = words[1].split_once('=').unwrap_or((words[1], ""));
+        let revision = int(words[2]);
+        let version = u64::from(words[0] == "put");
+        let number = |option| Options(&words[3..]).get(option).map_or(0, int);
+        import.versions.push(KeyVersion {
+            key: bytes(key),
+            value: bytes(value),
+            revision,
+            create_revision: revision * version,
+            version,
+            lease_id: number("lease"),
+            expires_at_ms: number("until"),
+        });
+    }
+    import
 }
 
 fn put(pair: &str, options: &Options<'_>) -> Put {

@@ -32,11 +32,16 @@
 //! etcd STEP…
 //!     STEP     get:K[:END]  put:K=V[:lease=N][:prev]  del:K[:END][:prev]
 //! expire N    compact N    noop    configure [span=A..B] [epoch=N] [history=…] [range=N]
+//! mark HOLDER CUT TTL [retain=N]    release HOLDER [retain=N]       HOLDER `-` is the empty one
+//! suspend [order=N]    resume [order=N]    advance FLOOR [order=N]
+//! import AFTER..CURSOR RECORD…
+//!     RECORD   lease:N:TTL  put:K=V:REVISION[:lease=N][:until=MS]  del:K:REVISION
 //! ```
 //! Lines that start with `?` read: `get K [rev=N]`, `count A..B`,
 //! `scan [A..B] [rev=N] [limit=N] [keys] [reverse]`, `changes N..M`, `lease N`, `leases`,
 //! `state NAME`, `due`, `sessions`, `point`,
 //! `may USER read|write KEY [END]`, `may USER admin`, `token USER`,
+//! `marks`, `backup [since=N] [upto=N] [base] [kept]`, `aged AGE_MS NOW_MS`,
 //! `config`, `compactable MS`, `restart` (power cut, then the log again).
 
 mod commands;

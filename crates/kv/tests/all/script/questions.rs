@@ -1,9 +1,11 @@
 //! Answers to the questions of a script.
 
 use bytes::Bytes;
-use holdfast_kv::command::EtcdKeys;
-use holdfast_kv::{At, AuthAccess, Reader, Result, ScanRequest};
-use holdfast_model::{LeaseId, Revision};
+use holdfast_kv::command::{EtcdKeys, KeyVersion};
+use holdfast_kv::{
+    At, AuthAccess, BackupPart, BackupRequest, KeptMark, Reader, Result, ScanRequest,
+};
+use holdfast_model::{LeaseId, Revision, Span};
 
 use super::commands::{Options, bytes, int, range_end, span};
 use super::show;
@@ -81,6 +83,43 @@ fn answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
         "compactable" => vec![match reader.compactable(int(arg(0))) {
             Some(revision) => format!("compactable to {revision}"),
             None => "nothing compactable".into(),
+        }],
+        other => backup_answer(reader, other, args)?,
+    })
+}
+
+fn backup_answer(reader: &Reader, name: &str, args: &[&str]) -> Result<Vec<String>> {
+    let options = Options(args);
+    let revision = |option| options.get(option).map(|revision| Revision(int(revision)));
+    Ok(match name {
+        "marks" => {
+            let show = |KeptMark { holder, cut, revision, expires_at_ms }| {
+                format!("{} {cut} at {revision} until {expires_at_ms}", show::text(&holder))
+            };
+            let marks: Vec<String> = reader.kept_marks().into_iter().map(show).collect();
+            vec![format!("marks [{}]", marks.join(", "))]
+        }
+        "backup" => {
+            let page = reader.backup_page(&BackupRequest {
+                since: revision("since"),
+                upto: revision("upto"),
+                with_base: options.has("base"),
+                uses_kept_marks: options.has("kept"),
+                ..BackupRequest::new(BackupPart::Versions, Span::ALL)
+            })?;
+            let show = |version: &KeyVersion| {
+                let (key, value) = (show::text(&version.key), show::text(&version.value));
+                match version.is_deletion() {
+                    true => format!("-{key}@{}", version.revision),
+                    false => format!("{key}={value}@{}", version.revision),
+                }
+            };
+            let versions: Vec<String> = page.versions.iter().map(show).collect();
+            vec![format!("backup {}..{} [{}]", page.since, page.upto, versions.join(" "))]
+        }
+        "aged" => vec![match reader.revision_aged(int(args[0]), int(args[1]))? {
+            Some(revision) => format!("revision {revision}"),
+            None => "history has no times".into(),
         }],
         other => panic!("unknown question {other}"),
     })

@@ -49,13 +49,7 @@ pub fn outcome(outcome: &Outcome) -> String {
             format!("lease ended at {}, {} keys", lease.revision, lease.keys_removed)
         }
         Outcome::Lease(lease) => format!("lease granted until {}", lease.expires_at_ms),
-        Outcome::Renewed(renewals) => {
-            let shown = renewals.iter().map(|r| match r.ttl_ms {
-                0 => format!("{} gone", r.id.0),
-                _ => format!("{} until {}", r.id.0, r.expires_at_ms),
-            });
-            format!("renewed {}", shown.collect::<Vec<_>>().join(", "))
-        }
+        Outcome::Renewed(renewals) => renewed(renewals),
         Outcome::Lock(lock) => {
             let standing = match lock.standing {
                 LockStanding::Held { token } => format!("held token {token}"),
@@ -76,13 +70,25 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::Configured(config) => format!("configured {} epoch {}", config.span, config.epoch),
         Outcome::Marked { revision, clock_ms, .. } => format!("marked {revision} at {clock_ms}"),
         Outcome::Filled { suspended, cursor, revision, is_empty, .. } => {
-            let state = if *suspended { "suspended" } else { "serving" };
-            let empty = if *is_empty { ", empty" } else { "" };
-            format!("{state} at {revision}, cursor \"{}\"{empty}", text(cursor))
+            filled(*suspended, cursor, revision.0, *is_empty)
         }
         Outcome::Noop => "nothing".into(),
         Outcome::Refused(refusal) => format!("refused: {refusal}"),
     }
+}
+
+fn renewed(renewals: &[holdfast_kv::Renewal]) -> String {
+    let shown = renewals.iter().map(|r| match r.ttl_ms {
+        0 => format!("{} gone", r.id.0),
+        _ => format!("{} until {}", r.id.0, r.expires_at_ms),
+    });
+    format!("renewed {}", shown.collect::<Vec<_>>().join(", "))
+}
+
+fn filled(suspended: bool, cursor: &Bytes, revision: u64, is_empty: bool) -> String {
+    let state = if suspended { "suspended" } else { "serving" };
+    let empty = if is_empty { ", empty" } else { "" };
+    format!("{state} at {revision}, cursor \"{}\"{empty}", text(cursor))
 }
 
 fn users(answer: &AuthAnswer) -> String {
