@@ -30,6 +30,8 @@ const NEEDED: [&str; 4] = [
 pub struct Surroundings {
     /// A keyspace that contains the keys.
     pub keyspace: String,
+    /// The ID of that keyspace.
+    pub keyspace_id: u64,
     /// The keyspace's only range.
     pub range: u64,
     /// A lease in that range.
@@ -131,6 +133,12 @@ impl Surroundings {
             // It names its range already.
             ("holdfast.v1.SessionOpenRequest", "key") => None,
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
+            ("holdfast.v1.ImportRequest", "cursor") => bytes(&[u8::MAX]),
+            ("holdfast.v1.KeyVersion", "revision" | "create_revision" | "version")
+            | ("holdfast.v1.SavedLease", "id" | "ttl_ms") => Some(Value::U64(60_000)),
+            ("holdfast.v1.ClaimScheduleRequest", "runner_id") => bytes(OWNER),
+            ("holdfast.v1.ClaimScheduleRequest" | "holdfast.v1.ForgetScheduleRequest", "name")
+            | ("holdfast.v1.ReleaseMarksRequest", "holder") => text("schedule"),
             ("authpb.Permission", "key") => bytes(b"k"),
             ("etcdserverpb.AuthRoleGrantPermissionRequest", "name") => text(&self.role),
             ("holdfast.v1.ScanRequest" | "holdfast.v1.WatchCreate", "resume_token") => None,
@@ -166,6 +174,10 @@ impl Surroundings {
             ("LeaseRevokeRequest", "ID") => Some(Value::I64(NEW_LEASE.cast_signed())),
             ("LeaseRevokeRequest", "lease_id") => Some(Value::U64(NEW_LEASE)),
             ("StateHashRequest", "range_id") => Some(Value::U64(self.quiet_range)),
+            ("BackupReadRequest", "keyspace_id") => Some(Value::U64(self.keyspace_id)),
+            ("FillRequest" | "ImportRequest" | "AdvanceRequest", "range_id") => {
+                Some(Value::U64(self.range))
+            }
             ("CheckRequest" | "TransferLeaderRequest" | "MoveReplicaRequest", "range_id") => {
                 Some(Value::U64(self.range))
             }

@@ -73,6 +73,7 @@ pub async fn surroundings(
     }
     Ok(Surroundings {
         keyspace: keyspace.to_owned(),
+        keyspace_id: id,
         range,
         lease,
         role,

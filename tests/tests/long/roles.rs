@@ -48,6 +48,8 @@ fn users_of(method: &str) -> For {
         ("etcdserverpb.Auth", "Authenticate") => For::Anybody,
         ("holdfast.v1.Auth", "Login" | "Whoami") => For::Anybody,
         ("etcdserverpb.Auth" | "holdfast.v1.Auth", _) => For::Administrators,
+        ("holdfast.v1.Backup", "Read") => For::UsersOfKeys,
+        ("holdfast.v1.Backup", _) => For::Administrators,
         ("holdfast.v1.Cluster", "CurrentMap") => For::Users,
         ("holdfast.v1.Cluster", "Map" | "Moves" | "Status" | "WatchMap") => For::Users,
         ("holdfast.v1.Cluster", "CountKeys") => For::UsersOfKeyspace,
@@ -70,7 +72,7 @@ fn request(method: &MethodDescriptor, around: &Surroundings, caller: u8) -> Dyna
     let mut message = around.request(&method.input());
     let bytes = |bytes: &[u8]| Value::Bytes(Bytes::copy_from_slice(bytes));
     let changes = match method.input().name() {
-        "ScanRequest" => vec![("prefix", bytes(b"k"))],
+        "ScanRequest" | "BackupReadRequest" => vec![("prefix", bytes(b"k"))],
         "LeaseRevokeRequest" => vec![
             ("lease_id", Value::U64(around.lease)),
             ("ID", Value::I64(around.lease.cast_signed())),

@@ -369,6 +369,23 @@ mod tests {
     }
 
     #[test]
+    fn backup_is_implied_by_admin_and_implies_nothing() {
+        let of = |keyspace, verb| Access::In { keyspace, verb, keys: Keys::None };
+        let backup =
+            |keyspace| rules(vec![Permission { backup: true, ..permission(keyspace, "") }]);
+        let admin = rules(vec![Permission { admin: true, ..permission("shop", "") }]);
+        for rules in [&backup("shop"), &backup("sh*"), &admin] {
+            assert!(may(rules, of("shop", Verb::Backup)) && may(rules, Access::ScheduleBackups));
+            assert!(!may(rules, of("other", Verb::Backup)) && !may(rules, of("*", Verb::Backup)));
+        }
+        let all = &backup("*");
+        assert!(may(all, of("*", Verb::Backup)) && !may(all, Access::Administer));
+        assert!(!may(all, of("shop", Verb::Read)) && !may(all, of("shop", Verb::Admin)));
+        let reader = &rules(vec![Permission { read: true, ..permission("*", "") }]);
+        assert!(!may(reader, of("shop", Verb::Backup)) && !may(reader, Access::ScheduleBackups));
+    }
+
+    #[test]
     fn an_interval_needs_a_permission_for_all_of_it() {
         let read = |prefix| Permission { read: true, ..permission("default", prefix) };
         let asks = |prefix, start: &'static str, end: &'static str| {

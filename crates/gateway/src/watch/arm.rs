@@ -233,25 +233,31 @@ impl Arm {
                     if !matches!(self.source, Source::Broken) {
                         self.rest().await;
                     }
-                    match Box::pin(self.reopen()).await {
-                        Ok(()) => {}
-                        // The token was valid when the watch began. A client that opens another
-                        // watch gets another one; this one would lack the events of the range.
-                        Err(error) if error.is_unauthenticated() => {
-                            let why = "cannot resume the watch: its token has expired";
-                            return ArmItem::Failed(ApiError::NotHere(why.into()));
-                        }
-                        Err(error @ ApiError::Suspended) => return ArmItem::Failed(error),
-                        // A node that is stopping opens no source any more.
-                        Err(error) if error.is_elsewhere() && self.is_serving() => {
-                            self.source = Source::Broken;
-                            return ArmItem::Unled { range: self.range, error };
-                        }
-                        Err(error) => return ArmItem::Failed(error),
+                    if let Err(error) = Box::pin(self.reopen()).await {
+                        return self.not_reopened(error);
                     }
                 }
                 Err(error) => return ArmItem::Failed(error),
             }
+        }
+    }
+
+    /// Returns the item that reports why no source could be opened again.
+    fn not_reopened(&mut self, error: ApiError) -> ArmItem {
+        match error {
+            // The token was valid when the watch began. A client that opens another watch gets
+            // another one; this one would lack the events of the range.
+            error if error.is_unauthenticated() => {
+                let why = "cannot resume the watch: its token has expired";
+                ArmItem::Failed(ApiError::NotHere(why.into()))
+            }
+            ApiError::Suspended => ArmItem::Failed(error),
+            // A node that is stopping opens no source any more.
+            error if error.is_elsewhere() && self.is_serving() => {
+                self.source = Source::Broken;
+                ArmItem::Unled { range: self.range, error }
+            }
+            error => ArmItem::Failed(error),
         }
     }
 

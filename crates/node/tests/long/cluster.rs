@@ -65,6 +65,14 @@ pub async fn three_forgetful() -> (MutexGuard<'static, ()>, Vec<Running>) {
     (turn, nodes)
 }
 
+/// Starts three nodes, the last of which considers its disk full.
+pub async fn cluster_with_full_disk() -> (MutexGuard<'static, ()>, Vec<Running>) {
+    let turn = TURN.lock().await;
+    let nodes = vec![Running::empty().await, Running::empty().await, Running::full().await];
+    found(&nodes).await;
+    (turn, nodes)
+}
+
 /// Makes `nodes` a cluster.
 async fn found(nodes: &[Running]) {
     let peer_addresses = nodes.iter().map(Running::peer_address).collect();
@@ -80,9 +88,7 @@ async fn found(nodes: &[Running]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_a_full_disk_leads_nothing_and_the_others_serve_everything() {
-    let _turn = TURN.lock().await;
-    let nodes = [Running::empty().await, Running::empty().await, Running::full().await];
-    found(&nodes).await;
+    let (_turn, nodes) = cluster_with_full_disk().await;
     let status = |node: &Running| node.node.status();
     let full = &nodes[2];
     // The founding gave it ranges to lead.

@@ -2,6 +2,7 @@
 // Outside of a `#[test]` clippy does not see that this is test code.
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
+mod backups;
 mod checks;
 mod cluster;
 mod coordination;

@@ -26,11 +26,11 @@ fn call(identity: Identity) -> Call {
 }
 
 /// A call that shows a token or an API key to `node`.
-fn showing(node: &Running, shown: &str) -> Call {
+pub fn showing(node: &Running, shown: &str) -> Call {
     call(node.node.gateway().caller(None, Some(shown.as_bytes())))
 }
 
-async fn change(node: &Running, who: &Call, change: Change) -> Result<String, ApiError> {
+pub async fn change(node: &Running, who: &Call, change: Change) -> Result<String, ApiError> {
     let request = v1::ChangeUsersRequest { change: Some(change) };
     Ok(node.node.gateway().change_users(who, request).await?.key)
 }
@@ -54,7 +54,7 @@ async fn get(node: &Running, who: &Call, key: &'static str) -> Option<ErrorCode>
 
 /// Adds `root` and `anna`, who may use what begins with `a/`, and enables users. Returns an API key
 /// of each.
-async fn populate(node: &Running) -> [String; 2] {
+pub async fn populate(node: &Running) -> [String; 2] {
     let nobody = &call(Identity::ANONYMOUS);
     let role = || "some".to_owned();
     eventually("the cluster can have users", || async {

@@ -21,7 +21,7 @@ use holdfast_wire::v1::{self, cluster_client::ClusterClient};
 use super::cluster::{three, three_forgetful};
 use super::harness::{Running, eventually};
 
-const KEYSPACE: &str = "team";
+pub const KEYSPACE: &str = "team";
 
 fn call(identity: Identity) -> Call {
     let deadline = Deadline::after(Duration::from_secs(30));
@@ -60,7 +60,7 @@ async fn get(node: &Running, call: &Call, key: &'static str) -> Result<(), ApiEr
 }
 
 /// Creates `root` and `anna`, who may read `a`, with their names as passwords, and enables users.
-async fn populate(node: &Running) {
+pub async fn populate(node: &Running) {
     let nobody = call(Identity::ANONYMOUS);
     let gateway = node.node.gateway();
     for name in ["root", "anna"] {
@@ -82,7 +82,7 @@ async fn populate(node: &Running) {
     change(node, &nobody, EtcdAuthChange::Enable(enable)).await.unwrap();
 }
 
-async fn login(node: &Running, name: &str) -> Result<String, ApiError> {
+pub async fn login(node: &Running, name: &str) -> Result<String, ApiError> {
     let (nobody, password) = (call(Identity::ANONYMOUS), Password::new(name.to_owned()));
     let gateway = node.node.gateway();
     let answer = gateway.authenticate(&nobody, KEYSPACE, name.to_owned(), password).await?;

@@ -249,6 +249,15 @@ mod tests {
     }
 
     #[test]
+    fn id_of_a_restored_keyspace_fits_into_a_header() {
+        let mut place = place(Span::split_ring(256));
+        place.reached.iter_mut().for_each(|one| one.revision.0 += 1 << 52);
+        let id = place.id();
+        assert!(id.len() < 3_000, "{} bytes", id.len());
+        assert_eq!(Place::from_id(&id), Some(place));
+    }
+
+    #[test]
     fn an_id_that_was_cut_or_changed_is_refused() {
         let id = place(Span::split_ring(8)).id();
         for at in 0..id.len() {
