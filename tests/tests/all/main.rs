@@ -24,5 +24,6 @@ mod spread;
 #[path = "../support/mod.rs"]
 mod support;
 mod surfaces;
+mod suspension;
 mod transfers;
 mod watches;
