@@ -8,10 +8,12 @@
 
 mod archive;
 pub mod catalog;
+pub mod create;
 mod digest;
 mod error;
 pub mod format;
 mod merge;
+pub mod prune;
 pub mod restore;
 mod snapshot;
 pub mod store;

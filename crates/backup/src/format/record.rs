@@ -1,7 +1,7 @@
 //! The kinds of records in runs, and how they are packed into frames.
 
 use bytes::Bytes;
-use holdfast_model::{Span, position};
+use holdfast_model::{LeaseId, Span, position};
 use holdfast_wire::v1::{KeyVersion, SavedAuthRecord, SavedLease};
 use prost::Message;
 
@@ -31,7 +31,11 @@ impl Record for KeyVersion {
     }
 }
 
-impl Record for SavedLease {}
+impl Record for SavedLease {
+    fn is_in(&self, span: Span) -> bool {
+        span.contains(LeaseId(self.id).position())
+    }
+}
 
 impl Record for SavedAuthRecord {
     fn value_mut(&mut self) -> Option<&mut Bytes> {

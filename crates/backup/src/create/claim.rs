@@ -1,0 +1,149 @@
+//! The right to run a schedule: acquired, renewed while work is in progress, and released.
+//!
+//! The claim only keeps two runners from wasting each other's work. If it lapses unnoticed, both
+//! backups are still correct: a range never responds with less than the versions that were asked
+//! for, whoever has released its marks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_client::Error as ClientError;
+use holdfast_runtime::{Deadline, sleep, timeout};
+use holdfast_wire::v1::{BackupSchedule, BackupSuccess, ClaimScheduleRequest};
+use tokio::sync::watch;
+
+use super::{Event, Job};
+use crate::{Error, Result};
+
+/// The time for which a claim is valid, and thus the time that a standby needs to take over.
+const HOLD: Duration = Duration::from_secs(15);
+const RENEW_EVERY: Duration = Duration::from_secs(4);
+/// The time between the attempts of a process that waits for the claim.
+pub const POLL_EVERY: Duration = Duration::from_secs(2);
+/// The time limit of requests that only clean up.
+pub const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
+
+/// One process's claim on a schedule.
+pub struct Claim<'a> {
+    job: &'a Job,
+    runner_id: Bytes,
+    interval: Option<Duration>,
+    /// The reason why the work under the claim must stop, once there is one.
+    halted: watch::Sender<Option<Error>>,
+}
+
+impl<'a> Claim<'a> {
+    pub fn new(job: &'a Job, interval: Option<Duration>) -> Self {
+        let runner_id = Bytes::copy_from_slice(&job.entropy.u128().to_le_bytes());
+        Self { job, runner_id, interval, halted: watch::Sender::new(None) }
+    }
+
+    /// Acquires or renews the claim, and returns the schedule. Fails with [`Error::Busy`].
+    pub async fn renew(&self) -> Result<BackupSchedule> {
+        self.send(HOLD, None).await
+    }
+
+    /// Acquires the claim. It waits long enough for that of a killed process to expire.
+    pub async fn acquire_soon(&self) -> Result<()> {
+        let deadline = Deadline::after(HOLD + POLL_EVERY);
+        let mut is_reported = false;
+        loop {
+            match self.renew().await {
+                Err(Error::Busy { runner, .. }) if !deadline.has_passed() => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        self.job.observer.event(Event::Standby { runner });
+                    }
+                }
+                other => return other.map(drop),
+            }
+            sleep(POLL_EVERY).await;
+        }
+    }
+
+    /// Records the last success of the schedule.
+    pub async fn record(&self, success: BackupSuccess) -> Result<()> {
+        self.send(HOLD, Some(success)).await.map(drop)
+    }
+
+    /// Releases the claim if the cluster responds soon. Otherwise it expires.
+    pub async fn release(&self) {
+        let _ = timeout(CLEANUP_LIMIT, self.send(Duration::ZERO, None)).await;
+    }
+
+    /// Renews the claim while `work` runs. If the claim is lost or `stop` completes, the guarded
+    /// steps of `work` fail, and `work` can clean up.
+    pub async fn hold<T>(
+        &self,
+        stop: impl Future<Output = ()>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        self.halted.send_replace(None);
+        let watch = async {
+            let lost = async {
+                loop {
+                    sleep(RENEW_EVERY).await;
+                    // While the cluster is unavailable, nobody else can acquire the claim either.
+                    if let Err(error @ Error::Busy { .. }) = self.renew().await {
+                        return Err::<(), _>(error);
+                    }
+                }
+            };
+            self.halted.send_replace(until(stop, lost).await.err());
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            never = watch => never,
+            done = work => done,
+        }
+    }
+
+    /// Runs `step`, and abandons it if the work under the claim must stop.
+    pub async fn guard<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        let mut halted = self.halted.subscribe();
+        let reason = async {
+            let reason = halted.wait_for(Option::is_some).await;
+            reason.ok().and_then(|reason| reason.clone()).unwrap_or(Error::Interrupted)
+        };
+        tokio::select! {
+            biased;
+            reason = reason => Err(reason),
+            done = step => done,
+        }
+    }
+
+    async fn send(&self, hold: Duration, success: Option<BackupSuccess>) -> Result<BackupSchedule> {
+        let request = ClaimScheduleRequest {
+            name: self.job.schedule.clone(),
+            runner_id: self.runner_id.clone(),
+            runner: self.job.runner.clone(),
+            hold_ms: hold.as_millis() as u64,
+            interval_ms: self.interval.map(|interval| interval.as_millis() as u64),
+            success,
+        };
+        let response = self.job.source.claim_schedule(request).await;
+        // A claim whose outcome is unknown expires, and leaves nothing for a user to find out.
+        let response = response.map_err(|error| match error {
+            ClientError::Unknown(text) => ClientError::Unavailable(text),
+            error => error,
+        })?;
+        let schedule = response.schedule.unwrap_or_default();
+        if !response.granted {
+            let runner = schedule.runner.escape_debug().to_string();
+            return Err(Error::Busy { schedule: self.job.schedule.clone(), runner });
+        }
+        Ok(schedule)
+    }
+}
+
+/// Runs `step`, and fails with [`Error::Interrupted`] when `stop` completes.
+pub async fn until<T>(
+    stop: impl Future<Output = ()>,
+    step: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    tokio::select! {
+        biased;
+        () = stop => Err(Error::Interrupted),
+        done = step => done,
+    }
+}

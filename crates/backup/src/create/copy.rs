@@ -1,0 +1,222 @@
+//! Copies spans from the cluster into the runs of one backup.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use holdfast_client::Error as ClientError;
+use holdfast_wire::v1::{BackupPart, BackupReadRequest, BackupReadResponse, KeyspaceKind};
+use parking_lot::Mutex;
+
+use super::{Job, Progress, malformed};
+use crate::format::{KeyspaceBackup, SpanBackup, Writer};
+use crate::{Error, Result};
+
+/// The number of spans that are read at a time.
+pub const SPANS_IN_FLIGHT: usize = 4;
+/// The number of times that a page is requested. Each time, the SDK tries all replicas.
+const READ_ATTEMPTS_MAX: u32 = 4;
+const READ_PAUSE: Duration = Duration::from_secs(1);
+
+/// The copying of the spans of one backup.
+pub struct Copier<'a> {
+    pub job: &'a Job,
+    pub writer: Writer,
+    /// Locked because the readers of all spans add to it.
+    progress: Mutex<Progress>,
+}
+
+/// What the requests for one span have in common.
+#[derive(Clone, Copy)]
+pub struct Origin {
+    pub keyspace_id: u64,
+    pub is_base: bool,
+    pub has_auth: bool,
+    /// The node to salvage the span from, or 0.
+    pub salvage_node_id: u64,
+}
+
+/// A span, and how far it has been read.
+#[derive(Clone)]
+struct Piece {
+    span: SpanBackup,
+    /// The parts that are left, last first.
+    parts: Vec<BackupPart>,
+    cursor: Bytes,
+}
+
+impl Origin {
+    pub fn of(keyspace: &KeyspaceBackup) -> Self {
+        Self {
+            keyspace_id: keyspace.settings.id,
+            is_base: keyspace.is_base,
+            has_auth: keyspace.settings.kind() == KeyspaceKind::Etcd,
+            salvage_node_id: 0,
+        }
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(job: &'a Job, directory: String) -> Self {
+        let writer = Writer::new(&job.archive, directory, job.entropy.clone());
+        Self { job, writer: writer.with_object_bytes(job.object_bytes), progress: Mutex::default() }
+    }
+
+    /// Fills the runs of `keyspaces`. Returns the IDs of the increments whose history is lost,
+    /// which must be replaced.
+    pub async fn keyspaces(
+        &self,
+        mut keyspaces: Vec<&mut KeyspaceBackup>,
+    ) -> Result<BTreeSet<u64>> {
+        // Locked because the other spans of such a keyspace are skipped.
+        let lost = Mutex::new(BTreeSet::new());
+        let mut copies = Vec::new();
+        for (at, keyspace) in keyspaces.iter_mut().enumerate() {
+            let (origin, lost) = (Origin::of(keyspace), &lost);
+            for span in std::mem::take(&mut keyspace.spans) {
+                copies.push(async move { (at, self.span_unless_lost(origin, span, lost).await) });
+            }
+        }
+        self.report(|progress| progress.spans += copies.len() as u64);
+        let mut copies = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT);
+        while let Some((at, spans)) = copies.next().await {
+            keyspaces[at].spans.extend(spans?);
+            self.report(|progress| progress.spans_done += 1);
+        }
+        for keyspace in keyspaces {
+            keyspace.spans.sort_by_key(|span| span.start);
+        }
+        Ok(std::mem::take(&mut *lost.lock()))
+    }
+
+    /// Fills the runs of `span`. It is returned in several parts if its range has split.
+    pub async fn span(&self, origin: Origin, span: SpanBackup) -> Result<Vec<SpanBackup>> {
+        let parts = [
+            (BackupPart::Auth, origin.has_auth),
+            (BackupPart::Leases, true),
+            (BackupPart::Versions, origin.is_base || span.since < span.upto),
+        ];
+        let parts = parts.into_iter().filter(|part| part.1).map(|part| part.0).collect();
+        let mut pieces = vec![Piece { span, parts, cursor: Bytes::new() }];
+        let mut done = Vec::new();
+        while let Some(mut piece) = pieces.pop() {
+            while let Some(&part) = piece.parts.last() {
+                let page = self.read(self.request(origin, &piece, part)).await?;
+                pieces.extend(piece.split_at(page.end));
+                self.store(&mut piece, part, page).await?;
+            }
+            done.push(piece.span);
+        }
+        Ok(done)
+    }
+
+    /// Returns a page. It outlasts elections, moves and restarts of nodes.
+    pub async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse> {
+        // A salvage tries another node instead.
+        let mut attempts = if request.salvage_node_id == 0 { READ_ATTEMPTS_MAX } else { 1 };
+        loop {
+            attempts -= 1;
+            match self.job.source.read(request.clone()).await {
+                Err(error) if attempts > 0 && is_of_replica(&error) => {
+                    holdfast_runtime::sleep(READ_PAUSE).await;
+                }
+                page => return Ok(page?),
+            }
+        }
+    }
+
+    pub fn report(&self, change: impl FnOnce(&mut Progress)) {
+        let mut progress = self.progress.lock();
+        change(&mut progress);
+        self.job.observer.progress(*progress);
+    }
+
+    async fn span_unless_lost(
+        &self,
+        origin: Origin,
+        span: SpanBackup,
+        lost: &Mutex<BTreeSet<u64>>,
+    ) -> Result<Vec<SpanBackup>> {
+        if lost.lock().contains(&origin.keyspace_id) {
+            return Ok(Vec::new());
+        }
+        // Boxed, so that the futures of thousands of waiting spans are small.
+        match Box::pin(self.span(origin, span)).await {
+            Err(Error::Cluster(ClientError::Compacted { .. })) if !origin.is_base => {
+                lost.lock().insert(origin.keyspace_id);
+                Ok(Vec::new())
+            }
+            copied => copied,
+        }
+    }
+
+    fn request(&self, origin: Origin, piece: &Piece, part: BackupPart) -> BackupReadRequest {
+        let is_versions = part == BackupPart::Versions;
+        BackupReadRequest {
+            keyspace_id: origin.keyspace_id,
+            start: piece.span.start,
+            end: piece.span.end,
+            part: part.into(),
+            prefix: if is_versions { self.job.scope.prefix.clone() } else { Bytes::new() },
+            since: Some(if is_versions { piece.span.since } else { piece.span.upto }),
+            upto: Some(piece.span.upto),
+            with_base: is_versions && origin.is_base,
+            cursor: piece.cursor.clone(),
+            bytes_max: self.job.page_bytes,
+            since_age_ms: 0,
+            salvage_node_id: origin.salvage_node_id,
+        }
+    }
+
+    async fn store(
+        &self,
+        piece: &mut Piece,
+        part: BackupPart,
+        page: BackupReadResponse,
+    ) -> Result<()> {
+        if !page.next.is_empty() && page.next == piece.cursor {
+            return Err(malformed("the cursor of a backup's page does not advance"));
+        }
+        // A copy, because the cursor would keep the memory of the whole page.
+        piece.cursor = Bytes::copy_from_slice(&page.next);
+        if piece.cursor.is_empty() {
+            piece.parts.pop();
+        }
+        let BackupReadResponse { versions, leases, auth, .. } = page;
+        let span = &mut piece.span;
+        match part {
+            BackupPart::Leases => self.writer.append(&mut span.leases, leases).await,
+            BackupPart::Auth => self.writer.append(&mut span.auth, auth).await,
+            BackupPart::Versions | BackupPart::Unspecified => {
+                let (count, before) = (versions.len() as u64, span.versions.bytes);
+                self.writer.append(&mut span.versions, versions).await?;
+                self.report(|progress| {
+                    progress.versions += count;
+                    progress.bytes += span.versions.bytes - before;
+                });
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Piece {
+    /// Ends the piece at `end`, and returns the rest, if `end` lies inside it.
+    fn split_at(&mut self, end: u64) -> Option<Self> {
+        if end == self.span.start || !self.span.span().contains(end) {
+            return None;
+        }
+        for run in [&mut self.span.versions, &mut self.span.leases, &mut self.span.auth] {
+            run.shared_records = run.records;
+        }
+        let mut rest = self.clone();
+        (self.span.end, rest.span.start) = (end, end);
+        Some(rest)
+    }
+}
+
+/// Returns whether another replica, or the same one later, may be able to respond.
+fn is_of_replica(error: &ClientError) -> bool {
+    error.is_retryable() || matches!(error, ClientError::Internal(_))
+}

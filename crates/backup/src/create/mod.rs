@@ -1,0 +1,213 @@
+//! Creates backups: once, on a schedule, or as a salvage.
+//!
+//! The steps of a backup, in `steps.rs`, are ordered so that after a crash at any of them the last
+//! recorded backup and its marks still stand:
+//! 1. Claim the schedule. The cluster responds with the last success, which becomes the parent.
+//! 2. Take a cut that keeps its marks, and retains those of the parent.
+//! 3. Write the objects, and then the manifest.
+//! 4. Record the success, and then release the marks of the parent.
+
+mod claim;
+mod copy;
+mod cut;
+mod event;
+mod plan;
+mod salvage;
+mod schedule;
+mod source;
+mod steps;
+mod upkeep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::{Clock, Entropy};
+use holdfast_model::SYSTEM_KEYSPACE;
+use holdfast_wire::v1::MapResponse;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use event::{Created, Event, Observer, Progress};
+pub use schedule::Timetable;
+pub use source::{Requested, Source};
+
+use self::claim::Claim;
+use crate::format::{OBJECT_BYTES, Scope, cluster_name};
+use crate::{Archive, Error, Result};
+
+/// The size of the pages that are read. With a value of 10 MiB, a page has up to 12 MiB, and each
+/// of four readers holds it up to three times: received, decoded and compressed.
+const PAGE_BYTES: u32 = 2 * 1024 * 1024;
+const SCHEDULE_NAME_BYTES_MAX: usize = 64;
+
+/// What is backed up, from where to where. [`Job::new`] sets defaults, which can be changed.
+#[derive(Clone)]
+pub struct Job {
+    /// The cluster.
+    pub source: Arc<dyn Source>,
+    /// The store and the key.
+    pub archive: Archive,
+    /// The keys to back up.
+    pub scope: Scope,
+    /// The name of the schedule. The default depends only on the store's location and the scope.
+    pub schedule: String,
+    /// The description of this process for operators, up to 255 bytes.
+    pub runner: String,
+    /// The clock.
+    pub clock: Arc<dyn Clock>,
+    /// The source of salts and IDs. It must be unpredictable if backups are encrypted.
+    pub entropy: Arc<dyn Entropy>,
+    /// The receiver of events and progress.
+    pub observer: Arc<dyn Observer>,
+    /// The size of the pages that are read.
+    pub page_bytes: u32,
+    /// The size of the objects that are written, up to [`OBJECT_BYTES`].
+    pub object_bytes: usize,
+}
+
+/// The options of a single backup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Whether to begin a new chain even if an increment is possible.
+    pub full: bool,
+    /// The time after which the cluster expects the next backup. `None` leaves it unchanged.
+    pub interval: Option<Duration>,
+}
+
+impl Job {
+    /// Returns a job with the default schedule name and sizes, and without an observer.
+    pub fn new(
+        source: Arc<dyn Source>,
+        archive: Archive,
+        mut scope: Scope,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
+        scope.keyspaces.sort();
+        scope.keyspaces.dedup();
+        Self {
+            schedule: default_schedule(&archive.store().location(), &scope),
+            runner: "holdfast backup".into(),
+            observer: Arc::new(()),
+            page_bytes: PAGE_BYTES,
+            object_bytes: OBJECT_BYTES,
+            source,
+            archive,
+            scope,
+            clock,
+            entropy,
+        }
+    }
+
+    /// Creates one backup, which is an increment if it can be. When `stop` completes, the backup is
+    /// abandoned and its objects are deleted, unless it is almost done.
+    ///
+    /// # Errors
+    /// After [`Error::Unknown`] the backup may exist. After any other error it does not. Earlier
+    /// backups are never affected.
+    pub async fn create(
+        &self,
+        options: Options,
+        stop: impl Future<Output = ()> + Send,
+    ) -> Result<Created> {
+        let mut stop = std::pin::pin!(stop);
+        let claim = Claim::new(self, options.interval);
+        let claimed = async {
+            let cluster = self.cluster().await?;
+            claim.acquire_soon().await?;
+            Ok(cluster)
+        };
+        let cluster = claim::until(&mut stop, claimed).await?;
+        let done = claim.hold(stop, self.back_up(&claim, &cluster, options.full, None)).await;
+        claim.release().await;
+        done.map(|done| done.created)
+    }
+
+    /// Checks the job against the cluster, before a schedule is created, and returns its ID.
+    async fn cluster(&self) -> Result<String> {
+        check_schedule_name(&self.schedule)?;
+        self.check_scope(&self.source.current_map().await?)
+    }
+
+    fn check_scope(&self, map: &MapResponse) -> Result<String> {
+        for name in &self.scope.keyspaces {
+            if name == SYSTEM_KEYSPACE {
+                return Err(Error::Invalid(format!(
+                    "keyspace {name} cannot be backed up by itself; omit --keyspace to back up all \
+                     keyspaces with their settings and the users"
+                )));
+            }
+            if !map.keyspaces.iter().any(|keyspace| keyspace.name == *name) {
+                let text = format!("{name:?}; `holdfast keyspace list` lists the keyspaces");
+                return Err(holdfast_client::Error::UnknownKeyspace(text).into());
+            }
+        }
+        if map.cluster_id.len() != 16 {
+            return Err(malformed("the cluster map has no cluster ID"));
+        }
+        Ok(cluster_name(&map.cluster_id))
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.clock.wall().as_millis() as u64
+    }
+
+    fn warn(&self, text: String) {
+        self.observer.event(Event::Warning(text));
+    }
+}
+
+fn malformed(problem: &str) -> Error {
+    holdfast_client::Error::Malformed(problem.to_owned()).into()
+}
+
+fn is_name_character(character: char) -> bool {
+    matches!(character, 'a'..='z' | '0'..='9' | '.' | '_' | '-')
+}
+
+fn check_schedule_name(name: &str) -> Result<()> {
+    if (1..=SCHEDULE_NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_name_character) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "schedule name {name:?} is invalid; use 1 to {SCHEDULE_NAME_BYTES_MAX} characters from \
+         a-z, 0-9, '.', '_' and '-'"
+    )))
+}
+
+/// Returns the last part of `location`, for people, and a hash of it all and of `scope`.
+fn default_schedule(location: &str, scope: &Scope) -> String {
+    let location = location.trim_end_matches('/');
+    let last = location.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
+    let readable = last.chars().filter(|character| is_name_character(*character));
+    let readable: String = readable.skip_while(|c| !c.is_alphanumeric()).take(24).collect();
+    let readable = if readable.is_empty() { "backup" } else { &readable };
+    let identity = format!("{location}\0{}\0", scope.keyspaces.join("\0"));
+    let hash = xxh3_64(&[identity.as_bytes(), &scope.prefix].concat());
+    format!("{readable}-{:08x}", hash as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn default_schedule_is_valid_and_depends_on_store_and_scope() {
+        let shop = Scope { keyspaces: vec!["shop".into()], ..Scope::default() };
+        let carts = Scope { prefix: "cart/".into(), ..shop.clone() };
+        let all = Scope::default();
+        let mut names = vec![
+            default_schedule("/mnt/Backups", &all),
+            default_schedule("/mnt/Backups", &shop),
+            default_schedule("/mnt/Backups", &carts),
+            default_schedule("s3://bucket/backups", &all),
+            default_schedule("/mnt/備份", &all),
+            default_schedule(&format!("/-{}", "x".repeat(200)), &all),
+        ];
+        assert_eq!(names[0], default_schedule("/mnt/Backups/", &all));
+        assert!(names[0].starts_with("backups-") && names[5].starts_with('x'), "{names:?}");
+        assert!(names.iter().all(|name| check_schedule_name(name).is_ok()), "{names:?}");
+        names.sort();
+        names.dedup();
+        assert_eq!(names.len(), 6);
+    }
+}

@@ -1,0 +1,96 @@
+//! The decisions of a backup: whether it can be an increment, which revisions it reads, and which
+//! recorded cuts it can restore.
+
+use std::sync::Arc;
+
+use super::cut::{Cut, CutKeyspace, is_at_or_after, overlaps};
+use crate::format::{
+    CutSummary, INCREMENTS_MAX, KeyId, KeyspaceBackup, Manifest, Scope, SpanBackup, SpanPoint,
+    pack_cuts,
+};
+
+/// Returns the reason why the backup at `cut` cannot follow `parent`, if there is one.
+pub fn obstacle(
+    parent: &Manifest,
+    cut: &Cut,
+    scope: &Scope,
+    key_id: Option<KeyId>,
+) -> Option<&'static str> {
+    let summary = &parent.summary;
+    [
+        (parent.key_id != key_id, "the key has changed"),
+        (summary.scope != *scope, "the keyspaces or the prefix have changed"),
+        (summary.is_salvage, "the last backup is a salvage"),
+        (summary.depth >= INCREMENTS_MAX, "the chain has reached its maximum length"),
+        (cut.system_revision < summary.system_revision, "the cluster was set back"),
+        (cut.wall_ms <= summary.wall_ms(), "the wall clock was set back"),
+    ]
+    .into_iter()
+    .find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+/// Returns the empty runs of a base.
+pub fn base(keyspace: &CutKeyspace) -> KeyspaceBackup {
+    let spans = keyspace.points.iter().map(|point| SpanBackup {
+        start: point.span.start,
+        end: point.span.end,
+        since: point.revision,
+        upto: point.revision,
+        ..SpanBackup::default()
+    });
+    let settings = keyspace.settings.clone();
+    KeyspaceBackup { settings, is_base: true, spans: spans.collect(), cuts: Vec::new() }
+}
+
+/// Returns the empty runs of an increment, unless `parent` is no ancestor of the keyspace.
+pub fn increment(keyspace: &CutKeyspace, parent: &Manifest) -> Option<KeyspaceBackup> {
+    let previous = points(&parent.keyspace(keyspace.settings.id)?.spans, |span| span.upto);
+    let spans = overlaps(&previous, &keyspace.points).into_iter().map(|(span, since, upto)| {
+        let (start, end) = (span.start, span.end);
+        (since <= upto).then(|| SpanBackup { start, end, since, upto, ..SpanBackup::default() })
+    });
+    let spans = spans.collect::<Option<_>>()?;
+    let settings = keyspace.settings.clone();
+    Some(KeyspaceBackup { settings, is_base: false, spans, cuts: Vec::new() })
+}
+
+/// Stores in `keyspaces` the cuts that they can be restored to, and returns their summaries. These
+/// are `cut`, and those of `recorded` after `after_ms` that lie within all increments.
+pub fn attach_cuts(
+    keyspaces: &mut [KeyspaceBackup],
+    cut: &Cut,
+    recorded: &[Arc<Cut>],
+    after_ms: u64,
+) -> Vec<CutSummary> {
+    let mut between: Vec<&Cut> = recorded.iter().map(Arc::as_ref).collect();
+    let has_increments = keyspaces.iter().any(|keyspace| !keyspace.is_base);
+    between.retain(|one| has_increments && after_ms < one.wall_ms && one.wall_ms < cut.wall_ms);
+    for keyspace in keyspaces.iter().filter(|keyspace| !keyspace.is_base) {
+        let since = points(&keyspace.spans, |span| span.since);
+        let upto = points(&keyspace.spans, |span| span.upto);
+        between.retain(|one| {
+            let found = one.points(&keyspace.settings);
+            found.is_some_and(|found| is_at_or_after(found, &since) && is_at_or_after(&upto, found))
+        });
+    }
+    for keyspace in keyspaces.iter_mut() {
+        let earlier = between.iter().copied().filter(|_| !keyspace.is_base);
+        let cuts = earlier.chain([cut]).map(|one| {
+            (one.wall_ms, one.points(&keyspace.settings).expect("the cut has the keyspace"))
+        });
+        keyspace.cuts = pack_cuts(cuts);
+    }
+    let is_increment = |id| keyspaces.iter().any(|one| one.settings.id == id && !one.is_base);
+    let summaries = between.iter().map(|one| {
+        let lacking = one.keyspaces.iter().filter(|keyspace| !is_increment(keyspace.settings.id));
+        let lacking = lacking.map(|keyspace| keyspace.settings.name.clone()).collect();
+        CutSummary { wall_ms: one.wall_ms, lacking }
+    });
+    summaries.chain([CutSummary { wall_ms: cut.wall_ms, lacking: Vec::new() }]).collect()
+}
+
+fn points(spans: &[SpanBackup], revision: fn(&SpanBackup) -> u64) -> Vec<SpanPoint> {
+    let point =
+        |span: &SpanBackup| SpanPoint { span: span.span(), revision: revision(span), clock_ms: 0 };
+    spans.iter().map(point).collect()
+}

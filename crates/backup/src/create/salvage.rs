@@ -1,0 +1,232 @@
+//! A backup without a quorum: each span is read from the replica that has applied the most.
+//!
+//! It changes nothing in the cluster. There is no cut, so the spans can be of different times.
+
+use std::cmp::Reverse;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
+use holdfast_wire::v1::{
+    BackupPart, BackupReadRequest, ExportUsersRequest, ExportUsersResponse, Keyspace, MapResponse,
+    Range, StatusResponse,
+};
+
+use super::claim::until;
+use super::copy::{Copier, Origin, SPANS_IN_FLIGHT};
+use super::cut::{Cut, covers_ring};
+use super::{Created, Event, Job, malformed};
+use crate::format::{CutSummary, KeyspaceBackup, Manifest, SpanBackup, SpanPoint, pack_cuts};
+use crate::{Error, Result};
+
+/// The state of the cluster as the reachable nodes know it.
+struct Survey {
+    map: MapResponse,
+    statuses: Vec<StatusResponse>,
+    /// The time and the cluster. It has no points.
+    cut: Cut,
+}
+
+impl Job {
+    /// Copies whatever the reachable nodes have into a full backup that no increment can follow.
+    /// A span that no node can provide is reported as a warning, and is missing from the backup.
+    ///
+    /// # Errors
+    /// As for [`Job::create`].
+    pub async fn salvage(&self, stop: impl Future<Output = ()> + Send) -> Result<Created> {
+        let started = self.clock.monotonic();
+        let mut stop = std::pin::pin!(stop);
+        let survey = until(&mut stop, self.survey()).await?;
+        let id = self.new_id(survey.cut.wall_ms);
+        let full_because = Some("it is a salvage".to_owned());
+        self.observer.event(Event::Started { id: id.clone(), full_because });
+        let copier = Copier::new(self, format!("{}/{id}", survey.cut.cluster));
+        let manifest = until(stop, self.salvage_all(&copier, &survey, &id)).await;
+        let manifest = self.commit(&copier, manifest).await?;
+        self.warn_of_hashes(&manifest, None);
+        let (key_id, elapsed) = (manifest.key_id, self.clock.monotonic() - started);
+        Ok(Created { summary: manifest.summary, key_id, is_recorded: false, elapsed })
+    }
+
+    async fn survey(&self) -> Result<Survey> {
+        let map = self.source.map().await?;
+        let cluster = self.check_scope(&map)?;
+        if map.partial && self.scope.keyspaces.is_empty() {
+            let text = "a salvage of all keyspaces requires the permission `backup` for all";
+            return Err(holdfast_client::Error::PermissionDenied(text.to_owned()).into());
+        }
+        let mut requests = Vec::new();
+        for node in &map.nodes {
+            requests.push(self.source.status(NodeId(node.id)));
+        }
+        let mut statuses = Vec::new();
+        let mut failure = malformed("the cluster map has no nodes");
+        for (node, status) in map.nodes.iter().zip(join_all(requests).await) {
+            match status {
+                Ok(status) if status.cluster_id == map.cluster_id => statuses.push(status),
+                Ok(_) => self.warn(format!("node {} is left out: it has lost its data", node.id)),
+                Err(error) => {
+                    self.warn(format!("node {} is left out: {error}", node.id));
+                    failure = error.into();
+                }
+            }
+        }
+        if statuses.is_empty() {
+            return Err(failure);
+        }
+        if let Some(newer) = statuses.iter().find(|status| status.map_revision > map.revision) {
+            self.warn(format!(
+                "node {} has a newer cluster map than node {}, so recent keyspaces or settings \
+                 may be left out; to include them, give only its address in --endpoints",
+                newer.node_id, map.node_id
+            ));
+        }
+        let (wall_ms, system_revision) = (self.wall_ms(), map.revision);
+        Ok(Survey {
+            map,
+            statuses,
+            cut: Cut { cluster, wall_ms, system_revision, ..Cut::default() },
+        })
+    }
+
+    async fn salvage_all(
+        &self,
+        copier: &Copier<'_>,
+        survey: &Survey,
+        id: &str,
+    ) -> Result<Manifest> {
+        let mut chosen: Vec<&Keyspace> = survey.map.keyspaces.iter().collect();
+        chosen.retain(|keyspace| match self.scope.keyspaces.as_slice() {
+            [] => keyspace.name != SYSTEM_KEYSPACE && !keyspace.suspended,
+            names => names.contains(&keyspace.name),
+        });
+        chosen.sort_by_key(|keyspace| &keyspace.name);
+        let spans: usize = chosen.iter().map(|keyspace| survey.ranges(keyspace).len()).sum();
+        copier.report(|progress| progress.spans = spans as u64);
+        let users = self.salvage_users().await;
+        let mut keyspaces = Vec::new();
+        for settings in chosen {
+            keyspaces.push(salvage_keyspace(copier, survey, settings).await?);
+        }
+        if keyspaces.iter().flat_map(|keyspace| &keyspace.spans).all(|span| span.is_missing) {
+            let text = "no reachable node can provide any range; nothing was salvaged";
+            return Err(holdfast_client::Error::Unavailable(text.to_owned()).into());
+        }
+        let mut summary = self.summary(id, &survey.cut);
+        summary.is_salvage = true;
+        summary.cuts = vec![CutSummary { wall_ms: survey.cut.wall_ms, lacking: Vec::new() }];
+        self.finish(copier, summary, keyspaces, users).await
+    }
+
+    async fn salvage_users(&self) -> Option<ExportUsersResponse> {
+        if !self.scope.keyspaces.is_empty() {
+            return None;
+        }
+        let users = self.source.export_users(ExportUsersRequest { salvage: true }).await;
+        users.inspect_err(|error| self.warn(format!("the users are left out: {error}"))).ok()
+    }
+}
+
+impl Survey {
+    /// Returns the ranges of a keyspace by position.
+    fn ranges(&self, keyspace: &Keyspace) -> Vec<&Range> {
+        let mut ranges: Vec<&Range> = self.map.ranges.iter().collect();
+        ranges.retain(|range| range.keyspace_id == keyspace.id);
+        ranges.sort_by_key(|range| range.start);
+        ranges
+    }
+
+    /// Returns the nodes that have data of a range, best first. Only committed entries are applied,
+    /// so the indexes of different replicas can be compared.
+    fn holders(&self, range: &Range) -> Vec<u64> {
+        let mut holders = Vec::new();
+        for status in &self.statuses {
+            let replicas = status.replicas.iter().filter(|replica| replica.range_id == range.id);
+            holders.extend(replicas.filter(|replica| replica.applied_index > 0).map(|replica| {
+                (!replica.failure.is_empty(), Reverse(replica.applied_index), status.node_id)
+            }));
+        }
+        holders.sort_unstable();
+        holders.into_iter().map(|holder| holder.2).collect()
+    }
+}
+
+async fn salvage_keyspace(
+    copier: &Copier<'_>,
+    survey: &Survey,
+    settings: &Keyspace,
+) -> Result<KeyspaceBackup> {
+    let ranges = survey.ranges(settings);
+    if !covers_ring(ranges.iter().map(|range| Span { start: range.start, end: range.end })) {
+        return Err(malformed("the ranges in the cluster map do not cover a keyspace"));
+    }
+    let empty = KeyspaceBackup { settings: settings.clone(), is_base: true, ..Default::default() };
+    let mut copies = Vec::new();
+    for range in ranges {
+        copies.push(salvage_range(copier, survey, &empty, range));
+    }
+    let mut copies = stream::iter(copies).buffer_unordered(SPANS_IN_FLIGHT);
+    let mut found = Vec::new();
+    while let Some(copied) = copies.next().await {
+        found.extend(copied?);
+        copier.report(|progress| progress.spans_done += 1);
+    }
+    found.sort_by_key(|(span, _)| span.start);
+    let (spans, points): (Vec<SpanBackup>, Vec<SpanPoint>) = found.into_iter().unzip();
+    let cuts = pack_cuts([(survey.cut.wall_ms, points.as_slice())]);
+    Ok(KeyspaceBackup { spans, cuts, ..empty.clone() })
+}
+
+async fn salvage_range(
+    copier: &Copier<'_>,
+    survey: &Survey,
+    keyspace: &KeyspaceBackup,
+    range: &Range,
+) -> Result<Vec<(SpanBackup, SpanPoint)>> {
+    let name = format!("range {} of keyspace {:?}", range.id, keyspace.settings.name);
+    let missing = SpanBackup { start: range.start, end: range.end, ..SpanBackup::default() };
+    let mut found = (vec![SpanBackup { is_missing: true, ..missing.clone() }], 0);
+    for salvage_node_id in survey.holders(range) {
+        let origin = Origin { salvage_node_id, ..Origin::of(keyspace) };
+        match salvage_replica(copier, origin, missing.clone()).await {
+            Ok(copied) => {
+                found = copied;
+                break;
+            }
+            Err(Error::Cluster(error)) => {
+                copier.job.warn(format!("node {salvage_node_id} cannot provide {name}: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if found.0.iter().any(|span| span.is_missing) {
+        copier.job.warn(format!("{name} is missing from the backup: no reachable node has it"));
+    }
+    // The clock of a range without a leader stands still, which must not prolong TTLs.
+    let clock_ms = found.1.max(survey.cut.wall_ms);
+    let with_point = |span: SpanBackup| {
+        let point = SpanPoint { span: span.span(), revision: span.upto, clock_ms };
+        (span, point)
+    };
+    Ok(found.0.into_iter().map(with_point).collect())
+}
+
+/// Copies `span` at the newest revision of one replica, and returns it with the replica's clock.
+async fn salvage_replica(
+    copier: &Copier<'_>,
+    origin: Origin,
+    span: SpanBackup,
+) -> Result<(Vec<SpanBackup>, u64)> {
+    let probe = BackupReadRequest {
+        keyspace_id: origin.keyspace_id,
+        start: span.start,
+        end: span.end,
+        part: BackupPart::Leases.into(),
+        bytes_max: 1,
+        salvage_node_id: origin.salvage_node_id,
+        ..BackupReadRequest::default()
+    };
+    let page = copier.read(probe).await?;
+    let (upto, clock_ms) = (page.upto, page.header.map_or(0, |header| header.clock_ms));
+    Ok((copier.span(origin, SpanBackup { since: upto, upto, ..span }).await?, clock_ms))
+}

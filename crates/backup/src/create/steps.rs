@@ -1,0 +1,335 @@
+//! The steps of one backup, from the choice of its parent to the release of the parent's marks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_client::Error as ClientError;
+use holdfast_env::defect;
+use holdfast_runtime::timeout;
+use holdfast_wire::v1::{
+    BackupSuccess, CutRequest, ExportUsersRequest, ExportUsersResponse, ReleaseMarksRequest,
+};
+
+use super::claim::{CLEANUP_LIMIT, Claim};
+use super::copy::Copier;
+use super::cut::{Cut, Recorded};
+use super::{Created, Event, Job, plan};
+use crate::catalog::Catalog;
+use crate::format::{
+    Contents, Key, KeyspaceBackup, KeyspaceSummary, MANIFEST, Manifest, Summary, backup_id,
+    backup_time_ms,
+};
+use crate::store::StoreError;
+use crate::{Error, Result};
+
+/// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
+const CUTS_MAX: u32 = 3;
+/// The highest amount by which the time of a cut is raised so that it follows the last backup.
+const CLOCK_STEP_MS_MAX: u64 = 60_000;
+/// The time limit for deleting the objects of a failed backup.
+const DISCARD_LIMIT: Duration = Duration::from_secs(20);
+
+/// A complete backup, and its cut.
+pub struct Done {
+    pub created: Created,
+    pub cut: Cut,
+}
+
+/// A backup that is about to be written.
+struct Draft<'a> {
+    id: String,
+    cut: &'a Cut,
+    /// The backup that it follows, or the reason why there is none.
+    parent: Result<&'a Manifest, String>,
+    recorded: Vec<Arc<Cut>>,
+}
+
+impl Job {
+    /// Takes a cut and backs it up, together with the `recorded` cuts before it.
+    pub(super) async fn back_up(
+        &self,
+        claim: &Claim<'_>,
+        cluster: &str,
+        is_full: bool,
+        recorded: Option<&Recorded>,
+    ) -> Result<Done> {
+        let last = claim.guard(claim.renew()).await?.last.map(|last| last.backup);
+        let parent = claim.guard(self.parent(cluster, last.as_deref())).await?;
+        let parent_cut_id = parent.as_ref().map_or(0, |parent| parent.summary.cut_id);
+        let retain_cut_id = if defect!(MARKS_RELEASED_EARLY) { 0 } else { parent_cut_id };
+        let mut cuts_left = CUTS_MAX;
+        loop {
+            cuts_left -= 1;
+            let cut = claim.guard(self.cut(cluster, retain_cut_id, last.as_deref())).await?;
+            let key_id = self.archive.key().map(Key::id);
+            let parent = parent.as_ref().map_err(String::clone).and_then(|parent| {
+                let asked = is_full.then_some("a full backup was requested");
+                let reason = asked.or_else(|| plan::obstacle(parent, &cut, &self.scope, key_id));
+                reason.map_or(Ok(parent), |reason| Err(reason.to_owned()))
+            });
+            let recorded = recorded.map(Recorded::list).unwrap_or_default();
+            let draft = Draft { id: self.new_id(cut.wall_ms), cut: &cut, parent, recorded };
+            match self.write(claim, draft).await {
+                Ok(created) => return Ok(Done { created, cut }),
+                Err(error) if is_outdated(&error) && cuts_left > 0 => self.warn(format!(
+                    "a keyspace was dropped or replaced, or lost its history, while it was read \
+                     ({error}); starting again"
+                )),
+                Err(error) => {
+                    let _ = timeout(CLEANUP_LIMIT, self.abandon(claim, last, retain_cut_id)).await;
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Writes a full backup of the cut of the increment that was just recorded.
+    pub(super) async fn back_up_again(&self, claim: &Claim<'_>, cut: &Cut) -> Result<Created> {
+        // The ID must sort after that of the increment.
+        let id = self.new_id(cut.wall_ms + 1);
+        let parent = Err("a new chain is due".to_owned());
+        self.write(claim, Draft { id, cut, parent, recorded: Vec::new() }).await
+    }
+
+    pub(super) fn new_id(&self, wall_ms: u64) -> String {
+        backup_id(wall_ms, self.entropy.u64() as u32)
+    }
+
+    /// Returns the manifest of the last success, or the reason why no increment can follow it.
+    ///
+    /// The newest backup in the store would not do. Only the one that the cluster has recorded is
+    /// certain to be of the cluster's own past, and to have kept marks.
+    async fn parent(&self, cluster: &str, last: Option<&str>) -> Result<Result<Manifest, String>> {
+        let Some(last) = last.filter(|last| backup_time_ms(last).is_some()) else {
+            return Ok(Err(format!("it is the first backup of schedule {}", self.schedule)));
+        };
+        let loaded = async {
+            let manifest = self.archive.manifest(cluster, last).await?;
+            let chain = Catalog::load_from(&self.archive, cluster, &manifest.summary.chain).await?;
+            chain.lineage(last)?;
+            let damaged = self.archive.objects(&manifest)?.check_sizes().await?;
+            damaged.into_iter().next().map_or(Ok(manifest), Err)
+        };
+        match loaded.await {
+            Ok(manifest) => Ok(Ok(manifest)),
+            Err(error @ Error::Store(_)) if !error.is_damage() => Err(error),
+            Err(Error::WrongKey { needed, .. }) if self.archive.key().is_none() => {
+                Err(Error::Invalid(format!(
+                    "the last backup of schedule {0} is encrypted with key {needed}, but no key \
+                     was given; pass --backup-key, or run `holdfast backup forget {0}` to continue \
+                     without encryption",
+                    self.schedule
+                )))
+            }
+            Err(Error::WrongKey { .. }) => Ok(Err("the key has changed".to_owned())),
+            Err(error) => Ok(Err(format!("the last chain cannot be continued: {error}"))),
+        }
+    }
+
+    async fn cut(&self, cluster: &str, retain_cut_id: u64, last: Option<&str>) -> Result<Cut> {
+        let request = CutRequest {
+            keyspaces: self.scope.keyspaces.clone(),
+            holder: self.schedule.clone(),
+            keep_ms: 0,
+            retain_cut_id,
+        };
+        let mut cut = Cut::new(self.source.cut(request).await?, cluster)?;
+        // Backups are ordered by their times, but the nodes' clocks differ a little.
+        let earliest_ms = last.and_then(backup_time_ms).map_or(0, |last_ms| last_ms + 1);
+        if earliest_ms.saturating_sub(cut.wall_ms) <= CLOCK_STEP_MS_MAX {
+            cut.wall_ms = cut.wall_ms.max(earliest_ms);
+        } else {
+            self.warn(format!(
+                "backup {} is dated later than the cluster's clock, so a restore without --at \
+                 prefers it to this one; check the clocks of the nodes, and use another \
+                 store if that date is wrong",
+                last.unwrap_or_default()
+            ));
+        }
+        Ok(cut)
+    }
+
+    async fn write(&self, claim: &Claim<'_>, draft: Draft<'_>) -> Result<Created> {
+        let started = self.clock.monotonic();
+        let full_because = draft.parent.as_ref().err().cloned();
+        self.observer.event(Event::Started { id: draft.id.clone(), full_because });
+        let copier = Copier::new(self, format!("{}/{}", draft.cut.cluster, draft.id));
+        let manifest = claim.guard(self.fill(&copier, &draft)).await;
+        let manifest = self.commit(&copier, manifest).await?;
+        self.warn_of_hashes(&manifest, draft.parent.ok());
+        let is_recorded = self.record(claim, &manifest.summary).await;
+        let elapsed = self.clock.monotonic() - started;
+        Ok(Created { summary: manifest.summary, key_id: manifest.key_id, is_recorded, elapsed })
+    }
+
+    /// Writes the objects, and returns their manifest.
+    async fn fill(&self, copier: &Copier<'_>, draft: &Draft<'_>) -> Result<Manifest> {
+        let Draft { cut, .. } = draft;
+        let parent = draft.parent.as_ref().ok().copied();
+        let mut users = None;
+        if self.scope.keyspaces.is_empty() {
+            users = Some(self.source.export_users(ExportUsersRequest { salvage: false }).await?);
+        }
+        let mut keyspaces = Vec::new();
+        for keyspace in &cut.keyspaces {
+            let increment = parent.and_then(|parent| plan::increment(keyspace, parent));
+            keyspaces.push(increment.unwrap_or_else(|| plan::base(keyspace)));
+        }
+        let lost = copier.keyspaces(keyspaces.iter_mut().collect()).await?;
+        let mut bases = Vec::new();
+        for (keyspace, at_cut) in keyspaces.iter_mut().zip(&cut.keyspaces) {
+            if lost.contains(&keyspace.settings.id) {
+                self.warn(format!(
+                    "keyspace {:?} no longer has its changes since the last backup, so all its \
+                     keys are copied; the times in between cannot be restored",
+                    keyspace.settings.name
+                ));
+                *keyspace = plan::base(at_cut);
+                bases.push(keyspace);
+            }
+        }
+        copier.keyspaces(bases).await?;
+        let mut summary =
+            Summary { schedule: self.schedule.clone(), ..self.summary(&draft.id, cut) };
+        if let Some(Manifest { summary: parent, .. }) = parent {
+            (summary.previous, summary.chain) = (parent.id.clone(), parent.chain.clone());
+            summary.depth = parent.depth + 1;
+        }
+        let after_ms = parent.map_or(0, |parent| parent.summary.wall_ms());
+        summary.cuts = plan::attach_cuts(&mut keyspaces, cut, &draft.recorded, after_ms);
+        self.finish(copier, summary, keyspaces, users).await
+    }
+
+    /// Returns the summary of a full backup of `cut`, without its cuts and contents.
+    pub(super) fn summary(&self, id: &str, cut: &Cut) -> Summary {
+        Summary {
+            cluster: cut.cluster.clone(),
+            id: id.to_owned(),
+            chain: id.to_owned(),
+            scope: self.scope.clone(),
+            cut_id: cut.id,
+            system_revision: cut.system_revision,
+            ..Summary::default()
+        }
+    }
+
+    /// Waits until the store has all objects, and completes the manifest.
+    pub(super) async fn finish(
+        &self,
+        copier: &Copier<'_>,
+        mut summary: Summary,
+        keyspaces: Vec<KeyspaceBackup>,
+        users: Option<ExportUsersResponse>,
+    ) -> Result<Manifest> {
+        let objects = copier.writer.finish().await?;
+        summary.bytes = objects.iter().map(|object| object.bytes).sum();
+        for KeyspaceBackup { settings, is_base, spans, .. } in &keyspaces {
+            let (id, name) = (settings.id, settings.name.clone());
+            summary.keyspaces.push(KeyspaceSummary { id, name, is_base: *is_base });
+            summary.versions += spans.iter().map(|span| span.versions.records).sum::<u64>();
+            summary.missing_spans += spans.iter().filter(|span| span.is_missing).count() as u32;
+        }
+        let key_id = self.archive.key().map(Key::id);
+        let manifest =
+            Manifest { summary, contents: Contents { keyspaces, objects, users }, key_id };
+        // Objects can have been pruned or unmounted since they were written.
+        let damaged = self.archive.objects(&manifest)?.check_sizes().await?;
+        damaged.into_iter().next().map_or(Ok(manifest), Err)
+    }
+
+    /// Writes the manifest if there is one. Deletes the objects if it is certain not to exist.
+    pub(super) async fn commit(
+        &self,
+        copier: &Copier<'_>,
+        manifest: Result<Manifest>,
+    ) -> Result<Manifest> {
+        let written = async {
+            let manifest = manifest?;
+            self.put_manifest(&manifest).await?;
+            Ok(manifest)
+        };
+        let written = written.await;
+        if written.as_ref().is_err_and(|error| !matches!(error, Error::Unknown(_))) {
+            let _ = timeout(DISCARD_LIMIT, copier.writer.discard()).await;
+        }
+        written
+    }
+
+    async fn put_manifest(&self, manifest: &Manifest) -> Result<()> {
+        let content = manifest.encode(self.archive.key(), &*self.entropy)?;
+        let name = format!("{}/{MANIFEST}", manifest.summary.directory());
+        let store = self.archive.store();
+        let Err(error) = store.put(&name, content).await else { return Ok(()) };
+        // A store that is full has responded, so no request is left that could arrive later.
+        if matches!(error, StoreError::Full { .. }) && store.delete(&name).await.is_ok() {
+            return Err(error.into());
+        }
+        Err(Error::Unknown(format!(
+            "{error}; backup {} may or may not exist, which `holdfast backup list` shows",
+            manifest.summary.id
+        )))
+    }
+
+    /// Records the success, and then releases all other marks. Returns whether it was recorded.
+    async fn record(&self, claim: &Claim<'_>, summary: &Summary) -> bool {
+        let success = BackupSuccess {
+            backup: summary.id.clone(),
+            cut_wall_ms: summary.wall_ms(),
+            bytes: summary.bytes,
+            full: summary.is_full(),
+        };
+        let id = &summary.id;
+        if let Err(error) = claim.record(success).await {
+            // The marks of both cuts stay, because either can be the parent of the next backup.
+            self.warn(format!(
+                "backup {id} is complete, but the cluster may not have recorded it, and may report \
+                 the schedule as late: {error}"
+            ));
+            return false;
+        }
+        if let Err(error) = self.release_marks(summary.cut_id).await {
+            self.warn(format!(
+                "the cluster retains the versions before backup {id} until the next backup: {error}"
+            ));
+        }
+        true
+    }
+
+    /// Releases the marks of a failed backup, unless the marks are another runner's by now.
+    async fn abandon(&self, claim: &Claim<'_>, last: Option<String>, retain: u64) -> Result<()> {
+        if claim.renew().await?.last.map(|last| last.backup) == last {
+            self.release_marks(retain).await?;
+        }
+        Ok(())
+    }
+
+    async fn release_marks(&self, retain_cut_id: u64) -> Result<()> {
+        let (keyspaces, holder) = (self.scope.keyspaces.clone(), self.schedule.clone());
+        self.source.release_marks(ReleaseMarksRequest { keyspaces, holder, retain_cut_id }).await?;
+        Ok(())
+    }
+
+    /// Warns if `manifest` is the first of its chain with unencrypted hashes of passwords.
+    pub(super) fn warn_of_hashes(&self, manifest: &Manifest, parent: Option<&Manifest>) {
+        let has_hashes = |manifest: &Manifest| {
+            let Contents { users, keyspaces, .. } = &manifest.contents;
+            let mut spans = keyspaces.iter().flat_map(|keyspace| &keyspace.spans);
+            // One record holds only the settings.
+            users.as_ref().is_some_and(|users| users.users > 0)
+                || spans.any(|span| span.auth.records > 1)
+        };
+        if manifest.key_id.is_none() && has_hashes(manifest) && !parent.is_some_and(has_hashes) {
+            self.warn(
+                "the backup is not encrypted, and contains the hashes of passwords and API keys; \
+                 restrict access to the store, or encrypt with --backup-key"
+                    .to_owned(),
+            );
+        }
+    }
+}
+
+/// Returns whether the cluster can no longer be read at the cut, but at a new one.
+fn is_outdated(error: &Error) -> bool {
+    use ClientError::{Compacted, FutureRevision, UnknownKeyspace};
+    matches!(error, Error::Cluster(Compacted { .. } | FutureRevision { .. } | UnknownKeyspace(_)))
+}

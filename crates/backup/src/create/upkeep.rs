@@ -1,0 +1,67 @@
+//! What a schedule does besides backups: it verifies each new chain, and prunes expired ones.
+//!
+//! All decisions follow from the store, so a new runner continues where another one has stopped.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_runtime::{sleep, timeout};
+
+use super::Event;
+use super::schedule::Runner;
+use crate::catalog::{Backup, Catalog};
+use crate::verify::{self, Depth};
+use crate::{Result, prune};
+
+/// The longest time between two searches for expired chains.
+const PRUNE_EVERY: Duration = Duration::from_secs(3600);
+
+impl Runner<'_> {
+    pub(super) async fn maintain<T>(&self, cluster: &str) -> T {
+        let mut failures = 0;
+        let mut checked = String::new();
+        loop {
+            match self.verify_and_prune(cluster, &mut checked).await {
+                Ok(()) => {
+                    failures = 0;
+                    let _ = timeout(PRUNE_EVERY, self.new_chain.notified()).await;
+                }
+                Err(error) => sleep(self.failed("verify and prune", error, &mut failures)).await,
+            }
+        }
+    }
+
+    /// `checked` is the last chain that was verified here. A faulty one is not read again.
+    async fn verify_and_prune(&self, cluster: &str, checked: &mut String) -> Result<()> {
+        let job = self.job;
+        let mut catalog = Catalog::load(&job.archive, cluster).await?;
+        let is_own_full =
+            |one: &&Backup| one.summary.is_full() && one.summary.schedule == job.schedule;
+        let newest = catalog.backups().iter().rfind(is_own_full);
+        if let Some(full) = newest.filter(|one| !one.is_verified && one.summary.id != *checked) {
+            self.verify(&catalog, full).await?;
+            checked.clone_from(&full.summary.id);
+            catalog = Catalog::load(&job.archive, cluster).await?;
+        }
+        let Some(keep) = self.timetable.keep else { return Ok(()) };
+        let plan = prune::plan(&catalog, keep, job.wall_ms(), Some(&job.schedule)).await?;
+        if !plan.is_empty() {
+            prune::carry_out(&catalog, &plan).await?;
+            job.observer.event(Event::Pruned(plan));
+        }
+        Ok(())
+    }
+
+    /// Reads a full backup back, and compares it with the chain that ends at the same cut.
+    async fn verify(&self, catalog: &Catalog, full: &Backup) -> Result<()> {
+        let same_cut = catalog.backups().iter().map(|one| &one.summary);
+        let same_cut = same_cut.filter(|one| one.cut_id == full.summary.cut_id);
+        let ids: Vec<&str> = same_cut.map(|one| one.id.as_str()).collect();
+        let report = verify::verify(catalog, &ids, Depth::Complete, &()).await?;
+        if report.backups.iter().any(|one| one.id == full.summary.id && !one.is_sound) {
+            self.needs_full.store(true, Ordering::Relaxed);
+        }
+        self.job.observer.event(Event::Verified(report.clone()));
+        prune::record_verdicts(catalog, &report, Some(self.job.wall_ms())).await
+    }
+}
