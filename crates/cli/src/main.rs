@@ -115,6 +115,7 @@ fn has_endpoints(command: &Command) -> bool {
         Command::Local(_) | Command::Inspect(_) | Command::Completion { .. } | Command::Cert(_) => {
             false
         }
+        Command::Backup(command) => command.has_endpoints(),
         Command::Bench(arguments) => !arguments.has_own_nodes(),
         _ => true,
     }
@@ -197,6 +198,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
     }
     match &cli.command {
         Command::Local(verb) => local::run(verb, cli.output).await,
+        Command::Backup(command) => backup::run(cli, command).await,
         Command::Cluster(command) => cluster::run(cli, command).await,
         Command::Keyspace(command) => keyspace::run(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,

@@ -73,6 +73,9 @@ pub struct Cli {
     /// Whether `keyspace` was given, see [`is_given`].
     #[arg(skip)]
     pub names_keyspace: bool,
+    /// Whether the command line itself has `keyspace`, see [`is_typed`].
+    #[arg(skip)]
+    pub types_keyspace: bool,
     /// Token or API key to authenticate with. Prefer HOLDFAST_TOKEN, because other users of this
     /// machine can read command-line arguments.
     #[arg(long, global = true, env = "HOLDFAST_TOKEN", hide_env_values = true)]
@@ -344,6 +347,9 @@ pub enum Command {
     /// cannot represent (one with newlines, binary data, a TTL or a lease) is written as a JSON
     /// object `{"key": …, "value": …}` instead.
     Dump(DumpArgs),
+    /// Create, schedule, list, verify and prune backups.
+    #[command(subcommand)]
+    Backup(crate::backup::args::Backup),
     /// Inspect and manage the cluster.
     #[command(subcommand)]
     Cluster(Cluster),

@@ -69,7 +69,8 @@ pub fn clean(cli: &mut Cli, matches: &ArgMatches) {
     cli.endpoints = endpoints(&cli.endpoints.join(","));
     cli.token = cli.token.as_deref().map(|token| unquoted(token).to_owned());
     cli.names_keyspace = is_given(matches, "keyspace");
-    if !is_typed(matches, "keyspace") {
+    cli.types_keyspace = is_typed(matches, "keyspace");
+    if !cli.types_keyspace {
         cli.keyspace = unquoted(&cli.keyspace).to_owned();
     }
     for file in [&mut cli.ca_file, &mut cli.certificate_file, &mut cli.key_file] {

@@ -1,0 +1,170 @@
+//! The grammar of `holdfast backup`. Doc comments of commands and arguments are the help text.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::store::{ArchiveArgs, ClusterChoice};
+use crate::confirm::Confirmation;
+
+/// `holdfast backup …`
+#[derive(Debug, Subcommand)]
+pub enum Backup {
+    /// Create a consistent backup of the cluster, while it serves clients.
+    ///
+    /// The backup has all keyspaces with their settings and leases, and the users. It is
+    /// incremental if STORE has the previous backup of the same schedule. With --keyspace, it has
+    /// only that keyspace; HOLDFAST_KEYSPACE is ignored.
+    Create(CreateArgs),
+    /// Run a backup schedule as a service: create, verify and prune backups.
+    ///
+    /// The command prints one line for each event, retries after failures, and exits on SIGTERM. If
+    /// another process runs the same schedule, it waits as a standby. With --keyspace, only that
+    /// keyspace is backed up; HOLDFAST_KEYSPACE is ignored.
+    Run(RunArgs),
+    /// List the backups in a store, and the times that can be restored.
+    ///
+    /// Needs no cluster. Exits with code 1 if a manifest cannot be read or is missing from a chain.
+    List(ListArgs),
+    /// Check that the backups in a store can be restored.
+    ///
+    /// Reads every object, and merges each chain as a restore would. Needs no cluster. Exits with
+    /// code 1 if an object is corrupt or missing.
+    Verify(VerifyArgs),
+    /// Delete the backups that the retention period does not need.
+    ///
+    /// Deletes whole chains, and the objects of backups that failed more than a day ago. The newest
+    /// chain and the newest verified chain of each schedule are always kept. Needs no cluster.
+    Prune(PruneArgs),
+    /// Delete a schedule from the cluster, so that no further backup is expected.
+    ///
+    /// The cluster stops retaining old versions for the schedule. Its backups are not deleted.
+    Forget {
+        /// Name of the schedule, as shown by `holdfast cluster status`.
+        name: String,
+        /// The confirmation.
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+}
+
+impl Backup {
+    /// Whether the command uses a cluster.
+    pub fn has_endpoints(&self) -> bool {
+        matches!(self, Self::Create(_) | Self::Run(_) | Self::Forget { .. })
+    }
+}
+
+/// What is backed up, and where to.
+#[derive(Debug, Args)]
+pub struct JobArgs {
+    /// The store.
+    #[command(flatten)]
+    pub archive: ArchiveArgs,
+    /// Back up only the keys with this prefix; requires --keyspace.
+    #[arg(long)]
+    pub prefix: Option<String>,
+    /// Name of the schedule, under which the cluster records the last backup. By default it is
+    /// derived from STORE, --keyspace and --prefix.
+    #[arg(long)]
+    pub name: Option<String>,
+}
+
+/// `holdfast backup create …`
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// The job.
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// Create a full backup even if an incremental one is possible.
+    #[arg(long)]
+    pub full: bool,
+    /// Have the cluster report the schedule as late if no further backup follows in this time; 0
+    /// turns that off.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub expect_every: Option<Duration>,
+    /// Copy the newest replica of each range from the reachable nodes, without a quorum. The backup
+    /// is not consistent across ranges, and may lack recent writes. Exits with code 1 if a range is
+    /// missing from it.
+    #[arg(long, conflicts_with_all = ["name", "expect_every"])]
+    pub salvage: bool,
+}
+
+/// `holdfast backup run …`
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// The job.
+    #[command(flatten)]
+    pub job: JobArgs,
+    /// Time between backups.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "5m")]
+    pub every: Duration,
+    /// Time between full backups. A chain also ends after 500 incremental backups.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "24h")]
+    pub full_every: Duration,
+    /// Delete the backups that are not needed to restore any time in this period. By default
+    /// nothing is deleted.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub keep: Option<Duration>,
+    /// Time between the points that can be restored between two backups; 0 records none.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10s")]
+    pub points: Duration,
+}
+
+/// `holdfast backup list …`
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// The store.
+    #[command(flatten)]
+    pub archive: ArchiveArgs,
+    /// The cluster.
+    #[command(flatten)]
+    pub choice: ClusterChoice,
+    /// List every backup of long chains, not only the first and the last ones.
+    #[arg(long)]
+    pub all: bool,
+    /// List every time that can be restored.
+    #[arg(long, conflicts_with = "all")]
+    pub times: bool,
+}
+
+/// `holdfast backup verify …`
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// The store.
+    #[command(flatten)]
+    pub archive: ArchiveArgs,
+    /// The cluster.
+    #[command(flatten)]
+    pub choice: ClusterChoice,
+    /// Verify only this backup and those that it needs; `latest` is the newest one.
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Only check the manifests, and that every object exists with its size.
+    #[arg(long)]
+    pub quick: bool,
+}
+
+/// `holdfast backup prune …`
+#[derive(Debug, Args)]
+pub struct PruneArgs {
+    /// The store.
+    #[command(flatten)]
+    pub archive: ArchiveArgs,
+    /// The cluster.
+    #[command(flatten)]
+    pub choice: ClusterChoice,
+    /// Retention period: every time in it remains restorable.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub keep: Duration,
+    /// Delete only chains of this schedule.
+    #[arg(long)]
+    pub name: Option<String>,
+    /// The confirmation.
+    #[command(flatten)]
+    pub confirmation: Confirmation,
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    holdfast_model::parse_duration(text).map_err(|error| error.to_string())
+}

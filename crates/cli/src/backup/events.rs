@@ -1,0 +1,138 @@
+//! The texts and JSON documents of new backups, and the log of `holdfast backup run`.
+
+use holdfast_backup::create::{Created, Event, Observer};
+use holdfast_backup::format::{Summary, format_time};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::{counted, now_ms, prune, verify};
+use crate::args::Output;
+
+/// Prints each event of a schedule as one line on standard output.
+pub struct Log {
+    /// The format of the lines.
+    pub form: Output,
+    /// The name of the schedule.
+    pub schedule: String,
+}
+
+impl Log {
+    /// Prints an event. `fields` must be an object.
+    pub fn line(&self, event: &str, text: &str, mut fields: Value) {
+        let time = format_time(now_ms());
+        let line = if self.form == Output::Json {
+            fields["time"] = time.into();
+            fields["event"] = event.into();
+            fields["schedule"] = self.schedule.as_str().into();
+            fields["message"] = text.into();
+            fields.to_string()
+        } else {
+            format!("{time} {}", text.replace(char::is_control, " "))
+        };
+        // Backups matter more than their log, so a full disk or a closed pipe does not stop them.
+        let _ = std::io::Write::write_all(&mut std::io::stdout(), format!("{line}\n").as_bytes());
+    }
+}
+
+impl Observer for Log {
+    fn event(&self, event: Event) {
+        let schedule = &self.schedule;
+        match event {
+            Event::Standby { runner } => {
+                let text = format!("standing by: schedule {schedule} is run by {runner}");
+                self.line("standby", &text, json!({"runner": runner}));
+            }
+            Event::Running => {
+                self.line("running", &format!("running schedule {schedule}"), json!({}));
+            }
+            Event::Started { full_because: None, .. } => {}
+            Event::Started { id, full_because: Some(reason) } => {
+                let text = format!("creating full backup {id}, because {reason}");
+                self.line("started", &text, json!({"id": id}));
+            }
+            Event::Created(created) => {
+                self.line("created", &created_text(&created), created_json(&created));
+            }
+            Event::Verified(report) => {
+                for fault in &report.faults {
+                    let text = format!("error: {}", verify::fault_text(fault));
+                    self.line("fault", &text, verify::fault_json(fault));
+                }
+                for verdict in report.backups.iter().filter(|verdict| verdict.is_sound) {
+                    if let Some(text) = verify::verdict_text(verdict) {
+                        self.line("verified", &text, verify::verdict_json(verdict));
+                    }
+                }
+            }
+            Event::Pruned(plan) => {
+                self.line(
+                    "pruned",
+                    &format!("deleted {}", prune::total(&plan)),
+                    prune::json(&plan),
+                );
+            }
+            Event::Failed { action, error, retry_after } => {
+                let text = format!("error: cannot {action}: {error}; retrying in {retry_after:?}");
+                let retry_after_ms = retry_after.as_millis() as u64;
+                self.line("failed", &text, json!({"retry_after_ms": retry_after_ms}));
+            }
+            Event::Warning(text) => self.line("warning", &format!("warning: {text}"), json!({})),
+        }
+    }
+}
+
+/// Returns `full`, `incremental` or `salvage`.
+pub fn kind(summary: &Summary) -> &'static str {
+    match (summary.is_salvage, summary.is_full()) {
+        (true, _) => "salvage",
+        (false, true) => "full",
+        (false, false) => "incremental",
+    }
+}
+
+/// Returns the line that reports a new backup.
+pub fn created_text(created: &Created) -> String {
+    let summary = &created.summary;
+    let mut text = format!(
+        "created {} backup {}: {}, {}, {} in {:.1}s",
+        kind(summary),
+        summary.id,
+        counted(summary.keyspaces.len(), "keyspace"),
+        counted(summary.versions, if summary.is_full() { "key" } else { "change" }),
+        HumanBytes(summary.bytes),
+        created.elapsed.as_secs_f64(),
+    );
+    if let Some(key_id) = created.key_id {
+        text += &format!(", encrypted with key {key_id}");
+    }
+    if summary.missing_spans > 0 {
+        text += &format!("; it lacks {}", counted(summary.missing_spans, "range"));
+    }
+    text
+}
+
+/// Returns the document that reports a new backup.
+pub fn created_json(created: &Created) -> Value {
+    let mut document = summary_json(&created.summary);
+    document["cluster_id"] = created.summary.cluster.as_str().into();
+    document["schedule"] = created.summary.schedule.as_str().into();
+    document["key_id"] = json!(created.key_id.map(|id| id.to_string()));
+    document["recorded"] = created.is_recorded.into();
+    document["elapsed_ms"] = (created.elapsed.as_millis() as u64).into();
+    document
+}
+
+/// Returns the fields that all documents of a backup have.
+pub fn summary_json(summary: &Summary) -> Value {
+    let keyspaces: Vec<&str> = summary.keyspaces.iter().map(|one| one.name.as_str()).collect();
+    json!({
+        "id": summary.id,
+        "kind": kind(summary),
+        "previous": (!summary.is_full()).then_some(&summary.previous),
+        "cut_time": format_time(summary.wall_ms()),
+        "keyspaces": keyspaces,
+        "versions": summary.versions,
+        "bytes": summary.bytes,
+        "missing_ranges": summary.missing_spans,
+    })
+}

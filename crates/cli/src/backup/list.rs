@@ -1,0 +1,176 @@
+//! `holdfast backup list`.
+
+use anyhow::Result;
+use holdfast_backup::Error;
+use holdfast_backup::catalog::{Backup, Catalog};
+use holdfast_backup::format::{CutSummary, Scope, format_time};
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use super::args::ListArgs;
+use super::counted;
+use super::events::{kind, summary_json};
+use super::store::failure;
+use crate::args::Output;
+use crate::data::bytes_json;
+use crate::exit::Exit;
+use crate::output::{self, Table};
+
+/// The number of backups that are shown at each end of a long chain.
+const SHOWN_AT_EACH_END: usize = 5;
+
+/// Lists the backups.
+pub async fn run(form: Output, arguments: &ListArgs) -> Result<Exit> {
+    let catalog = arguments.archive.catalog(&arguments.choice).await?;
+    require_key(&catalog)?;
+    let problems = problems(&catalog);
+    if form == Output::Json {
+        output::line(&document(&catalog, &problems).to_string())?;
+    } else {
+        let text = if arguments.times { times(&catalog) } else { chains(&catalog, arguments.all) };
+        output::emit_text(text.as_bytes())?;
+        problems.iter().for_each(|problem| output::note(&format!("error: {problem}")));
+        note_incomplete(&catalog);
+    }
+    Ok(if problems.is_empty() { Exit::Done } else { Exit::No })
+}
+
+/// Fails if a key is needed and nothing can be read without it.
+pub fn require_key(catalog: &Catalog) -> Result<()> {
+    let mut errors = catalog.unreadable().iter().map(|backup| &backup.error);
+    match errors.rfind(|error| matches!(error, Error::WrongKey { .. })) {
+        Some(error) if catalog.backups().is_empty() => Err(failure(error.clone())),
+        _ => Ok(()),
+    }
+}
+
+/// Reports the directories that have no manifest.
+pub fn note_incomplete(catalog: &Catalog) {
+    for id in catalog.incomplete() {
+        output::note(&format!(
+            "note: {id} has no manifest; the backup is in progress, has failed, or has lost it"
+        ));
+    }
+}
+
+/// Returns the reasons why backups cannot be restored, one for each manifest or unknown key.
+pub fn problems(catalog: &Catalog) -> Vec<String> {
+    let mut problems = Vec::new();
+    let mut keys = Vec::new();
+    for backup in catalog.unreadable() {
+        match backup.error {
+            Error::WrongKey { needed, .. } if keys.contains(&needed) => continue,
+            Error::WrongKey { needed, .. } => keys.push(needed),
+            _ => {}
+        }
+        problems.push(backup.error.to_string());
+    }
+    for Backup { summary, .. } in catalog.backups().iter().filter(|one| !one.summary.is_full()) {
+        if let Err(error @ Error::Store(_)) = catalog.backup(&summary.previous) {
+            problems.push(format!("{error}, and backup {} needs it", summary.id));
+        }
+    }
+    problems
+}
+
+fn is_restorable(catalog: &Catalog, backup: &Backup) -> bool {
+    catalog.lineage(&backup.summary.id).is_ok()
+}
+
+fn chains(catalog: &Catalog, shows_all: bool) -> String {
+    let count = counted(catalog.backups().len(), "backup");
+    let mut text = format!("cluster {}: {count}\n", catalog.cluster());
+    for backups in catalog.chains().values() {
+        let mut table = Table::new(["backup", "kind", "restores", "times", "size", "state"]);
+        let hidden = SHOWN_AT_EACH_END..backups.len().saturating_sub(SHOWN_AT_EACH_END);
+        let hidden = if shows_all || hidden.len() < 2 { 0..0 } else { hidden };
+        for (at, backup) in backups.iter().enumerate() {
+            if !hidden.contains(&at) {
+                table.row(row(catalog, backup));
+            } else if at == hidden.start {
+                table.row(vec![format!("({} more; use --all)", hidden.len())]);
+            }
+        }
+        text += &format!("\n{}\n{}", heading(backups), table.render());
+    }
+    text
+}
+
+fn heading(backups: &[&Backup]) -> String {
+    let Backup { summary, key_id, .. } = backups[0];
+    let mut parts = Vec::new();
+    parts.extend((!summary.is_salvage).then(|| format!("schedule {}", summary.schedule)));
+    parts.push(scope_text(&summary.scope));
+    parts.push(key_id.map_or("not encrypted".to_owned(), |id| format!("key {id}")));
+    parts.push(HumanBytes(backups.iter().map(|backup| backup.summary.bytes).sum()).to_string());
+    parts.join(", ")
+}
+
+fn scope_text(scope: &Scope) -> String {
+    let keyspaces = match scope.keyspaces.as_slice() {
+        [] => "all keyspaces".to_owned(),
+        names => format!("keyspace {}", names.join(" and ")),
+    };
+    match scope.prefix.is_empty() {
+        true => keyspaces,
+        false => format!("{keyspaces}, prefix {}", output::readable(&scope.prefix)),
+    }
+}
+
+fn row(catalog: &Catalog, backup: &Backup) -> Vec<String> {
+    let summary = &backup.summary;
+    let last = format_time(summary.wall_ms());
+    let restores = match summary.cuts.as_slice() {
+        [first, _, ..] => format!("{} to {last}", format_time(first.wall_ms)),
+        _ => last,
+    };
+    let state = if !is_restorable(catalog, backup) {
+        "broken chain".to_owned()
+    } else if summary.missing_spans > 0 {
+        format!("lacks {}", counted(summary.missing_spans, "range"))
+    } else {
+        (if backup.is_verified { "verified" } else { "" }).to_owned()
+    };
+    let (times, size) = (summary.cuts.len().to_string(), HumanBytes(summary.bytes).to_string());
+    vec![summary.id.clone(), kind(summary).to_owned(), restores, times, size, state]
+}
+
+fn times(catalog: &Catalog) -> String {
+    let mut table = Table::new(["time", "backup", "keys"]);
+    for backup in catalog.backups().iter().filter(|backup| is_restorable(catalog, backup)) {
+        for cut in &backup.summary.cuts {
+            let mut keys = scope_text(&backup.summary.scope);
+            if !cut.lacking.is_empty() {
+                keys += &format!(" except {}", cut.lacking.join(", "));
+            }
+            table.row(vec![format_time(cut.wall_ms), backup.summary.id.clone(), keys]);
+        }
+    }
+    table.render()
+}
+
+fn document(catalog: &Catalog, problems: &[String]) -> Value {
+    let cut = |cut: &CutSummary| json!({"time": format_time(cut.wall_ms), "lacking": cut.lacking});
+    let backups = catalog.backups().iter().map(|backup| {
+        let summary = &backup.summary;
+        let mut document = summary_json(summary);
+        document["chain"] = summary.chain.as_str().into();
+        document["schedule"] = summary.schedule.as_str().into();
+        document["key_id"] = json!(backup.key_id.map(|id| id.to_string()));
+        document["restorable"] = is_restorable(catalog, backup).into();
+        document["verified"] = backup.is_verified.into();
+        document["times"] = summary.cuts.iter().map(cut).collect();
+        if let Some(fields) = document.as_object_mut() {
+            bytes_json(fields, "prefix", &summary.scope.prefix);
+        }
+        document
+    });
+    let unreadable: Vec<&str> = catalog.unreadable().iter().map(|one| one.id.as_str()).collect();
+    json!({
+        "cluster_id": catalog.cluster(),
+        "backups": backups.collect::<Value>(),
+        "unreadable": unreadable,
+        "incomplete": catalog.incomplete(),
+        "problems": problems,
+    })
+}
