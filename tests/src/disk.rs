@@ -31,7 +31,7 @@ fn succeeds(command: &mut Command) -> bool {
 impl SmallDisk {
     /// Mounts a file system of `bytes` bytes in memory at `place`; returns `None` if that is not
     /// allowed.
-    pub(crate) fn mount(place: &Path, bytes: u64) -> Option<Self> {
+    pub fn mount(place: &Path, bytes: u64) -> Option<Self> {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={bytes},mode=0700"), "tmpfs"]).arg(place);
         succeeds(&mut mount).then(|| Self::at(place))

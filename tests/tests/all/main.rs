@@ -3,6 +3,7 @@
 //! `make test` runs this program. Most of its tests share one cluster; slow ones belong in `long`.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod backups;
 mod bad_input;
 mod bench;
 mod command_line;

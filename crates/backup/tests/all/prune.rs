@@ -1,0 +1,105 @@
+//! What pruning deletes, what it never deletes, and its interruption.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_backup::format::{Summary, backup_id};
+use holdfast_backup::prune::{self, Plan};
+use holdfast_backup::store::Store;
+use tokio::time::sleep;
+
+use crate::world::{HOUR, World, failed};
+
+/// Creates four chains of three backups, at 30, 20, 10 and 0 hours before now.
+async fn chains(world: &World) -> Vec<Summary> {
+    let mut chains = Vec::new();
+    for round in 0..4 {
+        sleep(10 * HOUR).await;
+        chains.push(world.try_create(true).await.unwrap());
+        for _ in 0..2 {
+            world.change(round);
+            world.create().await;
+        }
+    }
+    chains
+}
+
+async fn plan(world: &World, keep: Duration) -> Plan {
+    let now_ms = world.job.clock.wall().as_millis() as u64;
+    prune::plan(&world.catalog().await, keep, now_ms, None).await.unwrap()
+}
+
+async fn kept(world: &World, keep: Duration) -> Vec<bool> {
+    plan(world, keep).await.chains.iter().map(|chain| chain.kept_because.is_some()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_is_kept_while_a_time_needs_it_or_nothing_better_exists() {
+    let mut world = World::new();
+    let chains = chains(&world).await;
+    assert_eq!(kept(&world, Duration::MAX).await, [true; 4]);
+    assert_eq!(kept(&world, 15 * HOUR).await, [false, true, true, true]);
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, false, false, true]);
+
+    world.job.archive.record_verified(&chains[0], 0).await.unwrap();
+    world.job.archive.record_verified(&chains[1], 0).await.unwrap();
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, false, true]);
+
+    world.store.delete(&format!("{}/000001.data", chains[3].directory())).await.unwrap();
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, true, true]);
+
+    world.job.schedule = "other".into();
+    world.create().await;
+    assert_eq!(kept(&world, Duration::ZERO).await, [false, true, true, true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_pruning_leaves_only_backups_that_restore() {
+    let world = World::new();
+    let chains = chains(&world).await;
+    world.job.archive.record_verified(&chains[0], 0).await.unwrap();
+    world.job.archive.record_verified(&chains[3], 0).await.unwrap();
+    sleep(24 * HOUR).await;
+    loop {
+        let mut left = 2;
+        *world.store.on_delete.lock() = Some(Box::new(move |name| {
+            left -= 1;
+            (left < 0).then(|| (failed(name), false))
+        }));
+        let done = prune::carry_out(&world.catalog().await, &plan(&world, HOUR).await).await;
+        world.check_cuts().await;
+        if done.is_ok() {
+            break;
+        }
+    }
+    assert_eq!(world.catalog().await.backups().len(), 3);
+    assert!(world.store.inner.objects().keys().all(|name| *name >= chains[3].directory()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_old_leftovers_with_known_names_are_deleted() {
+    let mut world = World::new();
+    world.use_keys(&[1]);
+    let cluster = world.create().await.cluster;
+    world.use_keys(&[2]);
+    world.create().await;
+    let old = backup_id(world.job.clock.wall().as_millis() as u64, 1);
+    sleep(25 * HOUR).await;
+    let young = backup_id((world.job.clock.wall() - 23 * HOUR).as_millis() as u64, 1);
+    for name in [
+        format!("{cluster}/{young}/000001.data"),
+        format!("{cluster}/{old}/notes.txt"),
+        format!("{cluster}/{old}.copy/000001.data"),
+        format!("{}/{old}/000001.data", "0".repeat(32)),
+    ] {
+        world.store.put(&name, Bytes::new()).await.unwrap();
+    }
+    let before = world.store.inner.objects();
+    for name in ["000001.data", "000002.data.77-1.partial", "MANIFEST.77-2.partial"] {
+        world.store.put(&format!("{cluster}/{old}/{name}"), "x".into()).await.unwrap();
+    }
+    let plan = plan(&world, Duration::ZERO).await;
+    assert_eq!(plan.leftovers, [(old, 3)]);
+    prune::carry_out(&world.catalog().await, &plan).await.unwrap();
+    assert!(world.store.inner.objects() == before);
+}

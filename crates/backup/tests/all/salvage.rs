@@ -1,0 +1,42 @@
+//! Backups without a quorum.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+
+use holdfast_client::Error;
+use holdfast_model::position;
+
+use crate::world::{World, restored};
+
+#[tokio::test(start_paused = true)]
+async fn salvage_reads_the_newest_replicas_and_reports_the_spans_that_no_node_has() {
+    let world = World::new();
+    let full = world.create().await;
+    world.change(1);
+    world.with(|state| {
+        state.is_down = true;
+        state.nodes.insert(1, BTreeMap::from([(100, 9), (101, 5), (102, 7), (103, 0), (200, 3)]));
+        state.nodes.insert(3, BTreeMap::from([(100, 8), (101, 6), (102, 8)]));
+        state.before_read = Some(Box::new(|_, request| {
+            match (request.keyspace_id, request.start >> 62, request.salvage_node_id) {
+                (1, 2, 3) => Err(Error::Internal("corrupt".into())),
+                (1, 0 | 2, 1) | (1, 1, 3) | (2, 0, 1) => Ok(()),
+                other => panic!("{other:?}"),
+            }
+        }));
+    });
+    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    assert_eq!((salvage.is_salvage, salvage.missing_spans), (true, 1));
+    for text in ["node 2 is left out", "node 3 cannot provide range 102", "range 103 of keyspace"] {
+        assert!(world.reported(text), "{text}");
+    }
+    let catalog = world.catalog().await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    let [mut shop, jobs] =
+        ["shop", "jobs"].map(|name| world.with(|state| state.keyspace(name).keys_at(|_| u64::MAX)));
+    shop.retain(|key, _| position(key) >> 62 != 3);
+    assert_eq!((&found["shop"], &found["jobs"]), (&shop, &jobs));
+
+    world.with(|state| (state.is_down, state.before_read) = (false, None));
+    assert_eq!(world.create().await.previous, full.id);
+}

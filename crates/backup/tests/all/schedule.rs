@@ -1,0 +1,122 @@
+//! Schedules as a service: recorded cuts, new chains, standbys and outages.
+
+use std::time::Duration;
+
+use holdfast_backup::create::{Event, Job, Timetable};
+use holdfast_backup::store::Store;
+use tokio::time::sleep;
+
+use crate::world::{HOUR, World, failed};
+
+const TIMETABLE: Timetable = Timetable {
+    every: Duration::from_secs(60),
+    full_every: HOUR,
+    keep: None,
+    points: Some(Duration::from_secs(10)),
+};
+
+/// Changes keys every five seconds, for `seconds`.
+async fn work(world: &World, seconds: u64) {
+    for _ in 0..seconds / 5 {
+        sleep(Duration::from_secs(5)).await;
+        world.change(world.job.clock.monotonic().as_secs() / 5);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_chain_is_compared_with_the_next_one_and_pruned_when_it_has_expired() {
+    let world = World::new();
+    let minutes = |count: u64| Duration::from_secs(60 * count);
+    let timetable = Timetable { full_every: minutes(3), keep: Some(minutes(2)), ..TIMETABLE };
+    world.job.run(timetable, work(&world, 570)).await.unwrap();
+    let catalog = world.catalog().await;
+    let chains: Vec<_> = catalog.chains().into_values().collect();
+    assert_eq!(chains.iter().map(Vec::len).collect::<Vec<_>>(), [4, 1]);
+    let (last, full) = (chains[0][3], chains[1][0]);
+    assert!(last.summary.cut_id == full.summary.cut_id && last.is_verified && full.is_verified);
+    assert!(world.reported(&format!("equals: Some({:?})", last.summary.id)));
+    assert!(catalog.incomplete().is_empty() && !world.reported("Failed"));
+    assert!(world.check_cuts().await >= 20);
+    assert!(world.with(|state| state.schedules.values().all(|one| one.runner.is_none())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn outages_of_store_and_cluster_lose_no_recorded_cut() {
+    let world = World::new();
+    let faults = async {
+        work(&world, 30).await;
+        *world.store.on_put.lock() = Some(Box::new(|name| Some((failed(name), false))));
+        work(&world, 200).await;
+        *world.store.on_put.lock() = None;
+        work(&world, 70).await;
+        world.with(|state| state.is_down = true);
+        sleep(HOUR).await;
+        world.with(|state| state.is_down = false);
+        work(&world, 130).await;
+    };
+    world.job.run(TIMETABLE, faults).await.unwrap();
+    let catalog = world.catalog().await;
+    assert_eq!(catalog.chains().len(), 1);
+    let mut later = catalog.backups().iter().skip(1).flat_map(|one| &one.summary.keyspaces);
+    assert!(later.all(|keyspace| !keyspace.is_base));
+    assert!(catalog.backups()[1].summary.cuts.len() >= 22);
+    assert!(
+        catalog.backups().last().unwrap().summary.wall_ms()
+            > catalog.moments()[0].cut.wall_ms + 3_900_000
+    );
+    world.check_cuts().await;
+    let events = world.events.0.lock();
+    let failures = events.iter().filter(|event| matches!(event, Event::Failed { .. })).count();
+    assert!((10..100).contains(&failures), "{failures}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn cuts_between_backups_name_the_keyspaces_that_they_lack() {
+    let world = World::new();
+    let changes = async {
+        work(&world, 15).await;
+        world.with(|state| state.create("carts", 2));
+        work(&world, 20).await;
+        world.with(|state| state.keyspaces.remove("jobs"));
+        work(&world, 30).await;
+    };
+    world.job.run(TIMETABLE, changes).await.unwrap();
+    let catalog = world.catalog().await;
+    let cuts = &catalog.backups()[1].summary.cuts;
+    let mut lacking: Vec<String> = cuts.iter().map(|cut| cut.lacking.join(",")).collect();
+    lacking.dedup();
+    assert_eq!(lacking, ["jobs", "carts,jobs", "carts", ""]);
+    world.check_cuts().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_continues_the_chain_of_a_runner_that_was_killed() {
+    let world = World::new();
+    let first = Job { runner: "first".into(), ..world.job.clone() };
+    let killed = tokio::spawn(async move { first.run(TIMETABLE, std::future::pending()).await });
+    sleep(Duration::from_secs(1)).await;
+    let faults = async {
+        work(&world, 70).await;
+        assert!(world.reported("Standby { runner: \"first\" }"));
+        assert_eq!(world.catalog().await.backups().len(), 2);
+        killed.abort();
+        work(&world, 60).await;
+    };
+    world.job.run(TIMETABLE, faults).await.unwrap();
+    assert_eq!(world.catalog().await.backups().last().unwrap().summary.depth, 2);
+    world.check_cuts().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_that_fails_its_verification_is_not_continued() {
+    let world = World::new();
+    let full = world.create().await;
+    let name = format!("{}/000001.data", full.directory());
+    let mut content = world.store.inner.objects()[&name].to_vec();
+    content[100] ^= 1;
+    world.store.put(&name, content.into()).await.unwrap();
+    world.job.run(TIMETABLE, work(&world, 70)).await.unwrap();
+    let catalog = world.catalog().await;
+    let states = catalog.backups().iter().map(|one| (one.summary.is_full(), one.is_verified));
+    assert_eq!(states.collect::<Vec<_>>(), [(true, false), (true, true)]);
+}
