@@ -217,7 +217,7 @@ impl Client {
             other => return Err(other),
         };
         let sessions = &self.inner.sessions;
-        let session = sessions.of_range(range.id(), &range.state.session);
+        let session = sessions.of(&range);
         let is_open = session.opened.initialized() && range.state.session.unfenced().is_empty();
         let ticket = is_open.then(|| sessions.begin_now(&session, open.len())).flatten();
         if ticket.is_none() {

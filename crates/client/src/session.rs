@@ -9,6 +9,8 @@
 //!   operation of the same range is still open. That holds across identities, unless the user
 //!   changes with them: see [`RangeSessions::unfenced`].
 //! * An id whose session has ended is never used for another operation.
+//! * Each keyspace knows the client by another id. Requests find their range by the name of the
+//!   keyspace, so after a replacement a retry reaches a range that must not execute it again.
 //! * An id with an unanswered operation in a dropped keyspace is not opened in its successor.
 
 use std::collections::VecDeque;
@@ -20,16 +22,27 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_model::limits::SESSION_UNANSWERED_MAX;
-use holdfast_model::{ClientId, RangeId};
+use holdfast_model::{ClientId, KeyspaceId, RangeId};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
+
+use crate::map::Range;
 
 /// The id under which all ranges know a client, until one of them forgets it.
 #[derive(Debug)]
 pub(crate) struct Identity {
     pub(crate) generation: u64,
     pub(crate) bytes: Bytes,
+}
+
+impl Identity {
+    /// Returns the identity under which the ranges of one keyspace know the client.
+    fn within(&self, keyspace: KeyspaceId) -> Self {
+        let mask = u128::from(keyspace.0).to_be_bytes();
+        let bytes = self.bytes.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
+        Self { generation: self.generation, bytes }
+    }
 }
 
 /// The sessions of one client.
@@ -82,7 +95,16 @@ impl Sessions {
     }
 
     /// Returns this client's session in a range, creating it if needed.
-    pub(crate) fn of_range(&self, id: RangeId, slot: &RangeSessions) -> Arc<RangeSession> {
+    pub(crate) fn of(&self, range: &Range) -> Arc<RangeSession> {
+        self.of_range(range.descriptor.keyspace, range.id(), &range.state.session)
+    }
+
+    fn of_range(
+        &self,
+        keyspace: KeyspaceId,
+        id: RangeId,
+        slot: &RangeSessions,
+    ) -> Arc<RangeSession> {
         let identity = self.identity.load();
         if let Some(session) = slot.current.load().as_ref()
             && session.identity.generation == identity.generation
@@ -97,7 +119,7 @@ impl Sessions {
             }
             slot.replaced.lock().push(session);
         }
-        let session = Arc::new(RangeSession::new(id, identity));
+        let session = Arc::new(RangeSession::new(id, Arc::new(identity.within(keyspace))));
         slot.current.store(Some(session.clone()));
         session
     }
@@ -374,7 +396,7 @@ mod tests {
     #[tokio::test]
     async fn the_watermark_is_the_lowest_unanswered_number() {
         let (sessions, slot) = sessions();
-        let session = sessions.of_range(RangeId(1), &slot);
+        let session = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let a = sessions.begin(&session, 1).await;
         let b = sessions.begin(&session, 3).await;
         let c = sessions.begin(&session, 1).await;
@@ -390,13 +412,24 @@ mod tests {
         assert_eq!((d.tag().seq, d.tag().watermark), (6, 6));
     }
 
+    #[test]
+    fn ranges_share_an_id_only_within_their_keyspace() {
+        let (sessions, _) = sessions();
+        let id = |keyspace, range| {
+            let slot = RangeSessions::default();
+            sessions.of_range(KeyspaceId(keyspace), RangeId(range), &slot).identity.bytes.clone()
+        };
+        assert_eq!(id(1, 1), id(1, 2));
+        assert_ne!(id(1, 1), id(2, 3));
+    }
+
     #[tokio::test]
     async fn a_renewed_identity_is_that_of_the_next_operations_only() {
         let (sessions, slot) = sessions();
-        let before = sessions.begin(&sessions.of_range(RangeId(1), &slot), 1).await;
+        let before = sessions.begin(&sessions.of_range(KeyspaceId(1), RangeId(1), &slot), 1).await;
         let client = before.tag().client_id;
         sessions.renew();
-        let after = sessions.begin(&sessions.of_range(RangeId(1), &slot), 1).await;
+        let after = sessions.begin(&sessions.of_range(KeyspaceId(1), RangeId(1), &slot), 1).await;
         assert_ne!(after.tag().client_id, client);
         assert_eq!(before.tag().client_id, client);
     }
@@ -405,10 +438,10 @@ mod tests {
     async fn a_replaced_session_is_kept_until_nothing_that_it_gave_up_can_be_executed() {
         let (sessions, slot) = sessions();
         let fences = || slot.unfenced().into_iter().map(|(_, fence)| fence).collect::<Vec<_>>();
-        let old = sessions.of_range(RangeId(1), &slot);
+        let old = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let [first, second, third] = [(); 3].map(|()| sessions.begin_now(&old, 1).unwrap());
         sessions.renew();
-        sessions.of_range(RangeId(1), &slot);
+        sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         assert!(fences().is_empty(), "nothing is given up yet");
         drop((first, third));
         assert_eq!(fences(), [2], "the second one needs its answer");
@@ -423,7 +456,7 @@ mod tests {
     #[tokio::test]
     async fn no_more_operations_are_numbered_than_a_range_remembers() {
         let (sessions, slot) = sessions();
-        let session = sessions.of_range(RangeId(1), &slot);
+        let session = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let open = sessions.begin(&session, 1).await;
         for _ in 1..SESSION_UNANSWERED_MAX {
             drop(sessions.begin(&session, 1).await);
@@ -439,7 +472,7 @@ mod tests {
     #[tokio::test]
     async fn operations_of_several_ranges_share_a_request_unless_a_watermark_is_far_behind() {
         let (sessions, slots) = (sessions().0, [(); 3].map(|()| RangeSessions::default()));
-        let in_range = |id: usize| sessions.of_range(RangeId(id as u64), &slots[id]);
+        let in_range = |id: usize| sessions.of_range(KeyspaceId(1), RangeId(id as u64), &slots[id]);
         let open = sessions.begin(&in_range(1), 1).await;
         let number = |(id, count)| sessions.begin_now(&in_range(id), count).unwrap();
         let answer = |mut ticket: Ticket| (0..ticket.count).for_each(|_| ticket.answer());
@@ -461,7 +494,7 @@ mod tests {
     #[tokio::test]
     async fn nothing_is_numbered_that_would_have_to_wait() {
         let (sessions, slot) = sessions();
-        let session = sessions.of_range(RangeId(1), &slot);
+        let session = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let open = sessions.begin_now(&session, SESSION_UNANSWERED_MAX).unwrap();
         assert!(sessions.begin_now(&session, 1).is_none());
         drop(open);
@@ -471,11 +504,11 @@ mod tests {
     #[tokio::test]
     async fn a_forgotten_identity_is_replaced_once_and_its_tickets_keep_it() {
         let (sessions, slot) = sessions();
-        let old = sessions.of_range(RangeId(1), &slot);
+        let old = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         let ticket = sessions.begin(&old, 1).await;
         sessions.expire(ticket.generation());
         sessions.expire(ticket.generation());
-        let fresh = sessions.of_range(RangeId(1), &slot);
+        let fresh = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
         assert_eq!(fresh.identity.generation, 1);
         assert_ne!(fresh.identity.bytes, old.identity.bytes);
         assert_eq!(ticket.tag().client_id, old.identity.bytes);
@@ -487,8 +520,8 @@ mod tests {
     async fn an_operation_in_several_ranges_carries_a_watermark_that_holds_in_each() {
         let (sessions, slot) = sessions();
         let other_slot = RangeSessions::default();
-        let one = sessions.of_range(RangeId(1), &slot);
-        let two = sessions.of_range(RangeId(2), &other_slot);
+        let one = sessions.of_range(KeyspaceId(1), RangeId(1), &slot);
+        let two = sessions.of_range(KeyspaceId(1), RangeId(2), &other_slot);
         let open = sessions.begin(&one, 1).await;
         let tickets = sessions.begin_everywhere(&[one.clone(), two.clone()]).await;
         assert!(tickets.iter().all(|t| t.tag().seq == 2 && t.tag().watermark == 1));

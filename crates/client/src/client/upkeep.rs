@@ -67,7 +67,7 @@ impl Inner {
         limit: Limit,
     ) -> Result<Arc<RangeSession>, Error> {
         self.sessions.renew_after(range.departures);
-        let session = self.sessions.of_range(range.id(), &range.state.session);
+        let session = self.sessions.of(range);
         let unfenced = range.state.session.unfenced();
         if session.opened.initialized() && unfenced.is_empty() {
             return Ok(session);
@@ -145,6 +145,8 @@ impl Inner {
             Err(ended) => {
                 if ended.session_expired {
                     self.sessions.expire(session.identity.generation);
+                    // The keyspace may have been replaced. If this fails, the caller tries again.
+                    let _ = self.cache.refresh(self.cache.version(), limit.deadline).await;
                 }
                 Err(ended.error)
             }
