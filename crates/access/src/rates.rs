@@ -114,8 +114,10 @@ impl Budgets {
         for keyspace in map.keyspaces.values().filter(|keyspace| keyspace.limits.has_rate()) {
             let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
             let ranges: Vec<RangeId> = ranges.iter().map(|range| range.id).collect();
-            let is_same =
-                |known: &&Arc<Budget>| known.limits == keyspace.limits && known.ranges == ranges;
+            let is_same = |known: &&Arc<Budget>| {
+                (&known.keyspace, known.limits) == (&keyspace.name, keyspace.limits)
+                    && known.ranges == ranges
+            };
             let budget = match known.keyspaces.get(&keyspace.id).filter(is_same) {
                 Some(known) => known.clone(),
                 None => Arc::new(Budget {
@@ -341,6 +343,7 @@ mod tests {
             kind: Default::default(),
             quota_bytes: 0,
             limits,
+            suspended: false,
         };
         map.keyspaces.insert(keyspace.name.clone(), keyspace);
         map.put_range(RangeDescriptor {

@@ -260,6 +260,7 @@ mod tests {
             kind: KeyspaceKind::default(),
             quota_bytes: 0,
             limits: Default::default(),
+            suspended: false,
         };
         map.keyspaces.insert(KEYSPACE.into(), record);
         for (id, span) in (1..).zip(Span::split_ring(RANGES_MORE)) {

@@ -726,6 +726,7 @@ mod tests {
             kind: Default::default(),
             quota_bytes: 0,
             limits: Default::default(),
+            suspended: false,
         };
         map.keyspaces.insert(space.name.clone(), space);
         for (index, span) in Span::split_ring(4).into_iter().enumerate() {
@@ -848,12 +849,12 @@ mod tests {
         let found = |id| cache.routes().range(RangeId(id)).unwrap().clone();
         cache.install(map(1, 1));
         let range = found(1);
-        let session = sessions.of_range(RangeId(2), &found(2).state.session);
+        let session = sessions.of(&found(2));
         (2..5).for_each(hide);
         assert_eq!(cache.routes().hidden.len(), 2, "the unused ranges are forgotten");
         cache.install(map(5, 1));
         assert!(Arc::ptr_eq(&range.state, &found(1).state));
-        assert!(Arc::ptr_eq(&session, &sessions.of_range(RangeId(2), &found(2).state.session)));
+        assert!(Arc::ptr_eq(&session, &sessions.of(&found(2))));
     }
 
     #[test]

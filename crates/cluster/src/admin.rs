@@ -186,6 +186,14 @@ impl ClusterAdmin for Admin {
         })
     }
 
+    fn replace_keyspace<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ReplaceKeyspaceRequest,
+    ) -> Reply<'a, v1::ReplaceKeyspaceResponse> {
+        Box::pin(async move { self.0.keyspaces.replace(&request, call.deadline).await })
+    }
+
     fn drop_keyspace<'a>(
         &'a self,
         call: &'a Call,
@@ -211,6 +219,15 @@ impl ClusterAdmin for Admin {
 
     fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord> {
         Box::pin(async move { Ok(self.0.users.current_users(call.deadline).await?.users()) })
+    }
+
+    fn known_users(&self) -> Option<AuthRecord> {
+        let records = self.0.shared.system_range.load();
+        records.cluster.is_some().then(|| records.users())
+    }
+
+    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+        Box::pin(self.0.users.import_users(change, call.deadline))
     }
 
     fn change_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {

@@ -15,7 +15,7 @@ use crate::consistency::{CheckScheduler, Checker, DigestReader, Verdicts};
 use crate::cuts::Cuts;
 use crate::deps::{Digests, SystemDeps, SystemHandler};
 use crate::health::Health;
-use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplicaCreator};
+use crate::keyspaces::{KeyspaceReconciler, Keyspaces, ReplacementProblems, ReplicaCreator};
 use crate::leaders::Transfers;
 use crate::moves::{
     JointMonitor, MoveCommands, MoveExecutor, MovePlanner, MoveStatus, ReplicaCleanup, Waits,
@@ -65,6 +65,7 @@ pub struct System {
     pub(crate) commands: MoveCommands,
     pub(crate) checker: Arc<Checker>,
     creator: Arc<ReplicaCreator>,
+    replacements: Arc<ReplacementProblems>,
     digests: Arc<DigestReader>,
     waits: Arc<Waits>,
     pub(crate) deps: SystemDeps,
@@ -79,6 +80,7 @@ impl System {
         let waits = Arc::new(Waits::default());
         let moves = Arc::new(MoveStatus::new(deps, shared, &waits));
         let participant = Arc::new(Participant::new(deps, shared));
+        let replacements = Arc::new(ReplacementProblems::default());
         let digests = Arc::new(DigestReader::new(deps));
         let verdicts = Arc::new(Verdicts::new(deps, shared));
         let quotas = Arc::new(Quotas::new(deps, shared));
@@ -91,7 +93,7 @@ impl System {
             backups: BackupSchedules::new(deps, shared),
             cuts: Cuts::new(deps, shared),
             transfers: Arc::new(Transfers::new(deps, shared)),
-            health: Health::new(deps, shared, &moves, &verdicts, &quotas),
+            health: Health::new(deps, shared, &moves, &verdicts, &quotas, &replacements),
             admission: NodeAdmission::new(deps, shared),
             keyspaces: Keyspaces::new(deps, shared),
             commands: MoveCommands::new(deps, shared),
@@ -102,6 +104,7 @@ impl System {
             participant,
             verdicts,
             digests,
+            replacements,
             waits,
             deps: all_deps,
             shared: services,
@@ -130,7 +133,8 @@ impl System {
         tasks.spawn(VersionFollower::new(deps, shared, &self.upgrades).run(stop()));
         tasks.spawn(RecordUpdater::new(deps, shared).run(stop()));
         tasks.spawn(RangeUpkeep::new(deps, shared, &self.quotas, &self.transfers).run(stop()));
-        tasks.spawn(KeyspaceReconciler::new(deps, shared, &self.creator).run(stop()));
+        let reconciler = KeyspaceReconciler::new(deps, shared, &self.creator, &self.replacements);
+        tasks.spawn(reconciler.run(stop()));
         tasks.spawn(ReplicaCleanup::new(deps, shared).run(stop()));
         tasks.spawn(MovePlanner::new(deps, shared, &self.waits).run(stop()));
         tasks.spawn(MoveExecutor::new(deps, shared, &self.waits).run(stop()));

@@ -157,7 +157,7 @@ const keyspaceTable = (overview) =>
       key: one.name,
       cells: [
         h("a", { href: `#/keys/${encodeURIComponent(one.name)}` }, one.name),
-        one.kind,
+        one.suspended ? `${one.kind}, suspended` : one.kind,
         one.ranges,
         one.replicas,
         one.history,

@@ -94,7 +94,13 @@ impl Admission {
             Err(ApiError::NotHere(_)) if !call.direct => {}
             resolved => return resolved,
         }
-        self.cluster.look_for_range(call, range).await.map_err(|error| {
+        // A range that the copy has in another keyspace may have got this name by a replacement.
+        let is_known = self.topology.map.peek().ranges.contains_key(&range);
+        let refreshed = match is_known {
+            true => self.cluster.catch_up(call),
+            false => self.cluster.look_for_range(call, range),
+        };
+        refreshed.await.map_err(|error| {
             let id = range.0;
             ApiError::NotReady(format!("cannot determine whether range {id} exists: {error}"))
         })?;

@@ -95,6 +95,17 @@ impl Auditor {
         self.note(call, keyspace, || Steps::Whole(Class::Admin, method, String::new()))
     }
 
+    /// Does the same for the replacement of the keyspace `name`.
+    pub(crate) fn note_replacement<'a>(
+        &'a self,
+        call: &'a Call,
+        method: &'static str,
+        name: &str,
+        with: &str,
+    ) -> Begun<'a> {
+        self.note(call, name, || Steps::Whole(Class::Admin, method, format!("with {with}")))
+    }
+
     /// Does the same for a change of the cluster, or of the part of it that `target` names.
     pub(crate) fn note_cluster<'a>(
         &'a self,

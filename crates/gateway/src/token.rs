@@ -162,6 +162,26 @@ impl Token {
         Ok(token)
     }
 
+    /// Does the same, but also accepts the fingerprints that the request had in `predecessors`, the
+    /// keyspaces that may have been replaced. The revisions in such a token are compacted in their
+    /// successor, so the client is told to start over.
+    ///
+    /// # Errors
+    /// As [`Token::decode`].
+    pub fn decode_after_replacement<P: IntoIterator<Item = u64>>(
+        bytes: &Bytes,
+        kind: Kind,
+        fingerprint: u64,
+        predecessors: impl FnOnce() -> P,
+    ) -> Result<Self, ApiError> {
+        Self::decode(bytes, kind, fingerprint).or_else(|error| {
+            let token = Self::parse(bytes).filter(|token| token.kind == kind);
+            let is_older =
+                |token: &Self| predecessors().into_iter().any(|f| f == token.fingerprint);
+            token.filter(is_older).ok_or(error)
+        })
+    }
+
     /// Returns the token if a scan of `asked` can have issued it.
     ///
     /// Any client can make a token with a valid checksum. One that continues after a key outside of

@@ -50,16 +50,16 @@ impl v1::auth_server::Auth for Service {
 
     async fn export(
         &self,
-        _: Request<v1::ExportUsersRequest>,
+        request: Request<v1::ExportUsersRequest>,
     ) -> Result<Response<v1::ExportUsersResponse>, Status> {
-        Err(Status::unimplemented("export"))
+        self.administer(request, |gateway, call, asked| gateway.export_users(call, asked)).await
     }
 
     async fn import(
         &self,
-        _: Request<v1::ImportUsersRequest>,
+        request: Request<v1::ImportUsersRequest>,
     ) -> Result<Response<v1::ImportUsersResponse>, Status> {
-        Err(Status::unimplemented("import"))
+        self.administer(request, |gateway, call, asked| gateway.import_users(call, asked)).await
     }
 }
 

@@ -196,9 +196,9 @@ impl v1::cluster_server::Cluster for Service {
 
     async fn replace_keyspace(
         &self,
-        _: Request<v1::ReplaceKeyspaceRequest>,
+        request: Request<v1::ReplaceKeyspaceRequest>,
     ) -> Result<Response<v1::ReplaceKeyspaceResponse>, Status> {
-        Err(Status::unimplemented("replace_keyspace"))
+        self.administer(request, Gateway::replace_keyspace).await
     }
 }
 

@@ -90,7 +90,7 @@ impl KeyspaceLimits {
 pub struct KeyspaceDescriptor {
     /// Its id, never reused.
     pub id: KeyspaceId,
-    /// Its name.
+    /// Its name. A replacement gives it another one.
     pub name: String,
     /// Number of ranges at its creation.
     pub ranges: u32,
@@ -109,6 +109,8 @@ pub struct KeyspaceDescriptor {
     pub quota_bytes: u64,
     /// Its other limits.
     pub limits: KeyspaceLimits,
+    /// Whether it rejects clients, because it is being restored or has been replaced.
+    pub suspended: bool,
 }
 
 impl KeyspaceDescriptor {
@@ -339,6 +341,7 @@ mod tests {
                 kind: KeyspaceKind::default(),
                 quota_bytes: 0,
                 limits: KeyspaceLimits::default(),
+                suspended: false,
             },
         );
         for (i, span) in Span::split_ring(count).into_iter().enumerate() {

@@ -78,6 +78,14 @@ impl Names {
         Ok(new)
     }
 
+    /// Whether the name behind `client` counts in `range`.
+    pub fn has(&self, client: ClientId, range: RangeId, now: Duration) -> bool {
+        let shares = self.shares.lock();
+        let share = shares.get(&(range.0 % SHARES));
+        let end_s = share.and_then(|share| share.ends_s.get(&name_in(client, range)));
+        end_s.is_some_and(|end_s| u64::from(*end_s) > now.as_secs())
+    }
+
     /// Whether all sessions have expired that were opened while users shared their names. Call it
     /// only once they no longer do: the time counts from the first call.
     pub fn has_outlived_shared(&self, now: Duration) -> bool {

@@ -46,6 +46,7 @@ pub(crate) async fn session(
     {
         std::mem::swap(&mut client, other);
     }
+    check_not_replaced(asked, client, keys)?;
     let new = asked.names.admit(client, &ranges, asked.gateway.now());
     let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
     let opened = ranges.into_iter().map(|range| {
@@ -68,6 +69,24 @@ pub(crate) async fn session(
         ));
     }
     Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
+}
+
+/// Refuses a write that this node has sent to a keyspace that was replaced since. The session with
+/// its outcome is not in the successor, although the data there may include its effect.
+fn check_not_replaced(
+    asked: &ApiRequest,
+    client: ClientId,
+    keys: &[&Bytes],
+) -> Result<(), Problem> {
+    let Some(key) = keys.first() else { return Ok(()) };
+    let mut replaced = asked.gateway.replaced_ranges_of_key(&asked.keyspace, key).into_iter();
+    match replaced.any(|range| asked.names.has(client, range, asked.gateway.now())) {
+        true => Err(Problem::forgotten(
+            "the Idempotency-Key was used before the keyspace was replaced; check whether the data \
+             includes that write, then use a new Idempotency-Key",
+        )),
+        false => Ok(()),
+    }
 }
 
 /// Returns the client for the write called `name`, and the one that another node may have chosen.
@@ -109,8 +128,8 @@ fn user_of(identity: &Identity) -> Option<&str> {
 fn not_opened(error: ApiError) -> Problem {
     match error {
         ApiError::SessionExpired => Problem::forgotten(
-            "the Idempotency-Key was last used more than 15 minutes ago; check whether that write \
-             was applied, then use a new Idempotency-Key",
+            "the Idempotency-Key was last used more than 15 minutes ago, or the keyspace was just \
+             replaced; check whether that write was applied, then use a new Idempotency-Key",
         ),
         // Opening a session again changes nothing.
         error if error.is_unknown() => {

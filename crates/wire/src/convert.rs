@@ -158,7 +158,7 @@ impl From<&KeyspaceDescriptor> for v1::Keyspace {
             kind: v1::KeyspaceKind::from(k.kind).into(),
             quota_bytes: k.quota_bytes,
             limits: (k.limits != KeyspaceLimits::default()).then(|| k.limits.into()),
-            suspended: false,
+            suspended: k.suspended,
         }
     }
 }
@@ -185,6 +185,7 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
             history: history.try_into()?,
             quota_bytes: k.quota_bytes,
             limits: k.limits.map(Into::into).unwrap_or_default(),
+            suspended: k.suspended,
         })
     }
 }
@@ -304,6 +305,7 @@ mod tests {
             kind: KeyspaceKind::Etcd,
             quota_bytes: 2 << 30,
             limits: KeyspaceLimits { keys: 1, operations_per_second: 2, bytes_per_second: 3 },
+            suspended: false,
         };
         map.keyspaces.insert(keyspace.name.clone(), keyspace);
         for (i, span) in Span::split_ring(2).into_iter().enumerate() {

@@ -18,14 +18,14 @@ use crate::errors::ApiError;
 use crate::limits::at_most;
 
 /// Maximum number of users of the cluster.
-const USERS_MAX: usize = 10_000;
+pub(super) const USERS_MAX: usize = 10_000;
 /// Maximum number of roles of the cluster.
-const ROLES_MAX: usize = 1_000;
+pub(super) const ROLES_MAX: usize = 1_000;
 /// Maximum number of roles of a user, permissions of a role, and API keys of a user.
-const ITEMS_MAX: usize = 100;
+pub(super) const ITEMS_MAX: usize = 100;
 /// Maximum size of all users and roles in bytes (4 MiB): every node has them in memory, and up to
 /// cluster version 4 they are stored as one value.
-const RECORD_BYTES_MAX: usize = 4 << 20;
+pub(super) const RECORD_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(RECORD_BYTES_MAX < VALUE_BYTES_MAX, "range 0 can store the record");
 
 /// A change of the users, as the cluster carries it out on their record in range 0.
@@ -103,6 +103,11 @@ pub fn apply(record: &mut AuthRecord, change: &Change, drawn: &Drawn) -> Result<
         Change::RenewTokenKey(renew) => renew_token_key(record, renew.end_tokens, drawn),
     }
     record.revision = next;
+    check_result(record, drawn)
+}
+
+/// Refuses users that exceed the limits, or that no administrator could change again.
+pub(super) fn check_result(record: &AuthRecord, drawn: &Drawn) -> Result<(), ApiError> {
     at_most("number of users", USERS_MAX, record.users.len())?;
     at_most("number of roles", ROLES_MAX, record.roles.len())?;
     at_most("total size of users and roles in bytes", RECORD_BYTES_MAX, record.encoded_len())?;
@@ -129,7 +134,7 @@ fn enable(record: &mut AuthRecord, enabled: bool, drawn: &Drawn) {
 }
 
 /// Replaces the key that seals tokens, and ends all tokens or leaves them the rest of their time.
-fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, drawn: &Drawn) {
+pub(super) fn renew_token_key(record: &mut AuthRecord, end_tokens: bool, drawn: &Drawn) {
     let former = std::mem::replace(&mut record.token_key, drawn.token_key.clone());
     record.token_key_since_ms = drawn.now_ms;
     record.former_token_key = if end_tokens { Bytes::new() } else { former };
@@ -210,7 +215,7 @@ fn delete_key(record: &mut AuthRecord, given: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn name_of(what: &str, name: &str) -> Result<String, ApiError> {
+pub(super) fn name_of(what: &str, name: &str) -> Result<String, ApiError> {
     match is_user_name(name) {
         true => Ok(name.to_owned()),
         false => Err(ApiError::Invalid(format!(
@@ -221,7 +226,7 @@ fn name_of(what: &str, name: &str) -> Result<String, ApiError> {
 }
 
 /// Puts an item into a sorted list; replaces the one at the same place.
-fn insert<T, K: Ord>(list: &mut Vec<T>, item: T, place: impl Fn(&T) -> K) {
+pub(super) fn insert<T, K: Ord>(list: &mut Vec<T>, item: T, place: impl Fn(&T) -> K) {
     match list.binary_search_by_key(&place(&item), &place) {
         Ok(at) => list[at] = item,
         Err(at) => list.insert(at, item),
@@ -229,7 +234,7 @@ fn insert<T, K: Ord>(list: &mut Vec<T>, item: T, place: impl Fn(&T) -> K) {
 }
 
 /// The order of permissions. A role has one for each keyspace and prefix.
-fn place_of(permission: &Permission) -> (String, Bytes) {
+pub(super) fn place_of(permission: &Permission) -> (String, Bytes) {
     (permission.keyspace.clone(), permission.prefix.clone())
 }
 
@@ -254,7 +259,7 @@ fn has_role(record: &AuthRecord, name: &str) -> Result<(), ApiError> {
 }
 
 /// Refuses a permission that could never apply.
-fn checked(permission: Permission) -> Result<Permission, ApiError> {
+pub(super) fn checked(permission: Permission) -> Result<Permission, ApiError> {
     let Permission { keyspace, prefix, read, write, watch, lock, admin, backup } = &permission;
     let beginning = keyspace.strip_suffix('*').unwrap_or(keyspace);
     let letter = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"._-".contains(&b);

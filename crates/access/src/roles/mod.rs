@@ -13,6 +13,7 @@
 
 mod change;
 mod credentials;
+mod export;
 mod methods;
 mod queues;
 mod rules;
@@ -32,6 +33,7 @@ use crate::millis;
 pub use change::{Drawn, UserChange, apply, listed};
 pub(crate) use credentials::is_of_cluster;
 pub use credentials::{LOGIN_TTL, NewKey, id_in};
+pub use export::{ExportedUsers, exported};
 pub use methods::{METHODS, Needs, is_listed};
 pub use rules::{ROOT, Rules, check_administrator};
 

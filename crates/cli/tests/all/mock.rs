@@ -299,6 +299,7 @@ fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> Cluster
         kind: Default::default(),
         quota_bytes: 0,
         limits: Default::default(),
+        suspended: false,
     };
     map.keyspaces.insert(space.name.clone(), space);
     let role = ReplicaRole::Voter;

@@ -322,6 +322,7 @@ fn whole_map(endpoints: &[String], leader: u64) -> ClusterMap {
         kind: Default::default(),
         quota_bytes: 0,
         limits: Default::default(),
+        suspended: false,
     };
     map.keyspaces.insert(space.name.clone(), space);
     for (id, span) in (1..).zip(Span::split_ring(RANGES)) {

@@ -20,6 +20,7 @@ use holdfast_wire::v1;
 use crate::backups::describe_all;
 use crate::consistency::Verdicts;
 use crate::deps::{CertificateExpiry, LocalReplicas, OtherNodes, SystemDeps};
+use crate::keyspaces::ReplacementProblems;
 use crate::moves::MoveStatus;
 use crate::quotas::Quotas;
 use crate::shared::Shared;
@@ -49,6 +50,7 @@ pub struct Health {
     roles: Arc<Roles>,
     fitness: Arc<Fitness>,
     moves: Arc<MoveStatus>,
+    replacements: Arc<ReplacementProblems>,
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
     certificates: Arc<dyn Fn() -> Vec<CertificateExpiry> + Send + Sync>,
@@ -65,6 +67,7 @@ impl Health {
         moves: &Arc<MoveStatus>,
         verdicts: &Arc<Verdicts>,
         quotas: &Arc<Quotas>,
+        replacements: &Arc<ReplacementProblems>,
     ) -> Self {
         Self {
             clock: deps.clock.clone(),
@@ -77,6 +80,7 @@ impl Health {
             roles: shared.roles.clone(),
             fitness: shared.fitness.clone(),
             moves: moves.clone(),
+            replacements: replacements.clone(),
             verdicts: verdicts.clone(),
             quotas: quotas.clone(),
             certificates: deps.certificates.clone(),
@@ -118,13 +122,15 @@ impl Health {
         let view = self.view();
         let missing = self.moves.missing_voters();
         let hosted = self.registry.hosted();
+        let map = self.map.load();
+        let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
         let running = hosted.iter().map(|(range, hosted)| v1::ReplicaStatus {
+            // A replica knows only the name that its keyspace had at first.
+            keyspace: keyspace(*range).unwrap_or_else(|| hosted.descriptor.keyspace.clone()),
             availability: self.availability(&view, hosted).into(),
             missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
             ..hosted.status(&connected)
         });
-        let map = self.map.load();
-        let keyspace = |range| map.keyspace_of_range(range).map(|keyspace| keyspace.name.clone());
         let stopped = self.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
             range_id: group.range.0,
@@ -259,7 +265,7 @@ impl Health {
         let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
-        let problems = found.into_iter().flatten().chain(unfit);
+        let problems = found.into_iter().flatten().chain(unfit).chain(self.replacements.list());
         problems.chain(self.verdicts.divergent_ranges()).collect()
     }
 

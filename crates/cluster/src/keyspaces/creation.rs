@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use holdfast_gateway::api::ApiError;
+use holdfast_gateway::api::{ApiError, ReadLevel};
 use holdfast_model::ReplicaId;
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
 
+use super::dropping::id_of;
 use crate::deps::{LocalReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::system_range::layout::{self, Records};
@@ -44,17 +45,28 @@ impl ReplicaCreator {
         self.registry.create(replicas).await
     }
 
-    /// Whether range 0 has keyspace `id` under this name and is not dropping it.
+    /// Whether range 0 has keyspace `id` and is not dropping it. It had `name` when its ranges were
+    /// created, and may have been replaced or renamed since.
     async fn is_wanted(&self, name: &str, id: u64) -> Result<bool, ApiError> {
-        let key = layout::keyspace_key(name);
-        let Some(entry) =
-            self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?
-        else {
-            return Ok(false);
-        };
-        let record = decode::<KeyspaceRecord>(&entry.value)?;
-        Ok(!record.dropping && record.keyspace.is_some_and(|keyspace| keyspace.id == id))
+        let store = self.system_range.store()?;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let own = self.system_range.load();
+        let name = find(&own, id).map_or(name, |(name, _)| name);
+        if let Some(entry) = store.get(layout::keyspace_key(name), deadline).await? {
+            let record = decode::<KeyspaceRecord>(&entry.value)?;
+            if id_of(&record) == id {
+                return Ok(!record.dropping);
+            }
+        }
+        let newest = store.records(ReadLevel::Linearizable, deadline).await?;
+        Ok(find(&newest, id).is_some_and(|(_, record)| !record.dropping))
     }
+}
+
+/// Returns the name and the record of keyspace `id`.
+fn find(records: &Records, id: u64) -> Option<(&str, &KeyspaceRecord)> {
+    let mut all = records.keyspaces.iter().map(|(name, known)| (name.as_str(), &known.value));
+    all.find(|(_, record)| id_of(record) == id)
 }
 
 /// Checks that this node's copy of range 0 marks none of the replicas as removed. On a full disk,

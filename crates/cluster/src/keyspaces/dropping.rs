@@ -29,6 +29,7 @@ use prost::Message;
 
 use super::Keyspaces;
 use super::reconciler::KeyspaceReconciler;
+use super::replacement::check_settled;
 use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, delete_if, put, put_step};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode, read_cluster};
@@ -88,6 +89,7 @@ impl Keyspaces {
             if known.dropping {
                 return Ok(id);
             }
+            check_settled(&known)?;
             let compares = vec![at_revision(key.clone(), entry.revision.0)];
             let next = KeyspaceRecord { dropping: true, ..known };
             let steps = vec![put_step(key, next.encode_to_vec())];
@@ -224,7 +226,7 @@ async fn until_gone<F: Future<Output = Result<bool, ApiError>>>(
     }
 }
 
-fn id_of(record: &KeyspaceRecord) -> u64 {
+pub(super) fn id_of(record: &KeyspaceRecord) -> u64 {
     record.keyspace.as_ref().map_or(0, |keyspace| keyspace.id)
 }
 

@@ -1,14 +1,16 @@
-//! Creation and change of keyspaces, through records that any node can take up.
+//! Creation, change and replacement of keyspaces, through records that any node can take up.
 //!
 //! A creation takes these steps, each idempotent: one transaction allocates ids and writes the plan
 //! into the keyspace's record; the range and replica records follow; the nodes create their
 //! replicas; once every range has a leader, the record loses its `creating` mark and the map shows
-//! the keyspace.
+//! the keyspace. The ranges of a suspended keyspace are suspended before that.
 
 mod creation;
 mod dropping;
 mod first_leader;
+mod ranges;
 mod reconciler;
+mod replacement;
 
 use std::sync::Arc;
 
@@ -39,8 +41,9 @@ use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
+pub(crate) use replacement::ReplacementProblems;
 
-/// Serves the requests that create, alter and drop keyspaces.
+/// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
     transport: Arc<dyn OtherNodes>,
     registry: Arc<dyn LocalReplicas>,
@@ -122,6 +125,7 @@ impl Keyspaces {
                 });
             }
             let records = self.system_range.current_records(attempt > 0, deadline).await?;
+            replacement::check_unreserved(&records, &request.name)?;
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
             transaction.put(key, 0, &record);
@@ -190,7 +194,7 @@ impl Keyspaces {
             kind: request.kind,
             quota_bytes: request.quota_bytes,
             limits: with_limits(None, request.limits),
-            suspended: false,
+            suspended: request.suspended,
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();
@@ -208,6 +212,7 @@ impl Keyspaces {
             planned,
             unconfirmed_replicas: replicas,
             replicas_wanted: if allows_moves { factor } else { 0 },
+            ..KeyspaceRecord::default()
         })
     }
 
@@ -293,6 +298,7 @@ impl Keyspaces {
         for _ in 0..ATTEMPTS_MAX {
             let Versioned { value: mut record, revision } =
                 read_keyspace(&store, name, deadline).await?;
+            replacement::check_settled(&record)?;
             change(&mut record)?;
             let compares = vec![at_revision(key.clone(), revision)];
             let steps = vec![put_step(key.clone(), record.encode_to_vec())];

@@ -1,4 +1,4 @@
-//! Completes unfinished creations and removals of keyspaces, on the node that leads range 0.
+//! Completes creations, replacements and removals of keyspaces, on the node that leads range 0.
 //!
 //! Invariants:
 //! * Every step of every keyspace proceeds independently: a node whose disk hangs delays only its
@@ -32,6 +32,8 @@ use prost::Message;
 
 use super::creation::ReplicaCreator;
 use super::first_leader::Leaderless;
+use super::ranges::Commands;
+use super::replacement::ReplacementProblems;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::first_placement::{self, descriptors};
@@ -57,6 +59,8 @@ enum KeyspaceStep {
     Bootstrap,
     /// Open it for use: all of its ranges have a leader.
     Open,
+    /// Give it the name of another keyspace.
+    Replace,
     /// Close its ranges and free its name.
     Drop,
 }
@@ -70,6 +74,9 @@ fn steps(records: &Records, record: &KeyspaceRecord) -> Vec<KeyspaceStep> {
     let mut steps = Vec::new();
     if record.creating && is_bootstrapped {
         steps.push(KeyspaceStep::Open);
+    }
+    if record.replacement.is_some() {
+        steps.push(KeyspaceStep::Replace);
     }
     if !record.unconfirmed_replicas.is_empty() {
         steps.push(KeyspaceStep::Create);
@@ -100,7 +107,7 @@ fn due(records: &Records, last: &str) -> Vec<(String, u64, KeyspaceStep)> {
     due.into_iter().map(|(_, step)| step).collect()
 }
 
-/// The loop that completes creations and drops of keyspaces.
+/// The loop that completes creations, replacements and drops of keyspaces.
 pub(crate) struct KeyspaceReconciler {
     pub(super) clock: Arc<dyn Clock>,
     transport: Arc<dyn OtherNodes>,
@@ -114,10 +121,16 @@ pub(crate) struct KeyspaceReconciler {
     /// The last logged reason why a node has not created its replicas of a keyspace.
     uncreated: Mutex<BTreeMap<(NodeId, String), String>>,
     pub(super) leaderless: Leaderless,
+    pub(super) problems: Arc<ReplacementProblems>,
 }
 
 impl KeyspaceReconciler {
-    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, creator: &Arc<ReplicaCreator>) -> Self {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        shared: &Shared,
+        creator: &Arc<ReplicaCreator>,
+        problems: &Arc<ReplacementProblems>,
+    ) -> Self {
         Self {
             clock: deps.clock.clone(),
             transport: deps.transport.clone(),
@@ -130,6 +143,7 @@ impl KeyspaceReconciler {
             creator: creator.clone(),
             uncreated: Mutex::default(),
             leaderless: Leaderless::default(),
+            problems: problems.clone(),
         }
     }
 
@@ -163,11 +177,15 @@ impl KeyspaceReconciler {
                 under_way.clear();
                 busy.clear();
                 self.leaderless.clear();
+                self.problems.retain(|_| false);
                 continue;
             }
             let records = self.system_range.load();
             self.uncreated.lock().retain(|(_, name), _| records.keyspaces.contains_key(name));
-            for (name, id, step) in due(&records, &last) {
+            let due = due(&records, &last);
+            let is_due = |id| due.iter().any(|due| (due.1, due.2) == (id, KeyspaceStep::Replace));
+            self.problems.retain(is_due);
+            for (name, id, step) in due {
                 let of_kind = busy.iter().filter(|(_, other)| *other == step).count();
                 if of_kind >= STEPS_MAX || !busy.insert((id, step)) {
                     continue;
@@ -200,12 +218,27 @@ impl KeyspaceReconciler {
                 self.bootstrap_elsewhere(&records, &record.value).await;
                 Ok(())
             }
-            KeyspaceStep::Open => self.update(record, |next| next.creating = false).await,
+            KeyspaceStep::Open => self.open(&records, record).await,
+            KeyspaceStep::Replace => self.continue_replacement(&records, &name).await,
             KeyspaceStep::Drop => self.finish_drop(&records, record).await,
         };
         if let Err(error) = taken {
             tracing::debug!(keyspace = name, ?step, %error, "keyspace is not finished now");
         }
+    }
+
+    /// Shows a new keyspace in the map. No client can reach its ranges before that.
+    async fn open(
+        &self,
+        records: &Records,
+        record: &Versioned<KeyspaceRecord>,
+    ) -> Result<(), ApiError> {
+        if record.value.keyspace.as_ref().is_some_and(|keyspace| keyspace.suspended) {
+            let store = self.system_range.store()?;
+            let commands = Commands { store: &store, records, order: record.revision };
+            commands.suspend(&record.value).await?;
+        }
+        self.update(record, |next| next.creating = false).await
     }
 
     /// Changes a keyspace's record, unless the record has changed since it was read.

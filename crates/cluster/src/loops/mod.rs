@@ -2,7 +2,9 @@
 
 mod fakes;
 mod final_version;
+mod other_ranges;
 mod range_zero;
+mod replacement;
 mod upgrades;
 mod users;
 mod verdicts;

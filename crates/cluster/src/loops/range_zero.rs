@@ -26,6 +26,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::fakes::{CLUSTER, Files, Network};
+use super::other_ranges::OtherRanges;
 use super::started;
 use crate::system::System;
 use crate::system_range::POLL;
@@ -39,10 +40,12 @@ pub(super) struct RangeZero {
     log: watch::Sender<Vec<RevisionEvents>>,
     /// Work that runs after the next transaction was sent and before it is applied.
     pub(super) meanwhile: Mutex<Option<BoxFuture<'static, ()>>>,
-    /// Number of transactions that are applied before all others fail.
+    /// Number of transactions and range commands that are applied before all others fail.
     pub(super) writes_left: Mutex<usize>,
     /// Bytes of keys and values that were written, and that scans and gets have returned.
     pub(super) traffic_bytes: Mutex<usize>,
+    /// The ranges of keyspaces.
+    pub(super) others: Mutex<OtherRanges>,
     /// The other nodes.
     pub(super) network: Arc<Network>,
     tasks: Tasks,
@@ -57,6 +60,7 @@ impl RangeZero {
             meanwhile: Mutex::default(),
             writes_left: Mutex::new(usize::MAX),
             traffic_bytes: Mutex::default(),
+            others: Mutex::default(),
             network: Arc::default(),
             tasks: Tasks::new(),
         };
@@ -153,6 +157,12 @@ impl RangeZero {
         }
     }
 
+    fn take_write(&self) -> Result<(), ApiError> {
+        let left = self.writes_left.lock().checked_sub(1);
+        *self.writes_left.lock() = left.ok_or_else(|| ApiError::NotReady("crashed".into()))?;
+        Ok(())
+    }
+
     async fn transact(&self, request: Write) -> Result<Answer<Outcome>, ApiError> {
         let Operation::Txn(txn) = request.operation else { unreachable!("only transactions") };
         assert!(txn.compares.len() + txn.success.len() <= TRANSACTION_OPERATIONS_MAX);
@@ -160,13 +170,13 @@ impl RangeZero {
         if let Some(work) = meanwhile {
             work.await;
         }
-        let left = self.writes_left.lock().checked_sub(1);
-        *self.writes_left.lock() = left.ok_or_else(|| ApiError::NotReady("crashed".into()))?;
+        self.take_write()?;
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         if succeeded {
             self.apply(txn.success);
         }
-        let value = Outcome::Txn(TxnOutcome { succeeded, ..TxnOutcome::default() });
+        let revision = Revision(self.revision());
+        let value = Outcome::Txn(TxnOutcome { succeeded, revision, ..TxnOutcome::default() });
         Ok(Answer { header: Header::default(), value })
     }
 }
@@ -221,12 +231,20 @@ impl Kv for RangeZero {
         stream::unfold(first, next).boxed()
     }
 
+    fn command_range<'a>(
+        &'a self,
+        _: &'a Call,
+        request: RangeRequest,
+    ) -> Reply<'a, Answer<Outcome>> {
+        let applied = self.take_write().and_then(|()| self.others.lock().apply(request));
+        ready(applied.map(|value| Answer { header: Header::default(), value })).boxed()
+    }
+
     fn floor(&self, above: u64) -> Result<u64, ApiError> {
         Ok(above + 1)
     }
 
     never_called! {
-        command_range(RangeRequest) -> Outcome;
         history(History) -> kv::Versions;
         etcd_read(EtcdRead) -> kv::EtcdOutcome;
         delete_prefix(DeletePrefix) -> Deleted;

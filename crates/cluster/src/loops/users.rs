@@ -198,3 +198,55 @@ async fn two_changes_of_different_records_cannot_break_a_rule_together() {
     let refusal = system.users.change_users(&add, Deadline::after(PATIENCE)).await.unwrap_err();
     assert!(refusal.to_string().contains("role \"sales\" does not exist"), "{refusal}");
 }
+
+/// Imports `count` users whose password hashes consist of `mark`, unless the cluster has users.
+async fn import(system: &System, count: usize, mark: u8) -> Result<(), ApiError> {
+    let imported = |record: &mut AuthRecord| {
+        if record.users.is_empty() {
+            *record = AuthRecord { revision: record.revision + 3, ..single_record(count) };
+            record.users.iter_mut().for_each(|user| user.password_hash = vec![mark; 60].into());
+        }
+        Ok(())
+    };
+    system.users.import_users(&imported, Deadline::after(PATIENCE)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_import_shows_no_user_and_leaves_none_to_a_later_change() {
+    for (has_head, writes) in [(false, 1), (false, 2), (true, 1), (true, 2)] {
+        let range = RangeZero::at(USER_RECORDS);
+        let system = range.follower(USER_RECORDS).await;
+        if has_head {
+            change(&system, &Change::AddRole("earlier".into())).await;
+        }
+        *range.writes_left.lock() = writes;
+        import(&system, MANY, b'a').await.unwrap_err();
+        *range.writes_left.lock() = usize::MAX;
+        assert!(range.states().iter().all(|records| records.users().users.is_empty()));
+        assert_eq!(range.records().users().roles.len(), usize::from(has_head));
+        change(&system, &Change::AddUser(v1::AddUser { name: "ann".into(), ..<_>::default() }))
+            .await;
+        assert_eq!(range.records().users().users.len(), 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_imports_do_not_mix_their_users() {
+    let range = RangeZero::at(USER_RECORDS);
+    let (one, other) = (range.follower(USER_RECORDS).await, range.follower(USER_RECORDS).await);
+    // The other import stores a part of its users after this one has read range 0, and then stops.
+    let stopped = range.clone();
+    let meanwhile = async move {
+        *stopped.writes_left.lock() = 3;
+        import(&other, 2 * MANY, b'b').await.unwrap_err();
+        *stopped.writes_left.lock() = usize::MAX;
+    };
+    *range.meanwhile.lock() = Some(meanwhile.boxed());
+    import(&one, MANY, b'a').await.unwrap();
+    for users in range.states().iter().map(|records| records.users().users) {
+        assert!([0, MANY].contains(&users.len()), "{} users", users.len());
+        assert!(users.iter().all(|user| user.password_hash[0] == b'a'));
+    }
+    assert!(range.records().has_separate_users());
+    assert_eq!(range.records().users().users.len(), MANY);
+}

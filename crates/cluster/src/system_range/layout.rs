@@ -7,7 +7,7 @@
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
 //!  sys/nodes/<id>         NodeRecord: state, addresses, zone, weight, version, store id
-//!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan while it is being created
+//!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan of its creation or replacement
 //!  sys/ranges/<id>        RangeRecord: the published copy of a range
 //!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
 //!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range

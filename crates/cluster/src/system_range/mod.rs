@@ -123,6 +123,16 @@ impl SystemRange {
         transaction: Transaction,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
+        Ok(self.commit_at(records, transaction, deadline).await?.is_some())
+    }
+
+    /// Does the same, and returns the revision at which the transaction was written.
+    pub(crate) async fn commit_at(
+        &self,
+        records: &Records,
+        transaction: Transaction,
+        deadline: Deadline,
+    ) -> Result<Option<u64>, ApiError> {
         // A forced range 0 may have forgotten IDs, until the recovery has raised its counters.
         if let Some(recovery) = self.own.unfinished_recovery() {
             return Err(ApiError::NotReady(recovery));
@@ -135,7 +145,8 @@ impl SystemRange {
         };
         let mut ids = next_ids(&known.value).into_iter().zip(next_ids(&cluster));
         assert!(ids.all(|(old, new)| old <= new), "a decision would reuse ids: {cluster:?}");
-        self.store()?.decide((&cluster, known.revision), compares, steps, deadline).await
+        let (compares, steps) = store::one_by_one((&cluster, known.revision), compares, steps);
+        self.store()?.transact_at(compares, steps, deadline).await
     }
 }
 

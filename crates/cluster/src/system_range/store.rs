@@ -79,7 +79,7 @@ pub(crate) fn delete_step(key: Bytes) -> TxnStep {
 
 /// Adds those comparisons and steps to a decision by which only one decision can follow from each
 /// value of the cluster's record.
-fn one_by_one(
+pub(super) fn one_by_one(
     (next, planned_on): (&Cluster, u64),
     mut compares: Vec<Compare>,
     mut steps: Vec<TxnStep>,
@@ -162,6 +162,16 @@ impl SystemStore {
         success: Vec<TxnStep>,
         deadline: Deadline,
     ) -> Result<bool, ApiError> {
+        Ok(self.transact_at(compares, success, deadline).await?.is_some())
+    }
+
+    /// Does the same, and returns the revision of the transaction if the compares held.
+    pub(crate) async fn transact_at(
+        &self,
+        compares: Vec<Compare>,
+        success: Vec<TxnStep>,
+        deadline: Deadline,
+    ) -> Result<Option<u64>, ApiError> {
         let txn = Txn { compares, success, failure: Vec::new() };
         let write = Write {
             keyspace: SYSTEM_KEYSPACE.into(),
@@ -169,7 +179,7 @@ impl SystemStore {
             session: None,
         };
         match self.kv.write(&Self::call(deadline), write).await?.value {
-            Outcome::Txn(outcome) => Ok(outcome.succeeded),
+            Outcome::Txn(outcome) => Ok(outcome.succeeded.then_some(outcome.revision.0)),
             other => Err(ApiError::unexpected("transaction", &other)),
         }
     }
@@ -198,6 +208,11 @@ impl SystemStore {
     ) -> Result<Outcome, ApiError> {
         let request = RangeRequest { range, operation };
         Ok(self.kv.command_range(&Self::call(deadline), request).await?.value)
+    }
+
+    /// Returns a revision above `above` and above all that a range has reached by counting.
+    pub(crate) fn floor(&self, above: u64) -> Result<u64, ApiError> {
+        self.kv.floor(above)
     }
 
     /// Returns all records, read at `level`, and the revision they reflect.

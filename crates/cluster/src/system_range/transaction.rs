@@ -47,7 +47,8 @@ impl Transaction {
         self.steps.push(put_step(key, record.encode_to_vec()));
     }
 
-    fn delete(&mut self, key: Bytes, revision: u64) {
+    /// Deletes a record that is at `revision`.
+    pub(crate) fn delete(&mut self, key: Bytes, revision: u64) {
         self.compares.push(at_revision(key.clone(), revision));
         self.steps.push(delete_step(key));
     }

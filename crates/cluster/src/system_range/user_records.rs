@@ -9,11 +9,14 @@
 //!
 //! The migration copies users and roles to their own keys in several transactions. Its last step
 //! replaces the single record by the head. An interrupted migration therefore changes nothing that
-//! a reader sees, and any node can continue it.
+//! a reader sees, and any node can continue it. An import of users works in the same way, from a
+//! single record without users.
 //!
 //! Invariants:
 //! * Every write to these keys compares the revision of `sys/auth`, and every change of the users
 //!   rewrites `sys/auth`. That revision therefore identifies one state of all users.
+//! * While the single record has no users, every write to these keys rewrites it as well, because
+//!   different imports and the migration would otherwise mix their records.
 //! * `sys/auth` is never deleted and says in both formats whether callers have to be users.
 
 use std::collections::BTreeMap;

@@ -43,7 +43,9 @@ impl UserMigration {
                 return;
             }
             let leads = || self.registry.hosted().get(&RangeId(0)).is_some_and(|h| h.leads());
-            if records.auth.is_some() && self.users.allows_separate_users() && leads() {
+            // A single record without users may belong to an import that is in progress.
+            let has_users = records.auth.as_ref().is_some_and(|auth| !auth.value.users.is_empty());
+            if has_users && self.users.allows_separate_users() && leads() {
                 let migrated = self.users.separate_users(&records, Deadline::after(MIGRATION_MAX));
                 if let Some(Err(error)) = stop.or(migrated).await {
                     tracing::warn!(%error, "cannot migrate the users yet; will retry");

@@ -1,5 +1,5 @@
-//! Reads, changes and migrates the users of the cluster. Every change is made of one state of them.
-//! `system_range/user_records.rs` describes how range 0 stores them.
+//! Reads, changes, imports and migrates the users of the cluster. Every change is made of one state
+//! of them. `system_range/user_records.rs` describes how range 0 stores them.
 
 mod confirmation;
 mod migration;
@@ -14,6 +14,7 @@ use holdfast_gateway::roles::{Roles, UserChange};
 use holdfast_kv::command::TxnStep;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
 use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::AuthRecord;
 use prost::Message;
 
 use crate::deps::SystemDeps;
@@ -147,6 +148,58 @@ impl Users {
         Err(ApiError::FailedPrecondition(BUSY.into()))
     }
 
+    /// Makes a change that may add any number of users to a cluster that has none. All of them take
+    /// effect at once. Nothing is written if `change` leaves the users as they are.
+    ///
+    /// # Errors
+    /// Those of `change`, after which nothing has changed.
+    pub(crate) async fn import_users(
+        &self,
+        change: UserChange<'_>,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.current_users(deadline).await?;
+            let before = records.users();
+            let mut users = before.clone();
+            change(&mut users)?;
+            let changes = users.revision;
+            assert!(users == before || before.users.is_empty(), "an import overwrites no user");
+            if users == before || self.replace_empty(&records, users, deadline).await? {
+                self.await_users(changes, deadline).await;
+                return Ok(());
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+
+    /// Stores `next` as separate records, in a cluster that has no users according to `records`.
+    /// Returns false if another change has intervened; the users are then not affected.
+    async fn replace_empty(
+        &self,
+        records: &Records,
+        next: AuthRecord,
+        deadline: Deadline,
+    ) -> Result<bool, ApiError> {
+        let store = self.system_range.store()?;
+        let key = Bytes::from_static(AUTH);
+        // Separate records are ignored beside a single record, until the last step writes the head.
+        let single = put_step(key.clone(), records.users().encode_to_vec());
+        let mut revision = revision_of(records.auth.as_ref());
+        let steps = records.writes_of_users(next);
+        let mut chunks = steps.chunks(STEPS_MAX - 1).peekable();
+        while let Some(chunk) = chunks.next() {
+            let mut steps = chunk.to_vec();
+            steps.extend(chunks.peek().map(|_| single.clone()));
+            let unchanged = vec![at_revision(key.clone(), revision)];
+            match store.transact_at(unchanged, steps, deadline).await? {
+                Some(written) => revision = written,
+                None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
     /// Whether all nodes have reached the version in which each user has its own record.
     fn allows_separate_users(&self) -> bool {
         self.versions.common() >= USER_RECORDS
@@ -161,6 +214,9 @@ impl Users {
     ) -> Result<(), ApiError> {
         let users = records.users();
         let count = users.users.len();
+        if count == 0 {
+            return self.replace_empty(records, users, deadline).await.map(drop);
+        }
         for steps in records.writes_of_users(users).chunks(STEPS_MAX) {
             if !self.write_users(records, steps.to_vec(), deadline).await? {
                 return Ok(());

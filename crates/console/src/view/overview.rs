@@ -73,6 +73,7 @@ struct Keyspace<'a> {
     replicas: u32,
     history: String,
     quota_bytes: u64,
+    suspended: bool,
 }
 
 /// A backup schedule.
@@ -182,6 +183,7 @@ impl<'a> Keyspace<'a> {
                 History::Manual => "manual".to_owned(),
             },
             quota_bytes: keyspace.quota_bytes,
+            suspended: keyspace.suspended,
         }
     }
 }

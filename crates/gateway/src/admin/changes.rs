@@ -18,8 +18,16 @@ pub(crate) enum Scope<'a> {
     LostNodes(&'a [u64]),
     Range(u64),
     /// A keyspace that is being created, and so has no users of its own.
-    NewKeyspace(&'a str),
+    NewKeyspace {
+        name: &'a str,
+        is_suspended: bool,
+    },
     Keyspace(&'a str),
+    /// A keyspace, which need not exist, and the one that takes its name.
+    Replacement {
+        name: &'a str,
+        with: &'a str,
+    },
 }
 
 impl AdminService {
@@ -42,10 +50,21 @@ impl AdminService {
             }
             Scope::LostNodes(_) => self.administer_recovery(call)?,
             Scope::Range(id) => self.administer_range(call, RangeId(id)).await?,
-            Scope::NewKeyspace(keyspace) => {
+            Scope::NewKeyspace { name: keyspace, is_suspended } => {
                 own_keyspace(keyspace)?;
                 let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
                 self.authorizer.permit(&call.identity, access)?;
+                if is_suspended {
+                    self.topology.require_backups("a suspended keyspace")?;
+                }
+            }
+            Scope::Replacement { name, with } => {
+                own_keyspace(name)?;
+                self.administer_keyspace(call, name).await?;
+                own_keyspace(with)?;
+                valid?;
+                self.administer_keyspace(call, with).await?;
+                return self.topology.require_backups("replacing a keyspace");
             }
             // The permission comes last here, since it may take a request to another node.
             Scope::Keyspace(keyspace) => {
@@ -75,7 +94,8 @@ impl AdminService {
     /// those among the users that an etcd keyspace has itself. Without users, every caller is one.
     ///
     /// The leader knows the users of a keyspace. If there is no leader, any replica is asked, so
-    /// that a keyspace without a quorum can still be dropped.
+    /// that a keyspace without a quorum can still be dropped. The users of a suspended keyspace
+    /// keep out no administrator of the cluster, or a restore would lock itself out with them.
     async fn administer_keyspace(&self, call: &Call, keyspace: &str) -> Result<(), ApiError> {
         let access = Access::In { keyspace, verb: Verb::Admin, keys: Keys::None };
         match self.authorizer.permit(&call.identity, access) {
@@ -88,6 +108,10 @@ impl AdminService {
             _ => {}
         }
         self.admission.enter(call, keyspace).await?;
+        let is_permitted = || self.authorizer.permit(&call.identity, access).is_ok();
+        if self.topology.is_suspended(keyspace) && is_permitted() {
+            return Ok(());
+        }
         match self.topology.is_etcd(keyspace) {
             true => self.admission.require_now(call, keyspace, RequiredRole::Administrator).await,
             false => Ok(()),

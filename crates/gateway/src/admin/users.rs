@@ -1,4 +1,6 @@
-//! Users of the cluster: exchanging passwords for tokens, and changes of users and roles.
+//! Users of the cluster: exchanging passwords for tokens; changes, export and import of users.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -10,9 +12,11 @@ use holdfast_wire::v1::{self, LoginResponse};
 use super::AdminService;
 use crate::api::{ApiError, Call, Password, Reply};
 use crate::audit::{Class, Steps};
-use crate::auth::{Access, NODE_USER};
+use crate::auth::{Access, Keys, NODE_USER, Verb};
 use crate::limits::at_most;
-use crate::roles::{Drawn, LOGIN_TTL, NewKey, apply, check_administrator, id_in, listed};
+use crate::roles::{
+    Drawn, ExportedUsers, LOGIN_TTL, NewKey, apply, check_administrator, exported, id_in, listed,
+};
 use crate::users::PASSWORD_BYTES;
 
 impl AdminService {
@@ -105,13 +109,7 @@ impl AdminService {
                 self.authorizer.hash_password(call, Password::new(password.to_owned())).await?
             }
         };
-        let drawn = Drawn {
-            token_key: self.authorizer.draw_token_key(),
-            password_hash,
-            key: NewKey::draw(&*self.entropy),
-            now_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX),
-            is_always_administrator: call.identity.is_always_administrator(),
-        };
+        let drawn = self.draw(call, password_hash);
         let make = |record: &mut AuthRecord| {
             check_administrator(record, &call.identity)?;
             apply(record, &change, &drawn)
@@ -119,6 +117,59 @@ impl AdminService {
         self.cluster.change_users(call, &make).await?;
         let key = if matches!(change, Change::AddKey(_)) { drawn.key.text } else { String::new() };
         Ok(v1::ChangeUsersResponse { key })
+    }
+
+    /// Serves [`crate::api::Gateway::export_users`].
+    pub(crate) async fn export_users(
+        &self,
+        call: &Call,
+        request: v1::ExportUsersRequest,
+    ) -> Result<v1::ExportUsersResponse, ApiError> {
+        self.topology.local.admit()?;
+        let access = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
+        self.authorizer.permit(&call.identity, access)?;
+        let record = match request.salvage {
+            false => self.cluster.users(call).await?,
+            true => self.cluster.known_users().ok_or_else(|| {
+                ApiError::NotReady("this node has no copy of the system range (range 0)".into())
+            })?,
+        };
+        // Authentication may have been enabled since the first check.
+        self.authorizer.permit(&call.identity, access)?;
+        let users = u32::try_from(record.users.len()).unwrap_or(u32::MAX);
+        Ok(v1::ExportUsersResponse { content: exported(&record), users, enabled: record.enabled })
+    }
+
+    /// Serves [`crate::api::Gateway::import_users`].
+    pub(crate) async fn import_users(
+        &self,
+        call: &Call,
+        request: v1::ImportUsersRequest,
+    ) -> Result<v1::ImportUsersResponse, ApiError> {
+        self.topology.local.admit()?;
+        self.authorizer.administer(call)?;
+        self.topology.require_backups("importing users")?;
+        let users = ExportedUsers::parse(&request.content)?;
+        users.password_hashes().try_for_each(|hash| self.authorizer.check_password_hash(hash))?;
+        let drawn = self.draw(call, Bytes::new());
+        let imported = AtomicBool::new(false);
+        let make = |record: &mut AuthRecord| {
+            check_administrator(record, &call.identity)?;
+            imported.store(users.import(record, &drawn)?, Ordering::Relaxed);
+            Ok(())
+        };
+        self.cluster.import_users(call, &make).await?;
+        Ok(v1::ImportUsersResponse { imported: imported.into_inner() })
+    }
+
+    fn draw(&self, call: &Call, password_hash: Bytes) -> Drawn {
+        Drawn {
+            token_key: self.authorizer.draw_token_key(),
+            password_hash,
+            key: NewKey::draw(&*self.entropy),
+            now_ms: u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX),
+            is_always_administrator: call.identity.is_always_administrator(),
+        }
     }
 }
 

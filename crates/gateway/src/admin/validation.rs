@@ -13,6 +13,9 @@ const FOUNDING_NODES_MAX: usize = 64;
 pub(crate) const LOST_NODES_MAX: usize = 256;
 /// Maximum number of replicas of a range.
 const REPLICATION_FACTOR_MAX: u32 = 9;
+/// Highest revision above which a keyspace can continue. Revisions must stay below 2^53, so that
+/// they are exact as numbers of JSON.
+const ABOVE_MAX: u64 = 1 << 52;
 
 /// Checks a request to bootstrap a cluster.
 pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
@@ -43,6 +46,23 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
         }
     }
     request.replication_factor.map_or(Ok(()), check_factor)
+}
+
+/// Checks a replacement. A keyspace that always exists can be replaced, but not give up its name.
+pub(crate) fn replace_keyspace(request: &v1::ReplaceKeyspaceRequest) -> Result<(), ApiError> {
+    let v1::ReplaceKeyspaceRequest { name, with, with_id, above, .. } = request;
+    let text = if name == with {
+        format!("keyspace {name:?} cannot be replaced with itself")
+    } else if with == DEFAULT_KEYSPACE || with == ETCD_KEYSPACE {
+        format!("keyspace {with:?} is built in and cannot take the place of another keyspace")
+    } else if *with_id == 0 {
+        "with_id is required".to_owned()
+    } else if *above > ABOVE_MAX {
+        format!("above must be at most {ABOVE_MAX}, got {above}")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::Invalid(text))
 }
 
 /// Refuses to drop a keyspace that always exists.

@@ -89,6 +89,13 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::AlterKeyspaceRequest,
     ) -> Reply<'a, v1::AlterKeyspaceResponse>;
 
+    /// Gives a keyspace the name of another one, and puts it into service.
+    fn replace_keyspace<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ReplaceKeyspaceRequest,
+    ) -> Reply<'a, v1::ReplaceKeyspaceResponse>;
+
     /// Drops a keyspace with everything in it.
     fn drop_keyspace<'a>(
         &'a self,
@@ -155,6 +162,13 @@ pub trait ClusterAdmin: Send + Sync + 'static {
 
     /// Returns the users of the cluster, with their secrets.
     fn users<'a>(&'a self, call: &'a Call) -> Reply<'a, AuthRecord>;
+
+    /// Returns the users in this node's copy of range 0, which may lag; `None` if it has no copy.
+    fn known_users(&self) -> Option<AuthRecord>;
+
+    /// As [`ClusterAdmin::change_users`], for a `change` that adds any number of users to a cluster
+    /// that has none, or changes nothing.
+    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()>;
 
     /// Changes the users of the cluster. Calls `change` again if they were changed meanwhile.
     /// Returns once all nodes that answer act by it, or after some seconds.

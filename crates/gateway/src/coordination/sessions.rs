@@ -18,7 +18,13 @@ impl CoordinationService {
     ) -> Result<Answer<u64>, ApiError> {
         self.admission.enter(call, &keyspace).await?;
         self.authorizer.allow(call, Verb::Write, &keyspace, Keys::None)?;
-        self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await?;
+        match self.admission.find_range(call, &keyspace, range, ApiError::UnknownRange).await {
+            // The keyspace was replaced. This makes a client look up the range of its key again.
+            Err(ApiError::UnknownRange(_)) if self.topology.is_of_suspended(range) => {
+                return Err(ApiError::SessionExpired);
+            }
+            found => found?,
+        }
         self.session_at(call, Locator::Range { keyspace: &keyspace, range }, operation).await
     }
 

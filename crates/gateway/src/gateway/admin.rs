@@ -36,7 +36,11 @@ changes! {
     finalize_upgrade(FinalizeUpgradeRequest) -> FinalizeUpgradeResponse:
         |_| Scope::Cluster, |_| Ok(());
     create_keyspace(CreateKeyspaceRequest) -> CreateKeyspaceResponse:
-        |request| Scope::NewKeyspace(&request.name), validation::create_keyspace;
+        |request| Scope::NewKeyspace { name: &request.name, is_suspended: request.suspended },
+        validation::create_keyspace;
+    replace_keyspace(ReplaceKeyspaceRequest) -> ReplaceKeyspaceResponse:
+        |request| Scope::Replacement { name: &request.name, with: &request.with },
+        validation::replace_keyspace;
     alter_keyspace(AlterKeyspaceRequest) -> AlterKeyspaceResponse:
         |request| Scope::Keyspace(&request.name), validation::alter_keyspace;
     drop_keyspace(DropKeyspaceRequest) -> DropKeyspaceResponse:
@@ -78,9 +82,10 @@ impl Gateway {
                 auditor.note_cluster(call, method, format_args!("nodes {ids:?}"))
             }
             Scope::Range(id) => auditor.note_cluster(call, method, format_args!("range {id}")),
-            Scope::NewKeyspace(name) | Scope::Keyspace(name) => {
+            Scope::NewKeyspace { name, .. } | Scope::Keyspace(name) => {
                 auditor.note_keyspace(call, method, name)
             }
+            Scope::Replacement { name, with } => auditor.note_replacement(call, method, name, with),
         };
         async move {
             self.services.admin.allow_change(call, scope(&request), check(&request)).await?;
@@ -219,6 +224,29 @@ impl Gateway {
     /// Returns all users and roles, without their secrets.
     pub fn list_users<'a>(&'a self, call: &'a Call) -> Reply<'a, v1::ListUsersResponse> {
         self.services.admin.list_users(call)
+    }
+
+    /// Returns all users and roles for a backup, with the hashes of passwords and API keys.
+    pub fn export_users<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ExportUsersRequest,
+    ) -> Reply<'a, v1::ExportUsersResponse> {
+        let noted = self.shared.auditor.note_cluster(call, "export_users", "");
+        self.services.admin.export_users(call, request).recorded(noted, done)
+    }
+
+    /// Stores exported users and roles, unless the cluster has other users.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`], [`ApiError::TooLarge`]: the content is not that of a valid export.
+    pub fn import_users<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::ImportUsersRequest,
+    ) -> Reply<'a, v1::ImportUsersResponse> {
+        let noted = self.shared.auditor.note_cluster(call, "import_users", "");
+        self.services.admin.import_users(call, request).recorded(noted, done)
     }
 
     /// Changes the users or roles.

@@ -130,6 +130,15 @@ impl Gateway {
         self.shared.topology.resolve(place).map(|target| target.range)
     }
 
+    /// Returns the ranges that hold `key` in the suspended keyspaces other than `keyspace`, which
+    /// may have had its name.
+    pub fn replaced_ranges_of_key(&self, keyspace: &str, key: &[u8]) -> Vec<RangeId> {
+        let map = self.shared.topology.map.peek();
+        let own = map.keyspace(keyspace).ok().map(|own| own.id);
+        let others = map.keyspaces.values().filter(|of| of.suspended && Some(of.id) != own);
+        others.filter_map(|of| Some(map.lookup(&of.name, position(key)).ok()?.id)).collect()
+    }
+
     /// Returns the current time of the range that has answered with `header`, milliseconds: the
     /// clock of the header stands still while nothing is written. For the remaining time to live of
     /// what was read.

@@ -21,7 +21,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{RangeId, Span};
+use holdfast_model::{KeyspaceId, RangeId, Span};
 use holdfast_runtime::Deadline;
 
 use super::KvService;
@@ -230,13 +230,11 @@ impl Merge {
             &request.prefix,
             false,
         )?;
-        let fingerprint = fingerprint_of(service, &request, &interval)?;
+        let (fingerprint, token) = token_of(service, &request, &interval)?;
         let folding = Folding::new(&request.prefix, request.delimiter);
-        let (cursors, last_key) = match request.resume_token.is_empty() {
-            true => (fresh_cursors(service, &ranges, &interval), None),
-            false => {
-                let token = Token::decode(&request.resume_token, Kind::Scan, fingerprint)?;
-                let token = token.within(&interval)?;
+        let (cursors, last_key) = match token {
+            None => (fresh_cursors(service, &ranges, &interval), None),
+            Some(token) => {
                 let mut rest = after(&interval, token.last_key.as_ref(), request.reverse);
                 if let Some(folder) = token.last_key.as_ref().and_then(|key| folding.folder(key)) {
                     rest = beyond(&rest, &folder, request.reverse);
@@ -487,13 +485,24 @@ fn interval_of(service: &KvService, request: &Scan) -> Result<Interval, ApiError
     Ok(Interval::prefix(&request.prefix))
 }
 
-fn fingerprint_of(
+/// Returns the fingerprint of a scan, and its resume token if it has one.
+fn token_of(
     service: &KvService,
     request: &Scan,
     interval: &Interval,
-) -> Result<u64, ApiError> {
-    let map = service.topology.map.peek();
-    let keyspace = keyspace_of(&map, &request.keyspace)?.id;
+) -> Result<(u64, Option<Token>), ApiError> {
+    let of = |keyspace| fingerprint_of(keyspace, request, interval);
+    let fingerprint = of(keyspace_of(&service.topology.map.peek(), &request.keyspace)?.id);
+    let bytes = &request.resume_token;
+    if bytes.is_empty() {
+        return Ok((fingerprint, None));
+    }
+    let predecessors = || service.topology.predecessors(&request.keyspace).into_iter().map(of);
+    let token = Token::decode_after_replacement(bytes, Kind::Scan, fingerprint, predecessors)?;
+    Ok((fingerprint, Some(token.within(interval)?)))
+}
+
+fn fingerprint_of(keyspace: KeyspaceId, request: &Scan, interval: &Interval) -> u64 {
     let keyspace = keyspace.0.to_le_bytes();
     let range = request.range.0.to_le_bytes();
     let reverse = [u8::from(request.reverse)];
@@ -501,7 +510,7 @@ fn fingerprint_of(
         vec![b"scan", &keyspace, &interval.start, &interval.end, &reverse, &range];
     // Tokens of scans without a delimiter stay valid.
     parts.extend((!request.delimiter.is_empty()).then_some(&request.delimiter[..]));
-    Ok(fingerprint(&parts))
+    fingerprint(&parts)
 }
 
 /// The rest of an interval after everything up to `last` has been delivered.

@@ -277,7 +277,20 @@ impl Authorizer {
         who: &'a Identity,
     ) -> Result<Option<Caller<'a>>, ApiError> {
         let Some(rules) = self.rules_of_cluster(who)? else { return Ok(None) };
-        Ok(Some(Caller::OfCluster { rules, who, keyspace: self.keyspace_of(range)? }))
+        let map = self.topology.map.peek();
+        let known = map.keyspace_of_range(range).ok_or_else(|| {
+            ApiError::NotHere(format!("this node does not know the keyspace of range {}", range.0))
+        })?;
+        let keyspace = known.name.clone();
+        if known.suspended {
+            // The node that admitted the caller may know the keyspace by another name.
+            let access = Access::In { keyspace: &keyspace, verb: Verb::Any, keys: Keys::None };
+            if self.permit(who, access) == Err(ApiError::PermissionDenied) {
+                let text = format!("the keyspace of range {} is being replaced", range.0);
+                return Err(ApiError::NotHere(text));
+            }
+        }
+        Ok(Some(Caller::OfCluster { rules, who, keyspace }))
     }
 
     /// Returns the name under which the rules of the cluster know the keyspace of `range`.

@@ -121,6 +121,14 @@ impl ClusterAdmin for SystemRange {
         Box::pin(async { Ok(users()) })
     }
 
+    fn known_users(&self) -> Option<AuthRecord> {
+        Some(users())
+    }
+
+    fn import_users<'a>(&'a self, call: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
+        self.change_users(call, change)
+    }
+
     fn change_users<'a>(&'a self, _: &'a Call, change: UserChange<'a>) -> Reply<'a, ()> {
         Box::pin(async move { change(&mut users()) })
     }
@@ -135,6 +143,7 @@ impl ClusterAdmin for SystemRange {
         transfer_leader: TransferLeaderRequest -> TransferLeaderResponse,
         create_keyspace: CreateKeyspaceRequest -> CreateKeyspaceResponse,
         alter_keyspace: AlterKeyspaceRequest -> AlterKeyspaceResponse,
+        replace_keyspace: ReplaceKeyspaceRequest -> ReplaceKeyspaceResponse,
         drop_keyspace: DropKeyspaceRequest -> DropKeyspaceResponse,
         finalize_upgrade: FinalizeUpgradeRequest -> FinalizeUpgradeResponse,
         move_replica: MoveReplicaRequest -> MoveReplicaResponse,
@@ -224,6 +233,7 @@ fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
         kind,
         quota_bytes: 0,
         limits: Default::default(),
+        suspended: false,
     }
 }
 

@@ -95,6 +95,7 @@ mod tests {
             kind: Default::default(),
             quota_bytes: 0,
             limits: Default::default(),
+            suspended: false,
         };
         map.keyspaces.insert("default".into(), space);
         for (i, span) in Span::split_ring(4).into_iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation};
-use holdfast_model::{KeyspaceId, KeyspaceKind, RangeId};
+use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, RangeId};
 
 use super::{Locator, Topology, keyspace_of, no_range};
 use crate::api::ApiError;
@@ -49,6 +49,30 @@ impl Topology {
     /// Whether a keyspace is known to be of etcd's kind.
     pub(crate) fn is_etcd(&self, keyspace: &str) -> bool {
         matches!(self.kind_of(keyspace), Ok(KeyspaceKind::Etcd))
+    }
+
+    /// Whether the map shows a keyspace as suspended.
+    pub(crate) fn is_suspended(&self, keyspace: &str) -> bool {
+        self.map.peek().keyspace(keyspace).is_ok_and(|keyspace| keyspace.suspended)
+    }
+
+    /// Whether the map shows the keyspace of a range as suspended. That includes a keyspace that
+    /// was replaced, and one that is taking the name of another.
+    pub(crate) fn is_of_suspended(&self, range: RangeId) -> bool {
+        self.map.peek().keyspace_of_range(range).is_some_and(|keyspace| keyspace.suspended)
+    }
+
+    /// Returns the keyspaces whose place `keyspace` may have taken: the suspended ones, and a
+    /// built-in one even if it was dropped.
+    pub(crate) fn predecessors(&self, keyspace: &str) -> Vec<KeyspaceId> {
+        let map = self.map.peek();
+        let built_in = match keyspace {
+            "" | DEFAULT_KEYSPACE => Some(KeyspaceId(1)),
+            ETCD_KEYSPACE => Some(KeyspaceId(2)),
+            _ => None,
+        };
+        let suspended = map.keyspaces.values().filter(|known| known.suspended);
+        suspended.map(|known| known.id).chain(built_in).collect()
     }
 
     pub(crate) fn kind_of(&self, keyspace: &str) -> Result<KeyspaceKind, ApiError> {

@@ -132,7 +132,8 @@ impl Topology {
 
     /// Whether a read may be meant for a keyspace that has taken the name of a dropped one, whose
     /// replicas must not answer: it has a point of a range that is newer than all in this node's
-    /// map, and none of the keyspace that has the name there.
+    /// map, and none of the keyspace that has the name there. The same holds for a point of a
+    /// suspended keyspace, which may have replaced the one in the map.
     fn may_be_of_successor(&self, place: Locator<'_>, read: &ReadOptions) -> bool {
         let given = || read.min_points.iter().map(|(range, _)| *range);
         let Some(newest) = given().max() else { return false };
@@ -145,7 +146,7 @@ impl Topology {
         let map = self.map.peek();
         let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
         let mut known = given().filter_map(|range| map.ranges.get(&range));
-        map.ranges.range(newest..).next().is_none()
+        (map.ranges.range(newest..).next().is_none() || given().any(|id| self.is_of_suspended(id)))
             && !known.any(|range| Some(range.keyspace) == named)
     }
 

@@ -9,12 +9,13 @@ use futures_util::future::pending;
 use futures_util::stream::{self, BoxStream};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{NodeId, RangeId, Revision};
+use holdfast_model::{KeyspaceId, NodeId, RangeId, Revision};
 use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilter, WatchStream};
 use holdfast_runtime::{Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
 
 use super::forwarded::{self, Remote};
+use super::replaced::replaced;
 use super::{WatchService, last_revision};
 use crate::api::{ApiError, Call, Header};
 use crate::auth::{Access, Identity, Keys, Verb};
@@ -102,6 +103,8 @@ pub(super) struct Arm {
     service: Arc<WatchService>,
     call: Call,
     keyspace: Arc<str>,
+    /// The keyspace of the range, which had that name when the watch began.
+    keyspace_id: KeyspaceId,
     range: RangeId,
     filter: Filter,
     /// First revision that was not delivered.
@@ -132,6 +135,8 @@ impl Arm {
         from: Option<Revision>,
         filter: Filter,
     ) -> Result<(Self, Header), ApiError> {
+        let keyspace_id = service.topology.map.peek().ranges.get(&range).map(|of| of.keyspace);
+        let keyspace_id = keyspace_id.ok_or_else(|| not_hosted(range))?;
         let opened = open_source(service, call, keyspace, range, from, &filter).await?;
         let (source, next, header) = opened;
         let began_under = match &source {
@@ -149,6 +154,7 @@ impl Arm {
             service: service.clone(),
             call: call.clone(),
             keyspace: keyspace.clone(),
+            keyspace_id,
             range,
             filter,
             next,
@@ -382,8 +388,12 @@ impl Arm {
         let from = Some(self.next);
         let keyspace = &self.keyspace;
         let range = self.range;
-        let opened =
-            open_source(&self.service, &self.call, keyspace, range, from, &self.filter).await;
+        let (service, call) = (&*self.service, &self.call);
+        let opened = tokio::select! {
+            biased;
+            error = replaced(service, keyspace, self.keyspace_id, call.deadline) => Err(error),
+            opened = open_source(service, call, keyspace, range, from, &self.filter) => opened,
+        };
         self.continue_with(opened?.0);
         Ok(())
     }

@@ -11,6 +11,7 @@
 
 mod arm;
 mod forwarded;
+mod replaced;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, Stream, StreamExt};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{RangeId, Revision, Span};
+use holdfast_model::{KeyspaceId, RangeId, Revision, Span};
 use holdfast_runtime::Deadline;
 
 use crate::admission::Admission;
@@ -135,16 +136,15 @@ fn question(service: &WatchService, call: &Call, request: &Watch) -> Result<Ques
     let prefix: &[u8] = if request.end.is_some() { &[] } else { &request.key };
     let ranges = service.topology.ranges_of_question(keyspace, request.range, prefix, one_key)?;
     let map = service.topology.map.peek();
-    let keyspace = keyspace_of(&map, keyspace)?.id;
-    let id = keyspace.0.to_le_bytes();
-    let range = request.range.0.to_le_bytes();
-    let prefix = [u8::from(request.prefix)];
-    let mut parts: Vec<&[u8]> = vec![b"watch", &id, &request.key, &prefix, &range];
-    parts.extend(request.end.as_deref());
-    let fingerprint = fingerprint(&parts);
-    let token = match request.resume_token.is_empty() {
-        true => None,
-        false => Some(Token::decode(&request.resume_token, Kind::Watch, fingerprint)?),
+    let fingerprint = fingerprint_of(keyspace_of(&map, keyspace)?.id, request);
+    let predecessors = || {
+        service.topology.predecessors(keyspace).into_iter().map(|id| fingerprint_of(id, request))
+    };
+    let token = match &request.resume_token {
+        token if token.is_empty() => None,
+        token => {
+            Some(Token::decode_after_replacement(token, Kind::Watch, fingerprint, predecessors)?)
+        }
     };
     let found = ranges.iter().filter_map(|id| map.ranges.get(id));
     let begins = found.map(|range| Begin {
@@ -161,6 +161,15 @@ fn question(service: &WatchService, call: &Call, request: &Watch) -> Result<Ques
         needs_leader: request.needs_leader,
     };
     Ok(Question { filter, fingerprint, begins })
+}
+
+fn fingerprint_of(keyspace: KeyspaceId, request: &Watch) -> u64 {
+    let id = keyspace.0.to_le_bytes();
+    let range = request.range.0.to_le_bytes();
+    let prefix = [u8::from(request.prefix)];
+    let mut parts: Vec<&[u8]> = vec![b"watch", &id, &request.key, &prefix, &range];
+    parts.extend(request.end.as_deref());
+    fingerprint(&parts)
 }
 
 /// The keys that a watch covers.

@@ -14,6 +14,7 @@ mod idle;
 mod joining;
 mod moves;
 mod outside;
+mod replacement;
 mod returning;
 mod roles;
 mod schedules;

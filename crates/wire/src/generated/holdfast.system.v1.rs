@@ -124,6 +124,74 @@ pub struct KeyspaceRecord {
     /// had as many as there were founders, or fewer on purpose. From cluster version 3 on.
     #[prost(uint32, tag = "6")]
     pub replicas_wanted: u32,
+    /// Set while this keyspace is taking the name of another one. From cluster version 5 on.
+    #[prost(message, optional, tag = "7")]
+    pub replacement: ::core::option::Option<KeyspaceReplacement>,
+    /// The ID of the keyspace that is taking this one's name; 0 = none. From cluster version 5 on.
+    #[prost(uint64, tag = "8")]
+    pub successor_id: u64,
+}
+/// A replacement in progress, in the record of the keyspace that takes the name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceReplacement {
+    /// The name that the keyspace takes.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in `ReplaceKeyspaceRequest`.
+    #[prost(bool, tag = "2")]
+    pub only_if_empty: bool,
+    #[prost(uint64, tag = "3")]
+    pub above: u64,
+    #[prost(enumeration = "keyspace_replacement::Step", tag = "4")]
+    pub step: i32,
+    /// Whether this keyspace was suspended before the replacement began.
+    #[prost(bool, tag = "5")]
+    pub was_suspended: bool,
+}
+/// Nested message and enum types in `KeyspaceReplacement`.
+pub mod keyspace_replacement {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        /// Suspend the ranges of both keyspaces, and advance those of this one.
+        Suspend = 0,
+        /// Resume the ranges of this keyspace, and swap the names.
+        Resume = 1,
+        /// The other keyspace is not empty: resume the ranges that served before.
+        Cancel = 2,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Suspend => "STEP_SUSPEND",
+                Self::Resume => "STEP_RESUME",
+                Self::Cancel => "STEP_CANCEL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STEP_SUSPEND" => Some(Self::Suspend),
+                "STEP_RESUME" => Some(Self::Resume),
+                "STEP_CANCEL" => Some(Self::Cancel),
+                _ => None,
+            }
+        }
+    }
 }
 /// `sys/ranges/<id>`
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -390,6 +458,7 @@ pub struct ReplicaDescriptor {
     pub node_id: u64,
     #[prost(message, optional, tag = "5")]
     pub history: ::core::option::Option<super::super::v1::History>,
+    /// The name of the keyspace when the range was created. It may have another one now.
     #[prost(string, tag = "6")]
     pub keyspace: ::prost::alloc::string::String,
     /// true: this replica proposes the initial membership (exactly one of a founding set).

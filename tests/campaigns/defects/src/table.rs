@@ -300,6 +300,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[testkit("names", "a_dropped_name_stays_reserved_while_a_minority_can_serve_it")],
     ),
     (
+        d::SWAP_BEFORE_SUSPEND,
+        &[node_long("replacement", "node_with_an_old_map_acknowledges_no_write_in_a_replaced_keyspace")],
+    ),
+    (
         d::RANGE_TIME_STARTS_AT_ZERO,
         &[replica("clocks", "a_range_clock_near_1970_expires_nothing_early")],
     ),

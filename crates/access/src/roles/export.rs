@@ -1,0 +1,301 @@
+//! The format in which users and roles are exported for a backup, and their import.
+//!
+//! ```text
+//! offset  size  field
+//!      0     4  magic: "HFUS"
+//!      4     1  version: 1
+//!      5     1  1 if authentication is enabled, otherwise 0
+//!      6     4  number of roles, little-endian
+//!     10     4  number of users, little-endian
+//!     14     …  the roles (`Role`), then the users (`AuthUser`), each by name and preceded by its
+//!               length as a protobuf varint
+//! ```
+//! The backup that stores the content protects it with checksums. An import trusts nothing in it.
+
+use std::collections::BTreeSet;
+
+use bytes::{Buf, BufMut, Bytes};
+use holdfast_model::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
+use holdfast_wire::system::v1::{AuthKey, AuthRecord, AuthUser};
+use holdfast_wire::v1::Role;
+use prost::Message;
+
+use super::ROOT;
+use super::change::{
+    Drawn, ITEMS_MAX, RECORD_BYTES_MAX, ROLES_MAX, USERS_MAX, check_result, checked, insert,
+    name_of, place_of, renew_token_key,
+};
+use crate::errors::ApiError;
+use crate::limits::at_most;
+
+const MAGIC: &[u8] = b"HFUS";
+const VERSION: u8 = 1;
+const HEAD_BYTES: usize = 14;
+/// Maximum size of one encoded user or role, which bounds the memory for decoding it.
+const ITEM_BYTES_MAX: usize = (ITEMS_MAX + 1) * (KEY_BYTES_MAX + 2 * NAME_BYTES_MAX);
+/// Size of a bcrypt hash.
+const PASSWORD_HASH_BYTES: usize = 60;
+/// Size of a SHA-256 hash.
+const SECRET_HASH_BYTES: usize = 32;
+
+/// Returns the users and roles of `record` without the keys that sign tokens; empty if there are
+/// none.
+pub fn exported(record: &AuthRecord) -> Bytes {
+    if record.users.is_empty() && record.roles.is_empty() && !record.enabled {
+        return Bytes::new();
+    }
+    let mut content = MAGIC.to_vec();
+    content.extend([VERSION, u8::from(record.enabled)]);
+    for count in [record.roles.len(), record.users.len()] {
+        content.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+    }
+    for role in &record.roles {
+        content.extend(role.encode_length_delimited_to_vec());
+    }
+    for user in &record.users {
+        content.extend(portable(user).encode_length_delimited_to_vec());
+    }
+    content.into()
+}
+
+/// The valid content of an export.
+#[derive(Default)]
+pub struct ExportedUsers {
+    enabled: bool,
+    roles: Vec<Role>,
+    users: Vec<AuthUser>,
+}
+
+impl ExportedUsers {
+    /// Decodes `content`, and checks it by the rules for changes of users.
+    ///
+    /// # Errors
+    /// [`ApiError::Invalid`], [`ApiError::TooLarge`].
+    pub fn parse(mut content: &[u8]) -> Result<Self, ApiError> {
+        if content.is_empty() {
+            return Ok(Self::default());
+        }
+        at_most("size of the exported users", HEAD_BYTES + RECORD_BYTES_MAX, content.len())?;
+        if content.len() < HEAD_BYTES || !content.starts_with(MAGIC) {
+            return Err(invalid("they were not returned by Auth.Export"));
+        }
+        content.advance(MAGIC.len());
+        let version = content.get_u8();
+        if version != VERSION {
+            return Err(invalid(&format!(
+                "they have format version {version}, but this node reads only version {VERSION}; \
+                 upgrade the cluster"
+            )));
+        }
+        let mut parsed = Self { enabled: content.get_u8() != 0, ..Self::default() };
+        let (roles, users) = (content.get_u32_le() as usize, content.get_u32_le() as usize);
+        at_most("number of roles", ROLES_MAX, roles)?;
+        at_most("number of users", USERS_MAX, users)?;
+        for _ in 0..roles {
+            parsed.add_role(next(&mut content)?)?;
+        }
+        let mut key_ids = BTreeSet::new();
+        for _ in 0..users {
+            parsed.add_user(next(&mut content)?, &mut key_ids)?;
+        }
+        if content.is_empty() { Ok(parsed) } else { Err(invalid("data follows the last user")) }
+    }
+
+    /// Returns the password hashes of the users that have one.
+    pub fn password_hashes(&self) -> impl Iterator<Item = &[u8]> {
+        self.users.iter().map(|user| &user.password_hash[..]).filter(|hash| !hash.is_empty())
+    }
+
+    /// Adds the users and roles to a `record` that has no users, and gives it a new key for tokens.
+    /// Its other roles stay, and authentication is never disabled. Returns whether `record` has
+    /// these users now, as it also does after an earlier attempt.
+    ///
+    /// # Errors
+    /// As [`apply`](super::apply).
+    pub fn import(&self, record: &mut AuthRecord, drawn: &Drawn) -> Result<bool, ApiError> {
+        let is_imported = self.is_in(record);
+        if is_imported || !record.users.is_empty() {
+            return Ok(is_imported);
+        }
+        for role in &self.roles {
+            insert(&mut record.roles, role.clone(), |role| role.name.clone());
+        }
+        record.users.clone_from(&self.users);
+        record.enabled |= self.enabled;
+        renew_token_key(record, true, drawn);
+        record.revision += 1;
+        check_result(record, drawn).map(|()| true)
+    }
+
+    fn is_in(&self, record: &AuthRecord) -> bool {
+        let has = |role: &Role| {
+            let found = record.roles.binary_search_by(|known| known.name.cmp(&role.name));
+            found.is_ok_and(|at| record.roles.get(at) == Some(role))
+        };
+        (record.enabled || !self.enabled)
+            && record.users.len() == self.users.len()
+            && record.users.iter().zip(&self.users).all(|(known, user)| portable(known) == *user)
+            && self.roles.iter().all(has)
+    }
+
+    fn add_role(&mut self, role: Role) -> Result<(), ApiError> {
+        let name = name_of("role", &role.name)?;
+        if name == ROOT || self.roles.last().is_some_and(|last| last.name >= name) {
+            return Err(invalid(&format!("role {name:?} is built in, repeated or out of order")));
+        }
+        at_most("number of permissions per role", ITEMS_MAX, role.permissions.len())?;
+        if !role.permissions.is_sorted_by(|one, next| place_of(one) < place_of(next)) {
+            return Err(invalid(&format!("role {name:?} has repeated or unsorted permissions")));
+        }
+        let permissions = role.permissions.into_iter().map(checked).collect::<Result<_, _>>()?;
+        self.roles.push(Role { name, permissions });
+        Ok(())
+    }
+
+    fn add_user(&mut self, user: AuthUser, key_ids: &mut BTreeSet<String>) -> Result<(), ApiError> {
+        let name = name_of("user", &user.name)?;
+        let wrong = |what: &str| Err(invalid(&format!("user {name:?} {what}")));
+        if self.users.last().is_some_and(|last| last.name >= name) {
+            return wrong("is repeated or out of order");
+        }
+        at_most("number of roles per user", ITEMS_MAX, user.roles.len())?;
+        at_most("number of API keys per user", ITEMS_MAX, user.keys.len())?;
+        let exists = |role: &String| {
+            role == ROOT || self.roles.binary_search_by(|known| known.name.cmp(role)).is_ok()
+        };
+        if !user.roles.is_sorted_by(|one, next| one < next) || !user.roles.iter().all(exists) {
+            return wrong("has unknown, repeated or unsorted roles");
+        }
+        let hash = &user.password_hash;
+        if !hash.is_empty() && (hash.len() != PASSWORD_HASH_BYTES || !hash.starts_with(b"$2")) {
+            return wrong("has a password hash that is not a bcrypt hash");
+        }
+        if !user.keys.iter().all(|key| id_of(key).is_some_and(|id| key_ids.insert(id.to_owned()))) {
+            return wrong("has a malformed or repeated API key");
+        }
+        self.users.push(portable(&user));
+        Ok(())
+    }
+}
+
+/// Returns `user` without the state of its tokens, which means nothing in another cluster.
+fn portable(user: &AuthUser) -> AuthUser {
+    AuthUser { tokens_from: 0, ..user.clone() }
+}
+
+/// Returns the ID of a well-formed API key.
+fn id_of(stored: &AuthKey) -> Option<&str> {
+    let key = stored.key.as_ref()?;
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&key.id.len())
+        && key.id.bytes().all(|byte| byte.is_ascii_hexdigit())
+        && key.note.len() <= NAME_BYTES_MAX
+        && stored.secret_hash.len() == SECRET_HASH_BYTES;
+    is_valid.then_some(&key.id)
+}
+
+/// Decodes the next user or role.
+fn next<M: Message + Default>(content: &mut &[u8]) -> Result<M, ApiError> {
+    let corrupt = || invalid("they are truncated or corrupt");
+    let length = prost::decode_length_delimiter(&mut *content).map_err(|_| corrupt())?;
+    at_most("size of a user or role in bytes", ITEM_BYTES_MAX, length)?;
+    let (item, rest) = content.split_at_checked(length).ok_or_else(corrupt)?;
+    *content = rest;
+    M::decode(item).map_err(|_| corrupt())
+}
+
+fn invalid(why: &str) -> ApiError {
+    ApiError::Invalid(format!("cannot import the users: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::v1::{ApiKey, Permission};
+
+    use super::*;
+    use crate::roles::NewKey;
+
+    fn source() -> AuthRecord {
+        let permission = Permission { keyspace: "shop".into(), read: true, ..<_>::default() };
+        let key = Some(ApiKey { id: "7f".into(), ..<_>::default() });
+        let user = |name: &str, role: &str| AuthUser {
+            name: name.into(),
+            roles: vec![role.into()],
+            password_hash: format!("$2a$04${}", "x".repeat(53)).into(),
+            tokens_from: 77,
+            keys: Vec::new(),
+        };
+        let keys = vec![AuthKey { key, secret_hash: vec![1; 32].into() }];
+        AuthRecord {
+            enabled: true,
+            revision: 80,
+            token_key: "the key of the source cluster".into(),
+            former_token_key: "the key of the source, before".into(),
+            roles: vec![Role { name: "clerk".into(), permissions: vec![permission] }],
+            users: vec![AuthUser { keys, ..user("anna", "clerk") }, user(ROOT, ROOT)],
+            ..AuthRecord::default()
+        }
+    }
+
+    fn import(content: &[u8], record: &mut AuthRecord) -> Result<bool, ApiError> {
+        let drawn = Drawn {
+            token_key: "drawn".into(),
+            password_hash: Bytes::new(),
+            key: NewKey::default(),
+            now_ms: 5,
+            is_always_administrator: false,
+        };
+        ExportedUsers::parse(content)?.import(record, &drawn)
+    }
+
+    #[test]
+    fn import_restores_everything_but_token_keys_and_recognizes_its_retry() {
+        let content = exported(&source());
+        assert!(!content.windows(6).any(|part| part == b"source"));
+        let mut record = AuthRecord::default();
+        assert_eq!(import(&content, &mut record), Ok(true));
+        assert_eq!(exported(&record), content);
+        assert_eq!((&record.token_key[..], record.revision), (&b"drawn"[..], 1));
+        assert!(record.users.iter().all(|user| user.tokens_from == 1));
+        let imported = record.clone();
+        assert_eq!(import(&content, &mut record), Ok(true));
+        assert!(record == imported);
+        record.users.remove(0);
+        assert_eq!(import(&content, &mut record), Ok(false));
+        assert_eq!(record.users.len(), 1);
+    }
+
+    #[test]
+    fn format_version_1_does_not_change() {
+        let users = vec![AuthUser { name: "a".into(), tokens_from: 3, ..<_>::default() }];
+        let roles = vec![Role { name: "r".into(), permissions: Vec::new() }];
+        let content = exported(&AuthRecord { users, roles, ..<_>::default() });
+        assert_eq!(content, &b"HFUS\x01\0\x01\0\0\0\x01\0\0\0\x03\n\x01r\x03\n\x01a"[..]);
+        assert!(exported(&AuthRecord::default()).is_empty());
+    }
+
+    #[test]
+    fn import_refuses_what_no_change_of_users_could_have_stored() {
+        let flaws: [fn(&mut AuthRecord); 9] = [
+            |record| record.users.reverse(),
+            |record| record.users[0].name = "a\nb".into(),
+            |record| record.users[0].roles = vec!["missing".into()],
+            |record| record.users[0].password_hash = "plain".into(),
+            |record| record.users[0].keys[0].secret_hash = Bytes::new(),
+            |record| record.users[1].keys = record.users[0].keys.clone(),
+            |record| record.roles[0].permissions[0].keyspace = "Shop".into(),
+            |record| record.roles.push(Role { name: ROOT.into(), permissions: Vec::new() }),
+            // No administrator could log in.
+            |record| record.users[1].password_hash = Bytes::new(),
+        ];
+        for (index, flaw) in flaws.into_iter().enumerate() {
+            let mut record = source();
+            flaw(&mut record);
+            assert!(import(&exported(&record), &mut AuthRecord::default()).is_err(), "{index}");
+        }
+        let content = exported(&source());
+        for length in 1..content.len() {
+            assert!(ExportedUsers::parse(&content[..length]).is_err(), "{length}");
+        }
+        assert!(ExportedUsers::parse(&[&content[..], b"x"].concat()).is_err());
+    }
+}

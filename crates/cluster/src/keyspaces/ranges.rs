@@ -1,0 +1,133 @@
+//! Commands to all ranges of a keyspace: suspending, advancing and resuming them.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_gateway::api::ApiError;
+use holdfast_kv::command::{Advance, Resume, Suspend};
+use holdfast_kv::{Operation, Outcome};
+use holdfast_model::RangeId;
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::KeyspaceRecord;
+
+use super::dropping::id_of;
+use crate::system_range::layout::Records;
+use crate::system_range::store::SystemStore;
+
+/// Maximum number of ranges that are asked at the same time.
+const AT_ONCE: usize = 64;
+/// Time limit of a command to one range.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
+/// An order below that of all real commands, which follow the records of the bootstrap.
+const PROBE_ORDER: u64 = 2;
+
+/// The state of all ranges of a keyspace after a command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Summary {
+    /// The highest revision.
+    pub(super) revision: u64,
+    /// Whether all are empty. Only a suspension examines this.
+    pub(super) is_empty: bool,
+}
+
+/// Sends commands of one order. Each fails unless all ranges have carried it out, and can be
+/// repeated.
+pub(super) struct Commands<'a> {
+    pub(super) store: &'a SystemStore,
+    pub(super) records: &'a Records,
+    /// A revision of range 0. Ranges ignore commands with a lower order than they have seen.
+    pub(super) order: u64,
+}
+
+impl Commands<'_> {
+    pub(super) async fn suspend(&self, keyspace: &KeyspaceRecord) -> Result<Summary, ApiError> {
+        self.send(keyspace, Suspend { order: self.order }.into(), Some(true)).await
+    }
+
+    pub(super) async fn resume(&self, keyspace: &KeyspaceRecord) -> Result<(), ApiError> {
+        self.send(keyspace, Resume { order: self.order }.into(), Some(false)).await.map(drop)
+    }
+
+    /// Raises the revisions of a suspended keyspace to `floor`.
+    pub(super) async fn advance(
+        &self,
+        keyspace: &KeyspaceRecord,
+        floor: u64,
+    ) -> Result<(), ApiError> {
+        self.send(keyspace, Advance { floor, order: self.order }.into(), Some(true)).await.map(drop)
+    }
+
+    /// Sends `operation` to every range, which must then be `suspended` or not.
+    async fn send(
+        &self,
+        keyspace: &KeyspaceRecord,
+        operation: Operation,
+        suspended: Option<bool>,
+    ) -> Result<Summary, ApiError> {
+        let mut commands = Vec::new();
+        for range in ranges_of(self.records, keyspace)? {
+            commands.push(self.send_one(range, operation.clone(), suspended));
+        }
+        let add = |all: Summary, one: Summary| async move {
+            let revision = all.revision.max(one.revision);
+            Ok(Summary { revision, is_empty: all.is_empty && one.is_empty })
+        };
+        let none = Summary { revision: 0, is_empty: true };
+        stream::iter(commands).buffer_unordered(AT_ONCE).try_fold(none, add).await
+    }
+
+    async fn send_one(
+        &self,
+        range: RangeId,
+        operation: Operation,
+        expected: Option<bool>,
+    ) -> Result<Summary, ApiError> {
+        let deadline = Deadline::after(COMMAND_TIMEOUT);
+        let outcome = self.store.command_range(range, operation, deadline).await;
+        let failed = |why: String| ApiError::NoQuorum(format!("range {} {why}", range.0));
+        match outcome.map_err(|error| failed(format!("is unavailable ({error})")))? {
+            Outcome::Filled { suspended, revision, is_empty, .. }
+                if expected.is_none_or(|expected| expected == suspended) =>
+            {
+                Ok(Summary { revision: revision.0, is_empty })
+            }
+            Outcome::Filled { .. } => Err(failed("has received a later command".into())),
+            other => Err(ApiError::unexpected("range command", &other)),
+        }
+    }
+}
+
+/// Checks that every range of a keyspace commits commands, without interrupting its clients.
+pub(super) async fn probe(
+    store: &SystemStore,
+    records: &Records,
+    keyspace: &KeyspaceRecord,
+) -> Result<(), ApiError> {
+    let commands = Commands { store, records, order: PROBE_ORDER };
+    commands.send(keyspace, Advance { floor: 0, order: PROBE_ORDER }.into(), None).await.map(drop)
+}
+
+/// Returns whether a keyspace is empty now, without interrupting its clients.
+pub(super) async fn probe_emptiness(
+    store: &SystemStore,
+    records: &Records,
+    keyspace: &KeyspaceRecord,
+) -> Result<bool, ApiError> {
+    probe(store, records, keyspace).await?;
+    // After the probe, the ranges ignore a suspension of this order, but still report their state.
+    let order = PROBE_ORDER - 1;
+    let commands = Commands { store, records, order };
+    Ok(commands.send(keyspace, Suspend { order }.into(), None).await?.is_empty)
+}
+
+/// Returns the ranges of a keyspace, if they cover the ring.
+fn ranges_of(records: &Records, keyspace: &KeyspaceRecord) -> Result<Vec<RangeId>, ApiError> {
+    let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+    let mut ranges: Vec<_> = published.filter(|of| of.keyspace_id == id_of(keyspace)).collect();
+    ranges.sort_by_key(|range| range.start);
+    let end = ranges.iter().try_fold(0, |end, range| (range.start == end).then_some(range.end));
+    if ranges.is_empty() || end != Some(0) {
+        return Err(ApiError::NotReady("not all ranges of the keyspace are known yet".into()));
+    }
+    Ok(ranges.iter().map(|range| RangeId(range.id)).collect())
+}

@@ -1,0 +1,245 @@
+//! The steps of a replacement, which the leader of range 0 carries out.
+
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_gateway::api::ApiError;
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::keyspace_replacement::Step;
+use holdfast_wire::system::v1::{KeyspaceRecord, KeyspaceReplacement};
+
+use crate::keyspaces::dropping::id_of;
+use crate::keyspaces::ranges::Commands;
+use crate::keyspaces::reconciler::KeyspaceReconciler;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::transaction::Transaction;
+
+/// Pause before a step that has failed is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A replacement with the records of its keyspaces, from one copy of range 0.
+struct Running<'a> {
+    records: &'a Records,
+    plan: &'a KeyspaceReplacement,
+    /// The name of the successor.
+    with: &'a str,
+    successor: &'a Versioned<KeyspaceRecord>,
+    /// `None` if the successor only gets another name.
+    replaced: Option<&'a Versioned<KeyspaceRecord>>,
+}
+
+impl KeyspaceReconciler {
+    /// Takes the next step of the replacement in which the keyspace `with` is the successor.
+    pub(crate) async fn continue_replacement(
+        &self,
+        records: &Records,
+        with: &str,
+    ) -> Result<(), ApiError> {
+        let Some(running) = Running::of(records, with) else { return Ok(()) };
+        let id = id_of(&running.successor.value);
+        let Err(error) = self.take_replacement_step(&running).await else {
+            self.problems.0.lock().remove(&id);
+            return Ok(());
+        };
+        let name = &running.plan.name;
+        let problem = format!(
+            "cannot finish replacing keyspace {name:?} with {with:?}, and both may reject clients \
+             until then: {error}"
+        );
+        if self.problems.0.lock().insert(id, problem).is_none() {
+            tracing::warn!(keyspace = name, with, %error, "cannot replace the keyspace; will retry");
+        }
+        holdfast_runtime::sleep(RETRY_PAUSE).await;
+        Err(error)
+    }
+
+    async fn take_replacement_step(&self, running: &Running<'_>) -> Result<(), ApiError> {
+        let Running { records, plan, successor, .. } = *running;
+        let store = self.system_range.store()?;
+        let commands = Commands { store: &store, records, order: successor.revision };
+        let transaction = match plan.step() {
+            Step::Suspend => running.with_step(running.suspend(&commands).await?),
+            Step::Resume => {
+                commands.resume(&successor.value).await?;
+                running.swap()
+            }
+            Step::Cancel => {
+                if let Some(replaced) = running.replaced.filter(|known| !is_suspended(known)) {
+                    commands.resume(&replaced.value).await?;
+                }
+                if !plan.was_suspended {
+                    commands.resume(&successor.value).await?;
+                }
+                running.cancellation()
+            }
+        };
+        holdfast_runtime::stall_point("node records a step of a replacement").await;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        // Other decisions may have been made meanwhile. Only the two records must be unchanged.
+        let newest = self.system_range.load();
+        let transaction = Transaction { cluster: Transaction::new(&newest).cluster, ..transaction };
+        let committed = self.system_range.commit(&newest, transaction, deadline).await?;
+        if committed && plan.step() == Step::Resume {
+            tracing::info!(keyspace = plan.name, with = running.with, "replaced the keyspace");
+            if let (true, Some(replaced)) = (defect!(SWAP_BEFORE_SUSPEND), running.replaced) {
+                self.suspend_late(&commands, &replaced.value).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Suspends a replaced keyspace some time after the swap, as only a seeded defect does.
+    async fn suspend_late(
+        &self,
+        commands: &Commands<'_>,
+        replaced: &KeyspaceRecord,
+    ) -> Result<(), ApiError> {
+        holdfast_runtime::sleep(ACCESS_TIMEOUT).await;
+        commands.suspend(replaced).await.map(drop)
+    }
+}
+
+impl<'a> Running<'a> {
+    fn of(records: &'a Records, with: &'a str) -> Option<Self> {
+        let successor = records.keyspaces.get(with)?;
+        let plan = successor.value.replacement.as_ref()?;
+        let replaced = records.keyspaces.get(&plan.name);
+        Some(Self { records, plan, with, successor, replaced })
+    }
+
+    /// Suspends both keyspaces and advances the successor. Returns the step that follows.
+    async fn suspend(&self, commands: &Commands<'_>) -> Result<Step, ApiError> {
+        // These come first, so that clients are not interrupted yet if either fails.
+        commands.store.floor(self.plan.above)?;
+        let mut above = commands.suspend(&self.successor.value).await?.revision;
+        if let Some(replaced) = self.replaced.filter(|_| !defect!(SWAP_BEFORE_SUSPEND)) {
+            let suspended = commands.suspend(&replaced.value).await?;
+            if self.plan.only_if_empty && !suspended.is_empty {
+                return Ok(Step::Cancel);
+            }
+            above = above.max(suspended.revision);
+        }
+        // A watch that has seen everything continues at the next revision, which must be compacted.
+        let floor = commands.store.floor((above + 1).max(self.plan.above))?;
+        commands.advance(&self.successor.value, floor).await?;
+        Ok(Step::Resume)
+    }
+
+    /// Returns the transaction that records the next step.
+    fn with_step(&self, step: Step) -> Transaction {
+        let replacement = Some(KeyspaceReplacement { step: step.into(), ..self.plan.clone() });
+        let next = KeyspaceRecord { replacement, ..self.successor.value.clone() };
+        let mut transaction = Transaction::new(self.records);
+        transaction.put(layout::keyspace_key(self.with), self.successor.revision, &next);
+        transaction
+    }
+
+    /// Returns the transaction that swaps the names.
+    fn swap(&self) -> Transaction {
+        let name = self.plan.name.as_str();
+        let with_key = layout::keyspace_key(self.with);
+        let mut transaction = Transaction::new(self.records);
+        let successor = settled(&self.successor.value, name, false);
+        let revision = self.replaced.map_or(0, |replaced| replaced.revision);
+        transaction.put(layout::keyspace_key(name), revision, &successor);
+        match self.replaced {
+            Some(replaced) => {
+                let dropping = self.plan.only_if_empty;
+                let next = KeyspaceRecord { dropping, ..settled(&replaced.value, self.with, true) };
+                transaction.put(with_key, self.successor.revision, &next);
+            }
+            None => transaction.delete(with_key, self.successor.revision),
+        }
+        transaction
+    }
+
+    /// Returns the transaction after which both records are as before the replacement.
+    fn cancellation(&self) -> Transaction {
+        let mut transaction = Transaction::new(self.records);
+        let successor = settled(&self.successor.value, self.with, self.plan.was_suspended);
+        transaction.put(layout::keyspace_key(self.with), self.successor.revision, &successor);
+        if let Some(replaced) = self.replaced {
+            let name = &self.plan.name;
+            let next = settled(&replaced.value, name, is_suspended(replaced));
+            transaction.put(layout::keyspace_key(name), replaced.revision, &next);
+        }
+        transaction
+    }
+}
+
+fn is_suspended(record: &Versioned<KeyspaceRecord>) -> bool {
+    record.value.keyspace.as_ref().is_some_and(|keyspace| keyspace.suspended)
+}
+
+/// Returns `record` without the marks of a replacement.
+fn settled(record: &KeyspaceRecord, name: &str, suspended: bool) -> KeyspaceRecord {
+    let mut next = KeyspaceRecord { replacement: None, successor_id: 0, ..record.clone() };
+    let keyspace = next.keyspace.get_or_insert_default();
+    (keyspace.name, keyspace.suspended) = (name.to_owned(), suspended);
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::v1;
+
+    use super::super::tests::{begin, records, request};
+    use super::super::{Progress, progress};
+    use super::*;
+    use crate::system_range::transaction::tests::apply;
+
+    fn take(records: &mut Records, with: &str, step: impl Fn(&Running<'_>) -> Transaction) {
+        let transaction = step(&Running::of(records, with).unwrap());
+        apply(records, &transaction);
+    }
+
+    /// Returns the ID of each keyspace in the map, and whether it is suspended.
+    fn shown(records: &Records) -> Vec<(String, u64, bool)> {
+        let keyspaces = records.map().unwrap().keyspaces.into_iter();
+        keyspaces.map(|(name, keyspace)| (name, keyspace.id.0, keyspace.suspended)).collect()
+    }
+
+    #[test]
+    fn swap_exchanges_the_names_and_a_retry_does_not_swap_them_back() {
+        let (mut records, request) = (records(), request("shop", "copy", 4));
+        begin(&mut records, &request).unwrap();
+        let order = records.keyspaces["copy"].revision;
+        take(&mut records, "copy", |running| running.with_step(Step::Resume));
+        assert!(records.keyspaces["copy"].revision > order, "each step has a higher order");
+        take(&mut records, "copy", |running| running.swap());
+        let expected = [("copy", 3, true), ("more", 5, false), ("shop", 4, false)];
+        assert_eq!(shown(&records), expected.map(|(name, id, is)| (name.to_owned(), id, is)));
+        assert!(matches!(progress(&records, &request), Ok(Progress::Done { .. })));
+        begin(&mut records, &super::super::tests::request("shop", "copy", 3)).unwrap();
+    }
+
+    #[test]
+    fn empty_keyspace_is_dropped_and_an_unused_name_leaves_nothing_behind() {
+        let mut records = records();
+        let asked =
+            v1::ReplaceKeyspaceRequest { only_if_empty: true, ..request("shop", "copy", 4) };
+        begin(&mut records, &asked).unwrap();
+        take(&mut records, "copy", |running| running.swap());
+        let dropped = &records.keyspaces["copy"].value;
+        assert!(dropped.dropping && id_of(dropped) == 3);
+        begin(&mut records, &request("new", "more", 5)).unwrap();
+        take(&mut records, "more", |running| running.swap());
+        assert_eq!(shown(&records), [("new".into(), 5, false), ("shop".into(), 4, false)]);
+    }
+
+    #[test]
+    fn cancellation_restores_both_records() {
+        for (with, id) in [("copy", 4), ("more", 5)] {
+            let mut records = records();
+            let values = |records: &Records| {
+                records.keyspaces.values().map(|known| known.value.clone()).collect::<Vec<_>>()
+            };
+            let before = values(&records);
+            begin(&mut records, &request("shop", with, id)).unwrap();
+            take(&mut records, with, |running| running.with_step(Step::Cancel));
+            take(&mut records, with, |running| running.cancellation());
+            assert_eq!(values(&records), before);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The ranges of keyspaces in memory, as far as the cluster's own commands affect them.
+
+use std::collections::BTreeMap;
+
+use holdfast_gateway::api::{ApiError, RangeRequest};
+use holdfast_kv::{Operation, Outcome};
+use holdfast_model::{RangeId, Revision};
+
+/// The state of one range.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RangeState {
+    pub(super) is_suspended: bool,
+    pub(super) has_keys: bool,
+    pub(super) is_unavailable: bool,
+    pub(super) revision: u64,
+    pub(super) order: u64,
+}
+
+/// All ranges, and every command that they have received.
+#[derive(Debug, Default)]
+pub(super) struct OtherRanges {
+    pub(super) states: BTreeMap<RangeId, RangeState>,
+    pub(super) received: Vec<RangeRequest>,
+}
+
+impl OtherRanges {
+    pub(super) fn apply(&mut self, request: RangeRequest) -> Result<Outcome, ApiError> {
+        let state = self.states.get_mut(&request.range).unwrap();
+        if state.is_unavailable {
+            return Err(ApiError::NoQuorum("no leader".into()));
+        }
+        let (order, is_suspended, floor) = match &request.operation {
+            Operation::Suspend(suspend) => (suspend.order, true, 0),
+            Operation::Resume(resume) => (resume.order, false, 0),
+            Operation::Advance(advance) => (advance.order, state.is_suspended, advance.floor),
+            other => unreachable!("{other:?} is not used"),
+        };
+        assert_ne!(order, 0, "a late command without an order would take effect");
+        if order >= state.order {
+            *state =
+                RangeState { is_suspended, order, revision: state.revision.max(floor), ..*state };
+        }
+        self.received.push(request);
+        Ok(Outcome::Filled {
+            suspended: state.is_suspended,
+            cursor: <_>::default(),
+            revision: Revision(state.revision),
+            clock_ms: 0,
+            is_empty: !state.has_keys,
+        })
+    }
+}

@@ -1,0 +1,35 @@
+//! The end of a watch whose keyspace has lost its name to another one.
+
+use bytes::Bytes;
+use futures_util::future::pending;
+use holdfast_model::{ClusterMap, KeyspaceId};
+use holdfast_runtime::Deadline;
+
+use super::WatchService;
+use crate::api::{ApiError, Call, ReadLevel};
+use crate::auth::Identity;
+use crate::query::{Query, ReadSpec};
+use crate::topology::Locator;
+
+/// Waits until a keyspace other than `watched` has the name `keyspace`, and returns the error that
+/// ends the watch. Its events cannot be continued there, so the client has to read the state again,
+/// as after a compaction.
+pub(super) async fn replaced(
+    service: &WatchService,
+    keyspace: &str,
+    watched: KeyspaceId,
+    deadline: Deadline,
+) -> ApiError {
+    let is_replaced = |map: &ClusterMap| map.keyspace(keyspace).is_ok_and(|now| now.id != watched);
+    let mut maps = service.topology.map.watch();
+    if maps.wait_for(|map| is_replaced(map)).await.is_err() {
+        return pending().await;
+    }
+    let call = Call { identity: Identity::system(), deadline, direct: false };
+    let place = Locator::Position { keyspace, position: 0 };
+    let spec = ReadSpec { level: ReadLevel::Linearizable, ..ReadSpec::default() };
+    match service.router.read(&call, place, &spec, &Query::GetMany(Vec::<Bytes>::new())).await {
+        Ok(answer) => ApiError::Compacted { oldest: answer.header.revision.0 },
+        Err(error) => error,
+    }
+}
