@@ -19,6 +19,7 @@ mod snapshot;
 pub mod store;
 #[cfg(test)]
 mod test_chain;
+pub mod undelete;
 pub mod verify;
 mod when;
 

@@ -12,6 +12,7 @@ use holdfast_model::{RangeId, Revision, position};
 use serde_json::{Value, json};
 
 use crate::args::{Cli, Command, Output, ReadArgs};
+use crate::deletion_note::delete_prefix;
 use crate::exit::{Exit, refused};
 use crate::output;
 use crate::session;
@@ -148,7 +149,7 @@ pub async fn run(cli: &Cli, client: &Client) -> Result<Exit> {
                     "the keyspace name is empty, perhaps because a shell variable is unset; \
                      specify the keyspace, even if it is `default`",
                 )),
-                Some(prefix) => deleted(cli, delete_prefix(client, prefix).await?),
+                Some(prefix) => deleted(cli, delete_prefix(cli, client, prefix).await?),
                 None => {
                     let key = key.as_deref().unwrap_or_default();
                     delete(cli, client, (key, *escaped), *if_revision).await
@@ -321,14 +322,4 @@ fn deleted(cli: &Cli, deleted: u64) -> Result<Exit> {
         Output::Table => output::line(&format!("deleted {deleted}"))?,
     }
     Ok(Exit::Done)
-}
-
-/// Deletes all keys with a prefix; a long removal reports its progress on standard error.
-async fn delete_prefix(client: &Client, prefix: Bytes) -> Result<u64> {
-    let mut delete = client.delete_prefix(prefix);
-    // Plain lines, even if colours are unwanted.
-    if output::is_followed() {
-        delete = delete.on_progress(|deleted| output::note(&format!("{deleted} keys deleted …")));
-    }
-    Ok(delete.send().await?)
 }

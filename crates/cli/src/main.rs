@@ -16,6 +16,7 @@ mod check;
 mod cluster;
 mod confirm;
 mod data;
+mod deletion_note;
 mod hot;
 mod keyspace;
 mod local;
@@ -31,6 +32,7 @@ mod session;
 mod several;
 mod status;
 mod streams;
+mod undelete;
 mod upgrade;
 mod version;
 
@@ -238,6 +240,7 @@ async fn with_client(cli: &Cli, client: &Client) -> Result<Exit> {
             several::get(cli, client, keys, *escaped, read).await
         }
         Command::Mset { pairs } => several::set(cli, client, pairs).await,
+        Command::Undelete(arguments) => undelete::run(cli, client, arguments).await,
         Command::Txn => several::transact(cli, client).await,
         Command::Scan(arguments) => streams::scan(cli, client, arguments).await,
         Command::Watch { prefix, from, limit } => {

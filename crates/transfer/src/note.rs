@@ -18,13 +18,10 @@ pub(super) struct Note {
 impl Note {
     /// Returns the note about loading `file` into `target`, which stands for one keyspace only.
     pub(super) fn of(file: &Path, target: &str) -> Self {
-        let state = state_folder(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"));
-        let place = state.zip(fs::canonicalize(file).ok()).map(|(state, file)| {
+        let place = notes_directory().zip(fs::canonicalize(file).ok()).map(|(state, file)| {
             // Of text with a {tag}, only that would count for the position.
             let name = format!("{}\n{target}", file.display()).replace('{', "");
-            state
-                .join("holdfast")
-                .join(format!("load-{:016x}", holdfast_model::position(name.as_bytes())))
+            state.join(format!("load-{:016x}", holdfast_model::position(name.as_bytes())))
         });
         let content = fs::metadata(file).map(|known| {
             let changed = known.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
@@ -59,6 +56,12 @@ impl Note {
             let _ = fs::remove_file(path);
         }
     }
+}
+
+/// Returns the directory in which commands leave notes for later ones; `None` if the user has none.
+pub fn notes_directory() -> Option<PathBuf> {
+    let state = state_folder(std::env::var_os("XDG_STATE_HOME"), std::env::var_os("HOME"));
+    state.map(|state| state.join("holdfast"))
 }
 
 /// Returns the folder for the state of programs; an empty `XDG_STATE_HOME` counts as unset.

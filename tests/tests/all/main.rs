@@ -17,6 +17,7 @@ mod http;
 mod keys;
 mod keyspaces;
 mod locks;
+mod mistakes;
 mod queue_roles;
 mod refused_uploads;
 mod rest;

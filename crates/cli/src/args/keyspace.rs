@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::args::values::{history, size};
+use crate::confirm::Confirmation;
 
 /// The compaction strategy of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -105,6 +106,21 @@ pub enum Keyspace {
         /// change unless all replicas are healthy.
         #[arg(long)]
         yes: bool,
+    },
+    /// Put another keyspace into service under the name of this one.
+    ///
+    /// The two keyspaces swap their names. The replaced one is suspended: it rejects clients and
+    /// keeps its data until you drop it, so the same command swaps them back. Writes pause briefly,
+    /// and watches have to start over. If no keyspace is called NAME, OTHER is renamed.
+    Replace {
+        /// Name that clients use.
+        name: String,
+        /// Keyspace that takes its place, such as one that `holdfast restore` has created.
+        #[arg(long, value_name = "OTHER")]
+        with: String,
+        /// Whether to ask.
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Delete a keyspace and all its data.
     Drop {

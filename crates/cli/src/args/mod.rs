@@ -11,6 +11,7 @@ mod local;
 #[cfg(test)]
 mod reference;
 pub mod settings;
+mod undelete;
 mod values;
 
 use std::ffi::OsString;
@@ -35,6 +36,7 @@ pub use holdfast_model::SIZE_UNITS;
 pub use holdfast_terminal::output::Output;
 pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs};
 pub use local::{Local, LocalArgs};
+pub use undelete::{RangeRevision, UndeleteArgs};
 pub use values::Verbs;
 
 const EXAMPLES: &str = "Examples:
@@ -213,6 +215,16 @@ pub enum Command {
         #[arg(long, value_name = "N", conflicts_with = "prefix")]
         if_revision: Option<u64>,
     },
+    /// Put back keys that were deleted by mistake.
+    ///
+    /// Without options, undoes the last `del --prefix` or `del --all` that you ran on this machine.
+    /// Otherwise --prefix and either --since or --revision select the deletions.
+    ///
+    /// Each key gets the value that it had when it was deleted, by an ordinary write. Keys that
+    /// exist again keep their newer value, and keys whose TTL or lease has ended are left out. The
+    /// values come from the history of the keyspace, which lasts 10 minutes by default, or from a
+    /// backup.
+    Undelete(Box<UndeleteArgs>),
     /// Compare and swap: write NEW if the current value is EXPECTED.
     Cas {
         /// Key to write.

@@ -1,6 +1,7 @@
 //! Commands on keyspaces.
 
 mod lowering;
+mod replace;
 mod size;
 
 use std::time::Duration;
@@ -103,7 +104,7 @@ pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
         "compaction": compaction_text(keyspace.compaction), "kind": kind_text(keyspace.kind),
         "quota_bytes": keyspace.quota_bytes, "quota_keys": limits.keys,
         "operations_per_second": limits.operations_per_second,
-        "bytes_per_second": limits.bytes_per_second,
+        "bytes_per_second": limits.bytes_per_second, "suspended": keyspace.suspended,
     })
 }
 
@@ -149,11 +150,31 @@ fn cells(keyspace: &KeyspaceDescriptor) -> [String; 7] {
 /// The names of these cells.
 const CELLS: [&str; 7] = ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits"];
 
+/// Lists all keyspaces. The column of their state appears only if one is suspended.
+async fn list(cli: &Cli) -> Result<Exit> {
+    let map = map_to_show(cli).await?;
+    let has_state = map.keyspaces.values().any(|keyspace| keyspace.suspended);
+    let heads: Vec<_> = CELLS.into_iter().chain(has_state.then_some("state")).collect();
+    let mut table = Table::of(&heads);
+    for keyspace in map.keyspaces.values() {
+        let state = if keyspace.suspended { "suspended" } else { "serving" };
+        table.row(cells(keyspace).into_iter().chain(has_state.then(|| state.into())).collect());
+    }
+    print(cli, &table, || map.keyspaces.values().map(keyspace_json).collect())
+}
+
 /// Shows a keyspace with its size.
 async fn show(cli: &Cli, name: &str) -> Result<Exit> {
     let map = map_to_show(cli).await?;
     let keyspace = keyspace_of(&map, name)?;
-    let size = size::measure(cli, &map, &keyspace.name).await;
+    let size = if keyspace.suspended {
+        if cli.output != args::Output::Json {
+            output::note(&format!("keyspace {name} is suspended, so its keys are not counted"));
+        }
+        size::Size::default()
+    } else {
+        size::measure(cli, &map, &keyspace.name).await
+    };
     let more = ["live MiB", "keys", "data MiB", "kind", "compaction"];
     let mut table = Table::of(&CELLS.into_iter().chain(more).collect::<Vec<_>>());
     let cell = |figure: Option<u64>| figure.map_or("-".into(), |figure| figure.to_string());
@@ -278,13 +299,9 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             let document = changed_json(&keyspace, "created");
             say(cli, &format!("keyspace {name} created"), &document)
         }
-        Keyspace::List => {
-            let map = crate::cluster::map_to_show(cli).await?;
-            let mut table = Table::new(CELLS);
-            for keyspace in map.keyspaces.values() {
-                table.row(cells(keyspace).into());
-            }
-            print(cli, &table, || map.keyspaces.values().map(keyspace_json).collect())
+        Keyspace::List => list(cli).await,
+        Keyspace::Replace { name, with, confirmation } => {
+            replace::run(cli, name, with, *confirmation).await
         }
         Keyspace::Show { name } => show(cli, name).await,
         Keyspace::Alter { name, history, quota, limits, replication_factor, yes } => {
