@@ -402,7 +402,7 @@ fn serving_name(map: &ClusterMap, keyspace: KeyspaceId) -> Result<&str> {
             found.name
         ))),
         None => Err(Error::Invalid(format!(
-            "the keyspace with ID {} no longer exists; `holdfast restore` restores it from a backup",
+            "the keyspace with ID {} no longer exists; see `holdfast restore`",
             keyspace.0
         ))),
     }

@@ -119,8 +119,8 @@ fn noted(cli: &Cli, map: &ClusterMap) -> Result<Target> {
     } else if note.before.is_empty() {
         let prefix = output::escaped(&note.prefix);
         return Err(refused(format!(
-            "the deletion of the prefix \"{prefix}\" was interrupted, and not all its revisions are \
-             known; {REMEDY}"
+            "the deletion of the prefix \"{prefix}\" was interrupted, and not all its revisions \
+             are known; {REMEDY}"
         )));
     } else {
         Selection::After(note.before.iter().map(|(id, since)| (RangeId(*id), *since)).collect())
@@ -133,8 +133,8 @@ fn check_history(keyspace: &KeyspaceDescriptor, target: &Target) -> Result<()> {
     match (&target.selection, keyspace.history) {
         (Selection::Since(_), History::Duration(_)) => Ok(()),
         (Selection::Since(_), _) => Err(refused(format!(
-            "--since requires a history by duration, but keyspace {:?} does not record the times of \
-             its revisions; use --revision, or add --from STORE to read a backup",
+            "--since requires a history by duration, but keyspace {:?} does not record the times \
+             of its revisions; use --revision, or add --from STORE to read a backup",
             keyspace.name
         ))),
         _ => Ok(()),
@@ -152,8 +152,8 @@ fn unreadable(keyspace: &KeyspaceDescriptor, target: &Target, error: Error) -> a
         _ => "",
     };
     let text = format!(
-        "nothing was restored, because the history of keyspace {:?} no longer reaches back that far \
-         in all ranges; add --from STORE to read the keys from a backup{narrower} (`holdfast \
+        "nothing was restored, because the history of keyspace {:?} no longer reaches back that \
+         far in all ranges; add --from STORE to read the keys from a backup{narrower} (`holdfast \
          keyspace alter {} --history 24h` keeps more history from now on)",
         keyspace.name,
         output::word(&keyspace.name)
@@ -314,8 +314,8 @@ fn history_plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey)
 fn backup_plan(keyspace: &KeyspaceDescriptor, target: &Target, from: &Snapshot, keys: u64) -> Plan {
     let text = format!(
         "Put back up to {keys} keys {}, as they were {} ago.\n\
-         Later writes are not in that backup, and keys that were deleted on purpose since then come \
-         back too.\n{EFFECT}",
+         Later writes are not in that backup, and keys that were deleted on purpose since then \
+         come back too.\n{EFFECT}",
         subject(keyspace, target),
         age_text(from.wall_ms())
     );

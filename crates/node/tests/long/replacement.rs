@@ -93,7 +93,7 @@ async fn end_of(mut items: Items<WatchItem>) -> ErrorCode {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_with_an_old_map_acknowledges_no_write_in_a_replaced_keyspace() {
+async fn node_with_an_old_map_acknowledges_no_lost_write() {
     let (_turn, nodes) = three().await;
     create(&nodes[0], keyspace("shop", 2, false)).await;
     let copy = create(&nodes[0], keyspace("copy", 1, true)).await;

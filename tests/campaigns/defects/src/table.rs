@@ -301,7 +301,7 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::SWAP_BEFORE_SUSPEND,
-        &[node_long("replacement", "node_with_an_old_map_acknowledges_no_write_in_a_replaced_keyspace")],
+        &[node_long("replacement", "node_with_an_old_map_acknowledges_no_lost_write")],
     ),
     (
         d::RANGE_TIME_STARTS_AT_ZERO,

@@ -48,7 +48,7 @@ impl KeyspaceReconciler {
              until then: {error}"
         );
         if self.problems.0.lock().insert(id, problem).is_none() {
-            tracing::warn!(keyspace = name, with, %error, "cannot replace the keyspace; will retry");
+            tracing::warn!(keyspace = name, with, %error, "replacement is stalled; will retry");
         }
         holdfast_runtime::sleep(RETRY_PAUSE).await;
         Err(error)
