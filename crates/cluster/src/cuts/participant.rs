@@ -70,10 +70,12 @@ impl Participant {
     /// for a sleeping range to wake up.
     async fn prepare(&self, prepare: &CutPrepare, deadline: Deadline) -> CutStepResponse {
         let began = self.clock.monotonic();
-        self.pause.begin();
         let hosted = self.registry.hosted();
         let wanted = prepare.range_ids.iter().filter_map(|id| hosted.get(&RangeId(*id)));
         let led: Vec<_> = wanted.filter(|hosted| hosted.leads()).collect();
+        if !led.is_empty() {
+            self.pause.begin();
+        }
         let request = ReadRequest::new(ReadLevel::Lease, deadline);
         let confirmed = join_all(led.iter().map(|hosted| hosted.replica.read(&request))).await;
         let mut response = CutStepResponse::default();

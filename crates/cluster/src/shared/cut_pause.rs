@@ -5,8 +5,9 @@ use std::time::Duration;
 use holdfast_env::lock::Mutex;
 use holdfast_runtime::Deadline;
 
-/// Longest pause if the coordinator sends no further step.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Longest pause if the coordinator sends no further step. It is shorter than the backoff of a cut
+/// that keeps failing, which must not stop balancing and drains.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// The end of the pause. A lock, because the steps of a cut arrive on any reactor.
 #[derive(Debug, Default)]
