@@ -17,8 +17,8 @@ use holdfast_model::{
     ClusterId, History, KeyspaceId, NodeId, RangeEpoch, RangeId, ReplicaId, Span,
 };
 use holdfast_replica::{
-    Admission, ApplyPools, Committed, Deps, FatalHook, Landing, Peers, ProposeError, ReadError,
-    ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
+    Admission, ApplyPools, Committed, Deps, FatalHook, Force, Landing, Peers, ProposeError,
+    ReadError, ReadLevel, ReadRequest, Replica, ReplicaOptions, Role, WatchHistory,
 };
 use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
 use holdfast_wire::peer::v1::SharedHeartbeat;
@@ -267,6 +267,17 @@ impl Cluster {
         replica: ReplicaId,
         disk: SimDisk,
     ) -> holdfast_replica::Result<()> {
+        self.boot_forced(id, replica, disk, None).await
+    }
+
+    /// Starts a node on the data of `disk`; with `force`, as the only member of the range.
+    pub async fn boot_forced(
+        &mut self,
+        id: NodeId,
+        replica: ReplicaId,
+        disk: SimDisk,
+        force: Option<Force>,
+    ) -> holdfast_replica::Result<()> {
         let clock = self.clocks.get(&id).unwrap_or(&self.clock).clone();
         let peers = Arc::new(End::of(&self.net, id, clock.clone()));
         let entropy = self.entropy.clone();
@@ -274,7 +285,8 @@ impl Cluster {
             ReplicaOptions::new(ClusterId(9), id, RANGE, replica, PathBuf::from("/node/replica"));
         (self.tune)(&mut options);
         let (segment_bytes, pools) = (self.segment_bytes, self.apply_pools.clone());
-        let node = open_node(options, disk, segment_bytes, clock, entropy, peers, pools).await?;
+        let opening = (options, force);
+        let node = open_node(opening, disk, segment_bytes, clock, entropy, peers, pools).await?;
         self.net.attach(&node.replica);
         self.nodes.insert(id, node);
         Ok(())
@@ -461,7 +473,7 @@ fn make_home(disk: &SimDisk) -> std::io::Result<()> {
 
 /// Opens journal, engine and replica on `disk`.
 pub async fn open_node(
-    options: ReplicaOptions,
+    (options, force): (ReplicaOptions, Option<Force>),
     disk: SimDisk,
     segment_bytes: u64,
     clock: Arc<VirtualClock>,
@@ -521,7 +533,10 @@ pub async fn open_node(
         bad_sector: Arc::new(|reason: &str| panic!("bad sector: {reason}")),
         fatal: FatalHook::new(move |_| ended.store(true, Ordering::Release)),
     };
-    let replica = Replica::open(options, deps).await?;
+    let replica = match force {
+        Some(force) => Replica::open_forced(options, deps, force).await?,
+        None => Replica::open(options, deps).await?,
+    };
     Ok(Node { replica, engine, journal, disk, fatal, stop, hang, journal_stalls, engine_stalls })
 }
 

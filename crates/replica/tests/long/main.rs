@@ -8,6 +8,7 @@ mod cluster;
 mod damage;
 mod elections;
 mod gates;
+mod force;
 mod history;
 mod lifetimes;
 mod members;

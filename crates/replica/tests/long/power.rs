@@ -37,7 +37,7 @@ async fn open(disk: SimDisk, clock: &Arc<VirtualClock>) -> holdfast_replica::Res
     );
     let entropy = Arc::new(SimEntropy::new(3));
     let pools = ApplyPools::inline();
-    open_node(options, disk, SEGMENT_BYTES, clock.clone(), entropy, peers, pools).await
+    open_node((options, None), disk, SEGMENT_BYTES, clock.clone(), entropy, peers, pools).await
 }
 
 fn voters() -> BTreeMap<ReplicaId, NodeId> {
