@@ -127,7 +127,7 @@ pub async fn plan(
         Some(restore) => select::find_cut(catalog, restore.cut)
             .ok_or_else(|| cannot_continue(&survey.map, restore))?,
     };
-    let base = survey.map.keyspaces.iter().map(|keyspace| keyspace.id).max().unwrap_or(0);
+    let base = survey.next_base(command);
     let mut plan = Plan {
         backup: moment.backup.summary.id.clone(),
         wall_ms: moment.cut.wall_ms,

@@ -122,7 +122,7 @@ impl Run<'_> {
         let survey = self.survey().await?;
         for (keyspace, restored) in plan.keyspaces.iter().zip(&mut keyspaces) {
             let replaced = survey.keyspace(&keyspace.temporary).filter(|found| found.suspended);
-            let Some(replaced) = replaced.filter(|_| plan.options.replace) else { continue };
+            let Some(replaced) = replaced else { continue };
             let range = survey.first_range(replaced)?;
             let mark = plan.restore.completion_mark();
             range.move_cursor(self.backups, <_>::default(), mark).await?;

@@ -40,6 +40,17 @@ impl Survey<'_> {
         first.ok_or_else(|| conflict(format!("keyspace {:?} has no ranges", keyspace.name)))
     }
 
+    /// Returns the base for a new restore by `command`. Every keyspace that is created from now on
+    /// has a higher ID.
+    pub fn next_base(&self, command: u32) -> u64 {
+        let base = |keyspace: &Keyspace| {
+            let earlier = RestoreId::of_name(&keyspace.name).filter(|id| id.command == command);
+            // That restore has created a keyspace, which may have been dropped since.
+            keyspace.id.max(earlier.map_or(0, |earlier| earlier.base.saturating_add(1)))
+        };
+        self.map.keyspaces.iter().map(base).max().unwrap_or(0)
+    }
+
     /// Returns the latest restore by `command` that has not reported its success.
     pub async fn unfinished(&self, command: u32) -> Result<Option<RestoreId>> {
         let mut latest: Option<RestoreId> = None;
