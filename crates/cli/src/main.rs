@@ -27,6 +27,7 @@ mod nodes;
 mod occupant;
 mod profile;
 mod reach;
+mod restore;
 mod script;
 mod session;
 mod several;
@@ -201,6 +202,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
     match &cli.command {
         Command::Local(verb) => local::run(verb, cli.output).await,
         Command::Backup(command) => backup::run(cli, command).await,
+        Command::Restore(arguments) => restore::run(cli, arguments).await,
         Command::Cluster(command) => cluster::run(cli, command).await,
         Command::Keyspace(command) => keyspace::run(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,

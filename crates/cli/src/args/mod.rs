@@ -362,6 +362,15 @@ pub enum Command {
     /// Create, schedule, list, verify and prune backups.
     #[command(subcommand)]
     Backup(crate::backup::args::Backup),
+    /// Restore a cluster, a keyspace or a prefix from a backup.
+    ///
+    /// Restores all keyspaces and the users, or with --keyspace only that keyspace;
+    /// HOLDFAST_KEYSPACE is ignored. The cluster can have any number of nodes. Clients see nothing
+    /// until all data has been imported and verified. New revisions and fencing tokens are higher
+    /// than all earlier ones.
+    ///
+    /// If the command is interrupted, run it again to continue.
+    Restore(crate::restore::RestoreArgs),
     /// Inspect and manage the cluster.
     #[command(subcommand)]
     Cluster(Cluster),

@@ -1,0 +1,340 @@
+//! `holdfast restore`: its arguments, its plan, its progress and its result.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use holdfast_admin::network;
+use holdfast_backup::catalog::Catalog;
+use holdfast_backup::format::format_time;
+use holdfast_backup::restore::{
+    self, Failure, KeyspacePlan, Observer, Occupant, Options, Outcome, Plan, Point, Restored,
+    Selection, Step, Users,
+};
+use holdfast_health::count;
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+
+use crate::args::{Cli, Output};
+use crate::backup::store::{ArchiveArgs, ClusterChoice, failure};
+use crate::confirm::{self, Confirmation};
+use crate::data::bytes_json;
+use crate::exit::{Exit, refused, unfinished};
+use crate::output::{self, Table};
+use crate::session;
+
+/// `holdfast restore …`
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The store.
+    #[command(flatten)]
+    archive: ArchiveArgs,
+    /// The cluster whose backups are used.
+    #[command(flatten)]
+    choice: ClusterChoice,
+    /// Restore the last state at or before this time: a time with its zone (2026-05-04T12:30:00Z),
+    /// an age (10m), or the ID of a backup. The default is the latest state.
+    #[arg(long, value_name = "TIME", conflicts_with = "revision")]
+    at: Option<Point>,
+    /// Restore the keyspace as of this revision; requires a --keyspace that has one range.
+    #[arg(long, value_name = "N")]
+    revision: Option<u64>,
+    /// Restore only the keys with this prefix; requires --keyspace.
+    #[arg(long, value_name = "P")]
+    prefix: Option<String>,
+    /// Give the restored keyspace this name; requires --keyspace.
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+    /// Number of ranges of each restored keyspace, a power of two up to 256. The default is the
+    /// number that it had.
+    #[arg(long, value_name = "N")]
+    ranges: Option<u32>,
+    /// Replace keyspaces that have data. They stay suspended under another name until you drop
+    /// them.
+    #[arg(long)]
+    replace: bool,
+    /// Give keys the TTL that they had left at the time of the backup. By default they expire when
+    /// they would have expired.
+    #[arg(long)]
+    shift_ttls: bool,
+    /// The confirmation.
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+/// Runs the command.
+pub async fn run(cli: &Cli, arguments: &RestoreArgs) -> Result<Exit> {
+    let options = options(cli, arguments)?;
+    let catalog = arguments.archive.catalog(&arguments.choice).await?;
+    let client = session::client(cli)?;
+    let clock = network::environment().clock;
+    let mut plan = restore::plan(&client, &catalog, &options, &*clock).await.map_err(failure)?;
+    let mut document = plan_json(&catalog, &plan);
+    let text = plan_text(&catalog, &plan, &options, clock.wall());
+    let shown = confirm::Plan { text, document: document.clone() };
+    if !arguments.confirmation.ask(cli.output, &shown)? {
+        return Ok(Exit::Done);
+    }
+    let progress = Progress::new();
+    let restored = restore::run(&client, &catalog, &mut plan, &progress).await;
+    progress.0.finish_and_clear();
+    let outcome = restored.map_err(explained)?;
+    if cli.output == Output::Json {
+        add_outcome(&mut document, &outcome);
+        output::line(&document.to_string())?;
+    } else {
+        output::line(&outcome_text(&outcome))?;
+    }
+    Ok(Exit::Done)
+}
+
+fn options(cli: &Cli, arguments: &RestoreArgs) -> Result<Options> {
+    let RestoreArgs { prefix, name, revision, .. } = arguments;
+    let narrowing = [
+        ("--prefix", prefix.is_some()),
+        ("--as", name.is_some()),
+        ("--revision", revision.is_some()),
+    ];
+    // A variable that is set for other commands must not leave keyspaces out of a restore.
+    if let Some((flag, _)) = narrowing.iter().find(|(_, is_given)| *is_given && !cli.types_keyspace)
+    {
+        return Err(refused(format!(
+            "{flag} requires --keyspace; `holdfast restore` ignores HOLDFAST_KEYSPACE"
+        )));
+    }
+    Ok(Options {
+        point: revision.map(Point::Revision).or_else(|| arguments.at.clone()).unwrap_or_default(),
+        selection: cli.types_keyspace.then(|| Selection {
+            keyspace: cli.keyspace.clone(),
+            prefix: prefix.clone().unwrap_or_default().into(),
+            name: name.as_ref().unwrap_or(&cli.keyspace).clone(),
+        }),
+        ranges: arguments.ranges,
+        replace: arguments.replace,
+        shift_ttls: arguments.shift_ttls,
+    })
+}
+
+fn plan_text(catalog: &Catalog, plan: &Plan, options: &Options, now: Duration) -> String {
+    let age = age(now.saturating_sub(Duration::from_millis(plan.wall_ms)));
+    let time = format!("{} ({age} ago)", format_time(plan.wall_ms));
+    let state = match options.point {
+        Point::Revision(revision) => format!("revision {revision}, written by {time}"),
+        _ => time,
+    };
+    let action = if plan.is_continued { "Continue the interrupted restore" } else { "Restore" };
+    let mut table = Table::new(["keyspace", "from", "ranges", "replicas", "size", "now"]);
+    for keyspace in &plan.keyspaces {
+        let KeyspacePlan { replicas, replicas_requested, .. } = *keyspace;
+        table.row(vec![
+            keyspace.name.clone(),
+            keyspace.source.name.clone(),
+            keyspace.ranges.to_string(),
+            match replicas < replicas_requested {
+                true => format!("{replicas} of {replicas_requested}"),
+                false => replicas.to_string(),
+            },
+            HumanBytes(keyspace.bytes).to_string(),
+            match keyspace.occupant {
+                Occupant::None => "does not exist",
+                Occupant::Empty => "is empty",
+                Occupant::Replaced => "exists, and will be replaced",
+                Occupant::Restored => "is restored already",
+            }
+            .into(),
+        ]);
+    }
+    let mut lines = vec![
+        format!("{action} to {state}"),
+        format!("from backup {} of cluster {}.\n", plan.backup, catalog.cluster()),
+        table.render(),
+    ];
+    lines.extend(plan.keyspaces.iter().filter_map(scope_text));
+    if plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Replaced) {
+        let text = "A replaced keyspace stays suspended under another name until you drop it. Its \
+                    watches start over, and its locks are lost.";
+        lines.push(text.into());
+    }
+    lines.extend(match plan.users {
+        Users::None => None,
+        Users::Kept => Some("The cluster keeps its users, and gets none from the backup.".into()),
+        Users::Imported { count: users, is_enabled } => Some(format!(
+            "Import {} with their roles and API keys{}.",
+            count(users as usize, "user"),
+            if is_enabled { ", which enables authentication" } else { "" }
+        )),
+    });
+    lines.extend(warnings(plan).iter().map(|warning| format!("warning: {warning}")));
+    lines.join("\n")
+}
+
+/// Describes a keyspace that gets only a part of the keys that it had.
+fn scope_text(keyspace: &KeyspacePlan) -> Option<String> {
+    let prefix = output::escaped(&keyspace.prefix);
+    let loss = match keyspace.occupant {
+        Occupant::Replaced => " Clients lose access to ALL OTHER KEYS that it has now.",
+        _ => "",
+    };
+    let name = &keyspace.name;
+    let text = format!("Keyspace {name} will have only the keys with the prefix \"{prefix}\".");
+    (!prefix.is_empty()).then(|| text + loss)
+}
+
+fn warnings(plan: &Plan) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if plan.is_salvage {
+        let text = "this backup is a salvage, not a consistent cut: each range has the state of \
+                    one replica, which may lack acknowledged writes";
+        warnings.push(text.into());
+    }
+    for keyspace in plan.keyspaces.iter().filter(|keyspace| !keyspace.missing_spans.is_empty()) {
+        let spans: Vec<String> = keyspace.missing_spans.iter().map(ToString::to_string).collect();
+        warnings.push(format!(
+            "the backup lacks all keys of {} of {} of keyspace {}: {}",
+            spans.len(),
+            count(keyspace.source.ranges as usize, "range"),
+            keyspace.source.name,
+            spans.join(", ")
+        ));
+    }
+    warnings.extend(plan.warnings.iter().cloned());
+    warnings
+}
+
+/// Formats a duration in its two largest units.
+fn age(age: Duration) -> String {
+    match age.as_secs() {
+        seconds @ ..60 => format!("{seconds}s"),
+        seconds @ ..3_600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        seconds @ ..86_400 => format!("{}h{}m", seconds / 3_600, seconds / 60 % 60),
+        seconds => format!("{}d{}h", seconds / 86_400, seconds / 3_600 % 24),
+    }
+}
+
+fn plan_json(catalog: &Catalog, plan: &Plan) -> Value {
+    let keyspace = |keyspace: &KeyspacePlan| {
+        let mut document = json!({
+            "name": keyspace.name,
+            "from": keyspace.source.name,
+            "ranges": keyspace.ranges,
+            "replication_factor": keyspace.replicas,
+            "bytes": keyspace.bytes,
+            "missing_ranges": keyspace.missing_spans.len(),
+            "existing": match keyspace.occupant {
+                Occupant::None => "none",
+                Occupant::Empty => "empty",
+                Occupant::Replaced => "replaced",
+                Occupant::Restored => "restored",
+            },
+        });
+        if let Some(fields) = document.as_object_mut() {
+            bytes_json(fields, "prefix", &keyspace.prefix);
+        }
+        document
+    };
+    json!({
+        "cluster_id": catalog.cluster(),
+        "backup": plan.backup,
+        "cut_time": format_time(plan.wall_ms),
+        "salvage": plan.is_salvage,
+        "continued": plan.is_continued,
+        "keyspaces": plan.keyspaces.iter().map(keyspace).collect::<Value>(),
+        "users": users_json(plan.users),
+        "warnings": warnings(plan),
+    })
+}
+
+fn users_json(users: Users) -> Value {
+    match users {
+        Users::None => "none",
+        Users::Kept => "kept",
+        Users::Imported { .. } => "imported",
+    }
+    .into()
+}
+
+fn add_outcome(document: &mut Value, outcome: &Outcome) {
+    document["users"] = users_json(outcome.users);
+    for (index, keyspace) in outcome.keyspaces.iter().enumerate() {
+        document["keyspaces"][index]["keys"] = json!(keyspace.keys);
+        document["keyspaces"][index]["replaced"] = json!(keyspace.replaced);
+    }
+}
+
+fn outcome_text(outcome: &Outcome) -> String {
+    let mut lines = Vec::new();
+    for Restored { name, keys, replaced } in &outcome.keyspaces {
+        lines.push(match keys {
+            Some(keys) => format!("restored keyspace {name}: {}", count(*keys as usize, "key")),
+            None => format!("keyspace {name} was restored already"),
+        });
+        lines.extend(replaced.iter().map(|replaced| {
+            format!(
+                "  to undo that: holdfast keyspace replace {name} --with {replaced}\n  \
+                 to delete the previous data: holdfast keyspace drop {replaced} --yes"
+            )
+        }));
+    }
+    lines.extend(match outcome.users {
+        Users::None => None,
+        Users::Kept => Some("restored no users, because the cluster has its own".into()),
+        Users::Imported { count: users, is_enabled } => Some(format!(
+            "restored {}{}",
+            count(users as usize, "user"),
+            if is_enabled { "; authentication is enabled" } else { "" }
+        )),
+    });
+    lines.join("\n")
+}
+
+/// Returns the error of a restore, with what it has left behind and what to do about that.
+fn explained(failed: Failure) -> anyhow::Error {
+    let Failure { error, is_permanent, is_visible, suspended } = failed;
+    let drop = format!("drop {} with `holdfast keyspace drop NAME --yes`", suspended.join(", "));
+    if is_visible {
+        return unfinished(format!(
+            "the restore is unfinished, and some keyspaces may be in service already; run the same \
+             command to complete it. The cause: {error}"
+        ));
+    }
+    failure(error).context(match (is_permanent, suspended.is_empty()) {
+        (true, true) => "the restore has failed, and has left nothing behind".to_owned(),
+        (true, false) => format!("the restore has failed; {drop}. The cause"),
+        (false, true) => "the restore has stopped before it imported anything".to_owned(),
+        (false, false) => format!(
+            "the restore has stopped, and nothing is visible to clients; run the same command to \
+             continue it, or {drop}. The cause"
+        ),
+    })
+}
+
+struct Progress(ProgressBar);
+
+impl Progress {
+    fn new() -> Self {
+        Self(if output::decorated() { ProgressBar::new(0) } else { ProgressBar::hidden() })
+    }
+}
+
+impl Observer for Progress {
+    fn step(&self, keyspace: &str, step: Step) {
+        let (action, total) = match step {
+            Step::Create => ("creating", None),
+            Step::Import(versions) => ("importing", Some(versions)),
+            Step::Verify(keys) => ("verifying", Some(keys)),
+            Step::Replace => ("activating", None),
+        };
+        let style = ProgressStyle::with_template(match total {
+            Some(_) => "{bar:30} {percent}% {msg}, {eta} left",
+            None => "{msg}",
+        });
+        self.0.reset();
+        self.0.set_style(style.expect("the templates are constant"));
+        self.0.set_length(total.unwrap_or(0));
+        self.0.set_message(format!("{action} {keyspace}"));
+    }
+
+    fn advanced(&self, count: u64) {
+        self.0.inc(count);
+    }
+}
