@@ -37,6 +37,7 @@ mod released_fcd813d4;
 mod removals;
 mod replacement;
 mod restarts;
+mod restores;
 mod roles;
 mod semaphores;
 mod snapshots;
