@@ -60,7 +60,7 @@ pub enum Error {
     Corrupt {
         /// The location of the object.
         object: String,
-        /// What is wrong, and at which offset.
+        /// The fault, with its offset if that is known.
         problem: String,
     },
 }

@@ -19,7 +19,7 @@ use crate::verify::Report;
 const LEFTOVER_AGE_MS: u64 = 24 * 3600 * 1000;
 const DELETES_IN_FLIGHT: usize = 16;
 
-/// What [`carry_out`] deletes, and what it keeps.
+/// The chains and objects that [`carry_out`] deletes, and the chains that it keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The chains, oldest first.

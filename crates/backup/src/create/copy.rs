@@ -27,7 +27,7 @@ pub struct Copier<'a> {
     progress: Mutex<Progress>,
 }
 
-/// What the requests for one span have in common.
+/// The fields that all requests for one span have in common.
 #[derive(Clone, Copy)]
 pub struct Origin {
     pub keyspace_id: u64,
@@ -102,7 +102,7 @@ impl<'a> Copier<'a> {
         let mut done = Vec::new();
         while let Some(mut piece) = pieces.pop() {
             while let Some(&part) = piece.parts.last() {
-                let page = self.read(self.request(origin, &piece, part)).await?;
+                let page = self.next_page(origin, &mut piece, part).await?;
                 pieces.extend(piece.split_at(page.end));
                 self.store(&mut piece, part, page).await?;
             }
@@ -148,6 +148,26 @@ impl<'a> Copier<'a> {
                 Ok(Vec::new())
             }
             copied => copied,
+        }
+    }
+
+    async fn next_page(
+        &self,
+        origin: Origin,
+        piece: &mut Piece,
+        part: BackupPart,
+    ) -> Result<BackupReadResponse> {
+        let request = self.request(origin, piece, part);
+        match self.read(request.clone()).await {
+            // A salvage has no marks, and a range that still has its quorum moves on. The rest of
+            // its keys at a later revision are better than none.
+            Err(Error::Cluster(ClientError::Compacted { .. })) if origin.salvage_node_id != 0 => {
+                let page =
+                    self.read(BackupReadRequest { since: None, upto: None, ..request }).await?;
+                (piece.span.since, piece.span.upto) = (page.upto, page.upto);
+                Ok(page)
+            }
+            page => page,
         }
     }
 

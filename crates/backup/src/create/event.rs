@@ -1,4 +1,4 @@
-//! What a job reports while it works, and its result.
+//! The events, the progress and the result of a job.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub enum Event {
     Warning(String),
 }
 
-/// How far a backup is.
+/// The progress of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The number of spans to read. It grows if a keyspace must be read again.

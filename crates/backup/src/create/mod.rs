@@ -39,7 +39,7 @@ use crate::{Archive, Error, Result};
 const PAGE_BYTES: u32 = 2 * 1024 * 1024;
 const SCHEDULE_NAME_BYTES_MAX: usize = 64;
 
-/// What is backed up, from where to where. [`Job::new`] sets defaults, which can be changed.
+/// The source, scope and target of backups. [`Job::new`] sets defaults, which can be changed.
 #[derive(Clone)]
 pub struct Job {
     /// The cluster.

@@ -1,4 +1,4 @@
-//! What a schedule does besides backups: it verifies each new chain, and prunes expired ones.
+//! The upkeep of a schedule: verifies each new chain, and prunes expired ones.
 //!
 //! All decisions follow from the store, so a new runner continues where another one has stopped.
 

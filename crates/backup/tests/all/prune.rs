@@ -1,4 +1,4 @@
-//! What pruning deletes, what it never deletes, and its interruption.
+//! Pruning: expired chains, objects that must stay, and interruptions.
 
 use std::time::Duration;
 

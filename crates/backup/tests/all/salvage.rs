@@ -40,3 +40,20 @@ async fn salvage_reads_the_newest_replicas_and_reports_the_spans_that_no_node_ha
     world.with(|state| (state.is_down, state.before_read) = (false, None));
     assert_eq!(world.create().await.previous, full.id);
 }
+
+#[tokio::test(start_paused = true)]
+async fn salvage_of_a_range_that_loses_its_history_continues_at_a_later_revision() {
+    let mut world = World::new();
+    world.job.scope.keyspaces = vec!["jobs".into()];
+    world.with(|state| {
+        state.nodes.insert(1, BTreeMap::from([(200, 3)]));
+        state.before_read = Some(Box::new(|state, _| {
+            state.keyspace("jobs").write("last", Some("busy"));
+            Ok(())
+        }));
+    });
+    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    let catalog = world.catalog().await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    assert_eq!(found["jobs"].len(), 41);
+}

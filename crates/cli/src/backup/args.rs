@@ -55,7 +55,7 @@ impl Backup {
     }
 }
 
-/// What is backed up, and where to.
+/// The scope and the target of backups.
 #[derive(Debug, Args)]
 pub struct JobArgs {
     /// The store.

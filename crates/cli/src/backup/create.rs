@@ -23,7 +23,6 @@ use crate::{output, session};
 
 /// Shows one backup on standard error, and collects its warnings.
 struct Display {
-    form: Output,
     bar: ProgressBar,
     warnings: watch::Sender<Vec<String>>,
 }
@@ -98,13 +97,11 @@ impl Display {
         let bar = if is_shown { ProgressBar::new(0) } else { ProgressBar::hidden() };
         let style = ProgressStyle::with_template("{spinner} {bar:24} {pos}/{len} ranges, {msg}");
         bar.set_style(style.expect("the template is constant"));
-        Self { form, bar, warnings: watch::Sender::default() }
+        Self { bar, warnings: watch::Sender::default() }
     }
 
     fn note(&self, text: &str) {
-        if self.form != Output::Json {
-            self.bar.suspend(|| output::note(text));
-        }
+        self.bar.suspend(|| output::note(text));
     }
 }
 

@@ -5,7 +5,7 @@ use holdfast_backup::Error;
 use holdfast_backup::catalog::{Backup, Catalog};
 use holdfast_backup::format::{CutSummary, Scope, format_time};
 use indicatif::HumanBytes;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::args::ListArgs;
 use super::counted;
@@ -25,7 +25,7 @@ pub async fn run(form: Output, arguments: &ListArgs) -> Result<Exit> {
     require_key(&catalog)?;
     let problems = problems(&catalog);
     if form == Output::Json {
-        output::line(&document(&catalog, &problems).to_string())?;
+        print_document(&catalog, &problems)?;
     } else {
         let text = if arguments.times { times(&catalog) } else { chains(&catalog, arguments.all) };
         output::emit_text(text.as_bytes())?;
@@ -149,7 +149,8 @@ fn times(catalog: &Catalog) -> String {
     table.render()
 }
 
-fn document(catalog: &Catalog, problems: &[String]) -> Value {
+/// Prints one backup at a time, because months of cuts would take too much memory as one value.
+fn print_document(catalog: &Catalog, problems: &[String]) -> Result<()> {
     let cut = |cut: &CutSummary| json!({"time": format_time(cut.wall_ms), "lacking": cut.lacking});
     let backups = catalog.backups().iter().map(|backup| {
         let summary = &backup.summary;
@@ -166,11 +167,15 @@ fn document(catalog: &Catalog, problems: &[String]) -> Value {
         document
     });
     let unreadable: Vec<&str> = catalog.unreadable().iter().map(|one| one.id.as_str()).collect();
-    json!({
+    output::emit(b"{\"backups\":[")?;
+    for (at, backup) in backups.enumerate() {
+        output::emit_text(format!("{}{backup}", if at == 0 { "" } else { "," }).as_bytes())?;
+    }
+    let rest = json!({
         "cluster_id": catalog.cluster(),
-        "backups": backups.collect::<Value>(),
         "unreadable": unreadable,
         "incomplete": catalog.incomplete(),
         "problems": problems,
-    })
+    });
+    Ok(output::line(&rest.to_string().replacen('{', "],", 1))?)
 }
