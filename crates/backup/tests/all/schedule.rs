@@ -10,7 +10,7 @@ use crate::world::{HOUR, World, failed};
 
 const TIMETABLE: Timetable = Timetable {
     every: Duration::from_secs(60),
-    full_every: HOUR,
+    full_every: Duration::from_secs(86_400),
     keep: None,
     points: Some(Duration::from_secs(10)),
 };
