@@ -6,7 +6,7 @@ use holdfast_model::{NodeId, RangeId, ReplicaId};
 
 use crate::choice::{candidates, is_in_new_zone};
 use crate::plan::Planner;
-use crate::{Cause, Range, silence};
+use crate::{Cause, NodeState, Range, silence};
 
 /// The replicas that a range should get and lose.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,8 @@ impl Planner<'_> {
         if range.retired.contains(&replica) {
             return Some(Cause::Damaged);
         }
-        if self.replaced.contains(host) || self.is_stuck(*host) {
+        let is_removed = self.view.nodes.get(host).is_some_and(|n| n.state == NodeState::Removed);
+        if self.replaced.contains(host) || self.is_stuck(*host) || is_removed {
             return Some(Cause::Lost);
         }
         let is_leaving = self.view.nodes.get(host).is_none_or(crate::Node::is_leaving);

@@ -18,7 +18,7 @@ pub(crate) fn replaced(view: &ClusterView, loads: &Loads, most_answer: bool) -> 
     }
     let mut groups: BTreeMap<(&str, Option<NodeId>), BTreeSet<NodeId>> = BTreeMap::new();
     for (id, node) in &view.nodes {
-        if is_lost(view, node) {
+        if is_lost(view, node) && node.state != NodeState::Removed {
             // Nodes without a zone have nothing in common.
             let alone = node.zone.is_empty().then_some(*id);
             groups.entry((&node.zone, alone)).or_default().insert(*id);
@@ -76,7 +76,8 @@ pub(crate) fn most_answer(view: &ClusterView) -> bool {
 
 /// Whether `node` is dead, and not only under maintenance.
 pub(crate) fn is_lost(view: &ClusterView, node: &Node) -> bool {
-    node.is_dead(view.dead_after) && !is_maintained(node, view.now)
+    let may_return = is_maintained(node, view.now) && node.state != NodeState::Removed;
+    node.is_dead(view.dead_after) && !may_return
 }
 
 /// Whether the replicas of `node` are replaced because its logs stand still.

@@ -52,9 +52,11 @@ impl Node {
             || self.weight_milli == 0
     }
 
-    /// Whether it is silent for all nodes, and for as long as `dead_after`.
+    /// Whether it is silent for all nodes, and for as long as `dead_after`. Nobody measures the
+    /// silence of a removed node, which still has voters after a recovery.
     pub(crate) fn is_dead(&self, dead_after: Duration) -> bool {
-        !self.silent_for.is_zero() && self.silent_for >= dead_after && !self.is_heard_by_others
+        let is_silent = !self.silent_for.is_zero() && self.silent_for >= dead_after;
+        (is_silent && !self.is_heard_by_others) || self.state == NodeState::Removed
     }
 
     /// Whether it responds, but its logs have not advanced for as long as `dead_after`. Its votes
