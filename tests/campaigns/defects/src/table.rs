@@ -135,6 +135,10 @@ const fn or_simulations(test: Scenario) -> [Scenario; 7] {
 
 const SCRIPTS: Scenario = kv("scripts", "every_script_gives_what_it_claims");
 const EVIDENCE: Scenario = placement("leading", "evidence_is_written_after_the_position_has_moved");
+const RECOVERIES: Scenario = placement(
+    "recovery",
+    "every_schedule_keeps_what_the_plan_promised_and_ends_fully_replicated",
+);
 const NEWCOMERS: Scenario = placement(
     "leading",
     "newcomers_are_created_and_enter_in_one_entry_on_the_planned_position_only",
@@ -405,6 +409,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         d::SILENT_NEWCOMER_VOTES,
         &[placement("leading", "voters_change_once_newcomers_are_fresh_and_enough_others_answer")],
     ),
+    (d::FORCE_BEFORE_FENCE, &[RECOVERIES]),
+    (d::SURVIVOR_BY_INDEX, &[RECOVERIES]),
+    (d::LOG_END_DROPPED, &[RECOVERIES]),
+    (d::IDS_NOT_RAISED, &[RECOVERIES]),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),
     (
         d::REMOVED_BY_COPIES,

@@ -1,0 +1,54 @@
+//! The records that range 0 must have before the nodes are released.
+//!
+//! Range 0 can be behind the ranges, if it was forced itself. It can also be ahead of a forced
+//! range: it may have evidence against the survivor, and positions that the survivor's log has yet
+//! to reach.
+
+use std::collections::BTreeSet;
+
+use holdfast_env::defect;
+use holdfast_model::{NodeId, RangeId};
+
+use super::{Fate, RangeRemains};
+use crate::{RangeRecords, ReplicaRecord};
+
+/// Returns the records that `range` should have instead of `records`. Mending them again changes
+/// nothing. If `is_rolled_back`, range 0 was forced.
+pub fn mended_records(
+    range: RangeId,
+    remains: &RangeRemains,
+    records: &RangeRecords,
+    lost: &BTreeSet<NodeId>,
+    is_rolled_back: bool,
+) -> RangeRecords {
+    let active = |node| ReplicaRecord { range, node, planned_on: None, removed_at: None };
+    let mut mended = records.clone();
+    if let Fate::Forced(survivor) = remains.fate() {
+        let forced = remains.replicas.iter().find(|remnant| remnant.replica == survivor.replica);
+        let removed_at = forced.map(|remnant| remnant.membership.position);
+        mended.planned_move = None;
+        mended.replicas.retain(|_, record| !lost.contains(&record.node));
+        // The evidence makes their nodes reject late requests to create them.
+        mended.replicas.values_mut().for_each(|record| record.removed_at = removed_at);
+        mended.replicas.insert(survivor.replica, active(survivor.node));
+        return mended;
+    }
+    // No evidence is written here, because the range keeps running while it is surveyed. Its leader
+    // finds the records of replicas that are not members, as after any withdrawn move.
+    for remnant in &remains.replicas {
+        mended.replicas.entry(remnant.replica).or_insert(active(remnant.node));
+    }
+    // A move that replaces another voter would wait for the lost one forever.
+    let mut members =
+        remains.replicas.iter().flat_map(|remnant| remnant.membership.members.values());
+    if is_rolled_back || members.any(|node| lost.contains(node)) {
+        mended.planned_move = None;
+    }
+    mended
+}
+
+/// Returns the next ID that range 0 may hand out, given its `counter` and the `highest` ID that any
+/// remaining node has stored.
+pub fn next_unused(counter: u64, highest: u64) -> u64 {
+    if defect!(IDS_NOT_RAISED) { counter } else { counter.max(highest.saturating_add(1)) }
+}
