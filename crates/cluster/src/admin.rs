@@ -70,14 +70,18 @@ impl ClusterAdmin for Admin {
 
     fn plan_recovery<'a>(
         &'a self,
-        _: &'a Call,
-        _: v1::PlanRecoveryRequest,
+        call: &'a Call,
+        request: v1::PlanRecoveryRequest,
     ) -> Reply<'a, v1::RecoveryPlan> {
-        Box::pin(async { Err(ApiError::Internal("recovery is not available".into())) })
+        Box::pin(self.0.recovery.plan(request, call.deadline))
     }
 
-    fn recover<'a>(&'a self, _: &'a Call, _: v1::RecoverRequest) -> Reply<'a, v1::RecoverResponse> {
-        Box::pin(async { Err(ApiError::Internal("recovery is not available".into())) })
+    fn recover<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::RecoverRequest,
+    ) -> Reply<'a, v1::RecoverResponse> {
+        Box::pin(self.0.recovery.recover(request, call.deadline))
     }
 
     fn maintain_node<'a>(

@@ -22,7 +22,7 @@ use crate::moves::{
 };
 use crate::nodes::{NodeAdmission, RecordUpdater};
 use crate::quotas::{LiveDataCounter, Quotas};
-use crate::recovery::Participant;
+use crate::recovery::{Coordinator, Participant};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
@@ -62,6 +62,7 @@ pub struct System {
     pub(crate) admission: NodeAdmission,
     pub(crate) keyspaces: Keyspaces,
     pub(crate) cuts: Cuts,
+    pub(crate) recovery: Coordinator,
     pub(crate) commands: MoveCommands,
     pub(crate) checker: Arc<Checker>,
     creator: Arc<ReplicaCreator>,
@@ -96,6 +97,7 @@ impl System {
             health: Health::new(deps, shared, &moves, &verdicts, &quotas, &replacements),
             admission: NodeAdmission::new(deps, shared),
             keyspaces: Keyspaces::new(deps, shared),
+            recovery: Coordinator::new(deps, shared, &participant),
             commands: MoveCommands::new(deps, shared),
             checker: Arc::new(Checker::new(deps, shared, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(deps, shared)),

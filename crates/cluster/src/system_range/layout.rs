@@ -12,6 +12,7 @@
 //!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
 //!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range
 //!  sys/divergences/<id>   DivergenceRecord: a range whose replicas differ
+//!  sys/unfilled/<id>      empty; a recovery has created the range again, to be filled
 //!  sys/backups/<name>     BackupScheduleRecord: interval and last success of a backup schedule
 //!  sys/backup-runners/<name>  BackupRunnerRecord: the process that runs it, under a lease
 //!  sys/replacement        ReplacementRecord: the last replica replaced because it differed
@@ -61,6 +62,7 @@ const NODES: &str = "sys/nodes/";
 const KEYSPACES: &str = "sys/keyspaces/";
 const RANGES: &str = "sys/ranges/";
 const REPLICAS: &str = "sys/replicas/";
+const UNFILLED: &str = "sys/unfilled/";
 const MOVES: &str = "sys/moves/";
 const DIVERGENCES: &str = "sys/divergences/";
 /// First id given to a replica.
@@ -94,6 +96,10 @@ pub(crate) fn replica_key(id: ReplicaId) -> Bytes {
     numbered(REPLICAS, id.0)
 }
 
+pub(crate) fn unfilled_key(range: RangeId) -> Bytes {
+    numbered(UNFILLED, range.0)
+}
+
 pub(crate) fn move_key(range: RangeId) -> Bytes {
     numbered(MOVES, range.0)
 }
@@ -124,6 +130,7 @@ pub(crate) struct Records {
     pub(crate) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
     pub(crate) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
     pub(crate) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
+    pub(crate) unfilled: BTreeSet<RangeId>,
     pub(crate) moves: BTreeMap<RangeId, Versioned<MoveRecord>>,
     pub(crate) divergences: BTreeMap<RangeId, Versioned<DivergenceRecord>>,
 }
@@ -145,6 +152,7 @@ enum Name<'a> {
     Keyspace(&'a str),
     Range(RangeId),
     Replica(ReplicaId),
+    Unfilled(RangeId),
     Move(RangeId),
     Divergence(RangeId),
     /// Settings, which other modules read.
@@ -186,6 +194,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if let Some(id) = key.strip_prefix(REPLICAS) {
         return number(id).map(|id| Name::Replica(ReplicaId(id)));
+    }
+    if let Some(id) = key.strip_prefix(UNFILLED) {
+        return number(id).map(|id| Name::Unfilled(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(MOVES) {
         return number(id).map(|id| Name::Move(RangeId(id)));
@@ -247,6 +258,7 @@ impl Records {
             Name::Replica(id) => {
                 self.replicas.insert(id, Versioned { value: decode(key, value)?, revision });
             }
+            Name::Unfilled(id) => _ = self.unfilled.insert(id),
             Name::Move(id) => {
                 self.moves.insert(id, Versioned { value: decode(key, value)?, revision });
             }
@@ -271,6 +283,7 @@ impl Records {
             Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
             Name::Range(id) => drop(self.ranges.remove(id)),
             Name::Replica(id) => drop(self.replicas.remove(id)),
+            Name::Unfilled(id) => _ = self.unfilled.remove(id),
             Name::Move(id) => drop(self.moves.remove(id)),
             Name::Divergence(id) => drop(self.divergences.remove(id)),
             Name::Other => {}

@@ -70,6 +70,19 @@ pub struct RecoveryFence {
     #[prost(uint64, repeated, tag = "6")]
     pub held_range_ids: ::prost::alloc::vec::Vec<u64>,
 }
+/// `RecoveryFence.plan`: what the next coordinator cannot learn from the nodes any more.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RecoveryNotes {
+    /// The newest map from before range 0 was forced.
+    #[prost(message, optional, tag = "1")]
+    pub map: ::core::option::Option<super::super::v1::MapResponse>,
+    /// The remaining nodes, some of which a forced range 0 may have forgotten.
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<super::super::v1::Node>,
+    /// Ranges that were held when a further node was lost. They may have been forced there.
+    #[prost(uint64, repeated, tag = "3")]
+    pub doubtful_range_ids: ::prost::alloc::vec::Vec<u64>,
+}
 /// `RECOVERY` file of a data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveryRecord {

@@ -192,6 +192,7 @@ pub(crate) static HOLDFAST_PEER_V1_RECOVERREQUEST: Shape = Shape(&[(2, &HOLDFAST
 pub(crate) static HOLDFAST_PEER_V1_RECOVERRESPONSE: Shape = Shape(&[(1, &HOLDFAST_PEER_V1_NODESURVEY), (2, &HOLDFAST_PEER_V1_FORCERESULT), ]);
 pub(crate) static HOLDFAST_PEER_V1_SURVEYSTEP: Shape = Shape(&[]);
 pub(crate) static HOLDFAST_PEER_V1_RECOVERYFENCE: Shape = Shape(&[]);
+pub(crate) static HOLDFAST_PEER_V1_RECOVERYNOTES: Shape = Shape(&[(1, &HOLDFAST_V1_MAPRESPONSE), (2, &HOLDFAST_V1_NODE), ]);
 pub(crate) static HOLDFAST_PEER_V1_RECOVERYRECORD: Shape = Shape(&[(3, &HOLDFAST_PEER_V1_RECOVERYFENCE), ]);
 pub(crate) static HOLDFAST_PEER_V1_FORCESTEP: Shape = Shape(&[(2, &HOLDFAST_PEER_V1_FORCEDRANGE), ]);
 pub(crate) static HOLDFAST_PEER_V1_FORCEDRANGE: Shape = Shape(&[(3, &HOLDFAST_PEER_V1_ENTRYID), ]);

@@ -1,0 +1,537 @@
+//! The coordinator of a recovery: it runs on the node that the operator has asked.
+//!
+//! It works in rounds. Each reads range 0 if that is available, surveys all remaining nodes, and
+//! takes the step that `placement` chooses. It keeps no progress of its own, so the same request to
+//! any node continues an interrupted recovery.
+//!
+//! Invariants:
+//! * No step is taken while the plan is worse than the confirmed one.
+//! * Range 0 is read before the surveys and written only if no decision was made since. A coordinator
+//!   that has been superseded therefore cannot change it after the release.
+//! * Nodes are released only when each has a copy of the mended range 0.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_env::Entropy;
+use holdfast_gateway::api::{ApiError, ReadLevel};
+use holdfast_kv::command::AUTH_TOKEN_KEY_BYTES;
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_placement::recovery::{RecoveryStep, Situation, Survivor, recovery_step};
+use holdfast_runtime::{Deadline, sleep, stall_point, timeout};
+use holdfast_wire::peer::v1::force_result::Outcome;
+use holdfast_wire::peer::v1::recover_request::Step;
+use holdfast_wire::peer::v1::{
+    CreateEmptyStep, DiscardStep, EmptyRange, EntryId, ForceStep, ForcedRange, NodeSurvey,
+    RecoveryFence, ReleaseStep, SurveyStep,
+};
+use holdfast_wire::system::v1::RemovedReplica;
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::Participant;
+use super::inventory::Inventory;
+use super::mend::{self, Mending, OPERATIONS_MAX};
+use super::plan::{check_survivors, is_worse, plan};
+use super::surveys::{Surveys, listed};
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::first_placement::descriptors;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::SystemRange;
+use crate::system_range::follow::Follower;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::store::put_step;
+use crate::system_range::transaction::{Transaction, revision_of};
+
+/// The time for which no node must have heard from a lost one, unless `dead_after` is shorter.
+const SILENCE_MIN: Duration = Duration::from_secs(60);
+/// Longest wait for one survey.
+const SURVEY_MAX: Duration = Duration::from_secs(4);
+/// Attempts to get the survey of a node.
+const SURVEY_ATTEMPTS: usize = 3;
+/// Longest wait for one read of range 0. The next one may know a newer map.
+const READ_MAX: Duration = Duration::from_secs(1);
+/// Pause before something that has failed or is not ready is tried again.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Terms that a forced range skips. Clients may know terms that only the lost nodes have reached.
+const TERM_MARGIN: u64 = 1_000;
+
+/// Serves the requests of the service `Recovery`.
+pub(crate) struct Coordinator {
+    entropy: Arc<dyn Entropy>,
+    silence_min: Duration,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    follower: Arc<Follower>,
+    participant: Arc<Participant>,
+    /// Held during a recovery, since nodes cannot tell two coordinators on one node apart.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// One request for a recovery, while it runs.
+struct Run<'a> {
+    coordinator: &'a Coordinator,
+    confirmed: v1::RecoveryPlan,
+    without_survivor: v1::WithoutSurvivor,
+    deadline: Deadline,
+    /// The attempt of its last fence.
+    attempt: Option<u64>,
+    /// Whether range 0 is available.
+    reads_system_range: bool,
+    /// Whether it has written its last transaction.
+    has_mended: bool,
+    /// What it is doing, for the case that time runs out.
+    activity: String,
+    /// The ranges that it has seen in need, as they were before it changed them.
+    done: BTreeMap<u64, v1::RangeRecovery>,
+    warnings: BTreeSet<String>,
+}
+
+/// What one round has learned.
+struct Round {
+    /// Range 0, or this node's copy while it is unavailable.
+    records: Arc<Records>,
+    surveys: Surveys,
+    inventory: Inventory,
+}
+
+impl Coordinator {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, participant: &Arc<Participant>) -> Self {
+        Self {
+            entropy: deps.entropy.clone(),
+            silence_min: SILENCE_MIN.min(deps.dead_after),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            follower: shared.follower.clone(),
+            participant: participant.clone(),
+            turn: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns the plan for the loss of some nodes. It changes nothing.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: no recovery may begin now, for the reason given.
+    pub(crate) async fn plan(
+        &self,
+        request: v1::PlanRecoveryRequest,
+        deadline: Deadline,
+    ) -> Result<v1::RecoveryPlan, ApiError> {
+        let planned = async {
+            let round = self.survey(&request.lost_node_ids, self.system_range.load(), true).await?;
+            Ok(plan(&round.records, &round.surveys, &round.inventory))
+        };
+        let planned = deadline.limit(planned).await;
+        let late = |_| ApiError::Deadline("waiting for the remaining nodes".into());
+        planned.map_err(late)?.map_err(ApiError::FailedPrecondition)
+    }
+
+    /// Carries out a confirmed plan, unless it has become worse.
+    ///
+    /// # Errors
+    /// [`ApiError::FailedPrecondition`]: this request has changed nothing.
+    /// [`ApiError::OutcomeUnknown`]: the recovery is not finished; repeat the request.
+    pub(crate) async fn recover(
+        &self,
+        request: v1::RecoverRequest,
+        deadline: Deadline,
+    ) -> Result<v1::RecoverResponse, ApiError> {
+        let without_survivor = request.without_survivor();
+        let confirmed = request.plan.unwrap_or_default();
+        if confirmed.cluster_id != self.own.cluster().to_bytes().as_slice() {
+            return Err(ApiError::Invalid("the plan was made for another cluster".into()));
+        }
+        let mut run = Run {
+            coordinator: self,
+            confirmed,
+            without_survivor,
+            deadline,
+            attempt: None,
+            reads_system_range: false,
+            has_mended: false,
+            activity: "waiting for another recovery on this node".into(),
+            done: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+        };
+        let (problem, is_late) = match deadline.limit(run.finish()).await {
+            Ok(Ok(response)) => return Ok(response),
+            Ok(Err(problem)) => (problem, false),
+            Err(_) => (format!("timed out while {}", run.activity), true),
+        };
+        if run.attempt.is_none() {
+            return Err(ApiError::FailedPrecondition(problem));
+        }
+        tracing::warn!(problem, "the recovery is not finished");
+        let reason = format!("the recovery is not finished: {problem}; repeat it to continue");
+        Err(ApiError::OutcomeUnknown { reason, deadline: is_late })
+    }
+
+    /// Surveys all nodes that are not `lost`. If `is_first`, checks that a recovery may begin.
+    async fn survey(
+        &self,
+        lost: &[u64],
+        records: Arc<Records>,
+        is_first: bool,
+    ) -> Result<Round, String> {
+        let own = self.own.id();
+        let mut surveys = Surveys::new(lost.iter().copied().map(NodeId).collect());
+        let mut failed = BTreeMap::new();
+        // Each survey may name further nodes. Every node is asked once, so this ends.
+        let mut next = BTreeMap::from([(own, String::new())]);
+        while !next.is_empty() {
+            let asked = next.iter().map(|(node, address)| self.survey_node(*node, address, lost));
+            for (node, surveyed) in next.keys().zip(join_all(asked).await) {
+                match surveyed {
+                    Ok(survey) => surveys.add(survey),
+                    Err(problem) => drop(failed.insert(*node, problem)),
+                }
+            }
+            next = surveys.members(&records);
+            next.retain(|node, _| !surveys.nodes.contains_key(node) && !failed.contains_key(node));
+        }
+        if let Some(NodeId(node)) = surveys.nodes.keys().find(|node| surveys.gone().contains(node))
+        {
+            return Err(format!(
+                "node {node} is declared lost, but it is responding; leave it out of --lost, or \
+                 stop it permanently and ask a remaining node"
+            ));
+        }
+        let members = surveys.members(&records);
+        failed.retain(|node, _| members.contains_key(node) || *node == own);
+        if let Some((NodeId(node), problem)) = failed.first_key_value() {
+            let all = surveys.lost.iter().chain(failed.keys()).copied().collect();
+            return Err(format!(
+                "every remaining node must take part, but node {node} does not ({problem}); start \
+                 it, or if it is permanently lost as well, use --lost {}",
+                listed(&all)
+            ));
+        }
+        if is_first {
+            surveys.check(self.silence_min)?;
+        }
+        let inventory = Inventory::of(&records, &surveys)?;
+        Ok(Round { records, surveys, inventory })
+    }
+
+    async fn survey_node(
+        &self,
+        node: NodeId,
+        address: &str,
+        lost: &[u64],
+    ) -> Result<NodeSurvey, String> {
+        let mut problem = "it does not respond".to_owned();
+        let attempts = async {
+            for _ in 0..SURVEY_ATTEMPTS {
+                let step = Step::Survey(SurveyStep { lost_node_ids: lost.to_vec() });
+                match self.participant.ask(node, address, step).await {
+                    Ok(response) => return response.survey,
+                    Err(error) => problem = error,
+                }
+                sleep(PAUSE).await;
+            }
+            None
+        };
+        let survey = timeout(SURVEY_MAX, attempts).await.ok().flatten();
+        survey.ok_or(problem)
+    }
+
+    /// Has each node execute its step, all at once, and waits for all of them.
+    async fn execute(
+        &self,
+        surveys: &Surveys,
+        steps: impl IntoIterator<Item = (NodeId, Step)>,
+    ) -> Result<(), String> {
+        let executed = steps.into_iter().map(|(node, step)| async move {
+            let described = surveys.nodes.get(&node).and_then(|survey| survey.node.as_ref());
+            let address = described.map_or("", |described| &described.peer_address);
+            let response = self.participant.ask(node, address, step).await;
+            let response = response.map_err(|problem| format!("node {}: {problem}", node.0))?;
+            match response.results.iter().find(|result| result.outcome() != Outcome::Done) {
+                Some(one) => {
+                    Err(format!("range {} on node {}: {}", one.range_id, node.0, one.problem))
+                }
+                None => Ok(()),
+            }
+        });
+        let executed: Vec<_> = executed.collect();
+        join_all(executed).await.into_iter().collect()
+    }
+}
+
+impl Run<'_> {
+    /// Takes steps until the nodes are released or the plan is worse. The deadline bounds the loop.
+    async fn finish(&mut self) -> Result<v1::RecoverResponse, String> {
+        let coordinator = self.coordinator;
+        let _turn = coordinator.turn.lock().await;
+        loop {
+            let records = self.read_system_range().await;
+            self.activity = "surveying the remaining nodes".into();
+            let lost = &self.confirmed.lost_node_ids;
+            let round = coordinator.survey(lost, records, self.attempt.is_none()).await?;
+            let now = plan(&round.records, &round.surveys, &round.inventory);
+            if is_worse(&now, &self.confirmed) {
+                return Ok(v1::RecoverResponse {
+                    worse: true,
+                    plan: Some(now),
+                    warnings: Vec::new(),
+                });
+            }
+            check_survivors(&now, self.without_survivor)?;
+            self.note(&now);
+            stall_point("recovery takes a step").await;
+            if self.take_step(&round).await? {
+                let ranges = std::mem::take(&mut self.done).into_values().collect();
+                let silent_ms = self.confirmed.silent_ms;
+                let plan = Some(v1::RecoveryPlan { ranges, silent_ms, unfinished: false, ..now });
+                let warnings = std::mem::take(&mut self.warnings).into_iter().collect();
+                return Ok(v1::RecoverResponse { worse: false, plan, warnings });
+            }
+        }
+    }
+
+    /// Keeps the last state of each range from before it was forced or created.
+    fn note(&mut self, now: &v1::RecoveryPlan) {
+        use v1::RecoveryAction::{Force, Recreate};
+        for range in &now.ranges {
+            if matches!(range.action(), Force | Recreate)
+                || !self.done.contains_key(&range.range_id)
+            {
+                self.done.insert(range.range_id, range.clone());
+            }
+        }
+    }
+
+    /// Reads range 0 once it is available. Until then, returns this node's copy.
+    async fn read_system_range(&mut self) -> Arc<Records> {
+        let Coordinator { system_range, follower, .. } = self.coordinator;
+        while self.reads_system_range {
+            let deadline = self.deadline.min(Deadline::after(READ_MAX));
+            let read =
+                async { system_range.store()?.records(ReadLevel::Linearizable, deadline).await };
+            match read.await {
+                Ok(records) => {
+                    follower.publish(&records);
+                    return Arc::new(records);
+                }
+                Err(error) => self.activity = format!("reading the system range ({error})"),
+            }
+            sleep(PAUSE).await;
+        }
+        system_range.load()
+    }
+
+    /// Takes the next step. Returns whether it was the last one.
+    async fn take_step(&mut self, round: &Round) -> Result<bool, String> {
+        let step = recovery_step(&Situation {
+            attempt: self.attempt,
+            nodes: &round.surveys.node_fences(),
+            ranges: &round.inventory.remains,
+            has_read_system_range: self.reads_system_range,
+        });
+        match step {
+            RecoveryStep::Stop => return Err("another recovery has taken over".into()),
+            RecoveryStep::Fence { attempt, nodes, held } => {
+                self.fence(&round.surveys, attempt, &nodes, &held).await?;
+            }
+            RecoveryStep::Read => self.reads_system_range = true,
+            RecoveryStep::Force(survivors) => self.force(round, &survivors).await?,
+            RecoveryStep::Discard(replicas) => self.discard(&round.surveys, &replicas).await?,
+            RecoveryStep::Recreate(ranges) => self.recreate(round, &ranges).await?,
+            RecoveryStep::Mend => return self.mend(round).await,
+        }
+        Ok(false)
+    }
+
+    async fn fence(
+        &mut self,
+        surveys: &Surveys,
+        attempt: u64,
+        nodes: &BTreeSet<NodeId>,
+        held: &BTreeSet<RangeId>,
+    ) -> Result<(), String> {
+        self.activity = "fencing the remaining nodes".into();
+        // Range 0 may be among the ranges that are held from now on.
+        (self.attempt, self.reads_system_range) = (Some(attempt), false);
+        let fence = RecoveryFence {
+            attempt,
+            coordinator_node_id: self.coordinator.own.id().0,
+            lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
+            started_at_ms: surveys.wall_ms(),
+            plan: surveys.next_notes().encode_to_vec().into(),
+            held_range_ids: held.iter().map(|range| range.0).collect(),
+        };
+        let lost = listed(&surveys.lost);
+        tracing::warn!(lost, attempt, ranges = held.len(), "coordinating a recovery");
+        let steps = nodes.iter().map(|node| (*node, Step::Fence(fence.clone())));
+        self.coordinator.execute(surveys, steps.collect::<Vec<_>>()).await
+    }
+
+    async fn force(
+        &mut self,
+        round: &Round,
+        survivors: &[(RangeId, Survivor)],
+    ) -> Result<(), String> {
+        self.activity = "rebuilding ranges from their survivors".into();
+        stall_point("recovery forces ranges").await;
+        let beginnings = Beginnings::of(round);
+        let mut by_node: BTreeMap<NodeId, Vec<ForcedRange>> = BTreeMap::new();
+        for (range, Survivor { node, replica, last }) in survivors {
+            by_node.entry(*node).or_default().push(ForcedRange {
+                range_id: range.0,
+                replica_id: replica.0,
+                last: Some(EntryId { term: last.term, leader: last.leader, index: last.index }),
+                term: beginnings.term(*range),
+                floor: beginnings.floor(*range),
+            });
+        }
+        let attempt = self.attempt.unwrap_or(0);
+        let step = |(node, ranges)| (node, Step::Force(ForceStep { attempt, ranges }));
+        let steps: Vec<_> = by_node.into_iter().map(step).collect();
+        self.coordinator.execute(&round.surveys, steps).await
+    }
+
+    async fn discard(
+        &mut self,
+        surveys: &Surveys,
+        replicas: &[(RangeId, NodeId, ReplicaId)],
+    ) -> Result<(), String> {
+        self.activity = "deleting outdated replicas".into();
+        stall_point("recovery discards replicas").await;
+        let mut by_node: BTreeMap<NodeId, Vec<RemovedReplica>> = BTreeMap::new();
+        for (range, node, replica) in replicas {
+            let removed = RemovedReplica { range_id: range.0, replica_id: replica.0 };
+            by_node.entry(*node).or_default().push(removed);
+        }
+        let attempt = self.attempt.unwrap_or(0);
+        let step = |(node, replicas)| (node, Step::Discard(DiscardStep { attempt, replicas }));
+        let steps: Vec<_> = by_node.into_iter().map(step).collect();
+        self.coordinator.execute(surveys, steps).await
+    }
+
+    /// Takes replica IDs from range 0, and creates as many of `ranges` as one transaction allows.
+    async fn recreate(&mut self, round: &Round, ranges: &[RangeId]) -> Result<(), String> {
+        self.activity = "creating ranges without a survivor".into();
+        let Round { records, surveys, inventory } = round;
+        let mut transaction = Transaction::new(records);
+        let mut next = mend::raised(&transaction.cluster, surveys).next_replica_id;
+        let beginnings = Beginnings::of(round);
+        let cluster = Bytes::copy_from_slice(&self.coordinator.own.cluster().to_bytes());
+        let hosts: Vec<NodeId> = surveys.nodes.keys().copied().collect();
+        let mut missing: Vec<_> = inventory.ranges().collect();
+        missing.retain(|(_, range, _)| ranges.contains(&RangeId(range.id)));
+        missing.truncate(OPERATIONS_MAX);
+        let mut by_node: BTreeMap<NodeId, Vec<EmptyRange>> = BTreeMap::new();
+        for ((listed, range, _), node) in missing.into_iter().zip(hosts.iter().cycle()) {
+            let id = RangeId(range.id);
+            let is_filled = self.without_survivor == v1::WithoutSurvivor::Suspended;
+            if is_filled && !listed.keyspace.suspended {
+                transaction.steps.push(put_step(layout::unfilled_key(id), Vec::new()));
+            }
+            let replicas = vec![v1::Replica { id: next, node_id: node.0, voter: true }];
+            next += 1;
+            let range = v1::Range { replicas, leader_node_id: 0, ..range.clone() };
+            let keyspaces = slice::from_ref(&listed.keyspace);
+            by_node.entry(*node).or_default().push(EmptyRange {
+                descriptor: descriptors(&cluster, keyspaces, &[range], *node).pop(),
+                term: beginnings.term(id),
+                floor: beginnings.floor(id),
+                suspended: is_filled || listed.keyspace.suspended,
+            });
+        }
+        transaction.cluster.next_replica_id = next;
+        if !self.decide(records, transaction).await {
+            return Ok(());
+        }
+        let attempt = self.attempt.unwrap_or(0);
+        let step = |(node, ranges)| (node, Step::CreateEmpty(CreateEmptyStep { attempt, ranges }));
+        let steps: Vec<_> = by_node.into_iter().map(step).collect();
+        self.coordinator.execute(surveys, steps).await
+    }
+
+    /// Writes one transaction, or releases the nodes. Returns whether they are released.
+    async fn mend(&mut self, round: &Round) -> Result<bool, String> {
+        self.activity = "updating the system range".into();
+        let Round { records, surveys, inventory } = round;
+        let mending = Mending::new(records, surveys, inventory);
+        self.warnings.extend(mending.warnings.iter().cloned());
+        if let Some(transaction) = mending.next_transaction() {
+            self.decide(records, transaction).await;
+            return Ok(false);
+        }
+        if !self.has_mended {
+            let mut key = [0; AUTH_TOKEN_KEY_BYTES];
+            self.coordinator.entropy.fill(&mut key);
+            let last = mend::last_transaction(records, surveys, Bytes::copy_from_slice(&key));
+            self.has_mended = self.decide(records, last).await;
+            return Ok(false);
+        }
+        // A leader carries out the moves in its node's copy, whose positions may be in use again.
+        let mended = revision_of(records.cluster.as_ref());
+        if let Some(behind) = surveys.nodes.values().find(|node| node.records_revision < mended) {
+            self.activity = format!("waiting for node {} to read the system range", behind.node_id);
+            sleep(PAUSE).await;
+            return Ok(false);
+        }
+        self.warnings.extend(mend::remaining_problems(records, surveys, inventory));
+        self.activity = "releasing the remaining nodes".into();
+        stall_point("recovery releases nodes").await;
+        let release = Step::Release(ReleaseStep { attempt: self.attempt.unwrap_or(0) });
+        let steps: Vec<_> = surveys.nodes.keys().map(|node| (*node, release.clone())).collect();
+        self.coordinator.execute(surveys, steps).await?;
+        tracing::warn!(lost = listed(&surveys.lost), "the recovery is finished");
+        Ok(true)
+    }
+
+    /// Writes a transaction that was made of `records`, although this node is fenced. Returns
+    /// whether it is known to be written; if not, the next round sees what is left.
+    async fn decide(&mut self, records: &Records, transaction: Transaction) -> bool {
+        stall_point("recovery mends range 0").await;
+        let Transaction { cluster, compares, steps } = transaction;
+        let known = (&cluster, revision_of(records.cluster.as_ref()));
+        let (system_range, deadline) = (&self.coordinator.system_range, self.deadline);
+        let decided =
+            async { system_range.store()?.decide(known, compares, steps, deadline).await };
+        match decided.await {
+            Ok(is_written) => is_written,
+            Err(error) => {
+                self.activity = format!("updating the system range ({error})");
+                sleep(PAUSE).await;
+                false
+            }
+        }
+    }
+}
+
+/// The terms and revisions at which rebuilt ranges continue.
+struct Beginnings {
+    terms: BTreeMap<RangeId, u64>,
+    revisions: BTreeMap<RangeId, u64>,
+    wall_us: u64,
+}
+
+impl Beginnings {
+    fn of(Round { records, surveys, .. }: &Round) -> Self {
+        let mut terms = surveys.seen_terms();
+        for (id, known) in &records.ranges {
+            let published = known.value.range.as_ref().map_or(0, |range| range.membership_term);
+            let term = terms.entry(*id).or_default();
+            *term = published.max(*term);
+        }
+        let wall_us = surveys.wall_ms().saturating_mul(1_000);
+        Self { terms, revisions: surveys.seen_revisions(), wall_us }
+    }
+
+    fn term(&self, range: RangeId) -> u64 {
+        self.terms.get(&range).copied().unwrap_or(0).saturating_add(TERM_MARGIN)
+    }
+
+    /// Returns the wall time in microseconds, which no range outruns, or more if a clock was wrong.
+    fn floor(&self, range: RangeId) -> u64 {
+        self.wall_us.max(self.revisions.get(&range).map_or(0, |seen| seen.saturating_add(1)))
+    }
+}

@@ -1,0 +1,227 @@
+//! The keyspaces and ranges that the cluster should have after a recovery.
+//!
+//! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So three
+//! sources are combined, in this order: its records, the newest map from before it was forced, and
+//! the descriptors of the remaining replicas. Keyspaces are matched by ID, since names can change.
+
+use std::collections::BTreeMap;
+
+use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
+use holdfast_model::{ETCD_KEYSPACE, NodeId, RangeId, Span};
+use holdfast_placement::recovery::{Fate, RangeRemains};
+use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
+use holdfast_wire::v1;
+
+use super::surveys::{SYSTEM_RANGE, Surveys};
+use crate::system_range::layout::{Records, Versioned, system_keyspace};
+
+/// The remedy if a recovery is impossible.
+const SALVAGE: &str = "save what remains with `holdfast backup create STORE --salvage`, and restore \
+                       that or your last backup into a new cluster";
+
+/// The source that knows a keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A record of range 0, at this revision.
+    Record {
+        revision: u64,
+        is_creating: bool,
+    },
+    Map,
+    /// Only replicas, which do not know its quota, limits and replication factor.
+    Replicas,
+}
+
+/// A keyspace with all its ranges.
+#[derive(Clone, Debug)]
+pub(super) struct Listed {
+    pub(super) keyspace: v1::Keyspace,
+    pub(super) ranges: BTreeMap<RangeId, v1::Range>,
+    pub(super) source: Source,
+}
+
+/// The keyspaces of the cluster, and what remains of their ranges.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    /// The keyspaces to keep, by ID.
+    pub(super) kept: BTreeMap<u64, Listed>,
+    /// Those that were being dropped, and incomplete ones that never had data.
+    pub(super) abandoned: BTreeMap<u64, Listed>,
+    /// The ranges of the keyspaces to keep.
+    pub(super) remains: BTreeMap<RangeId, RangeRemains>,
+}
+
+impl Inventory {
+    /// Combines the sources. `records` may be old or empty until range 0 is available.
+    ///
+    /// # Errors
+    /// The reason why no recovery is possible now, with the remedy.
+    pub(super) fn of(records: &Records, surveys: &Surveys) -> Result<Self, String> {
+        let mut inventory = Self::default();
+        for record in records.keyspaces.values() {
+            let listed = recorded(records, record);
+            let list = match record.value.dropping {
+                true => &mut inventory.abandoned,
+                false => &mut inventory.kept,
+            };
+            list.insert(listed.keyspace.id, listed);
+        }
+        inventory.add_forgotten(records, surveys);
+        let mut remains = surveys.remains();
+        for (id, listed) in std::mem::take(&mut inventory.kept) {
+            let of_range = |id: &RangeId| (*id, remains.remove(id).unwrap_or_default());
+            let mut ranges: BTreeMap<_, _> = listed.ranges.keys().map(of_range).collect();
+            let is_incomplete = ranges.values().any(|range| range.fate() == Fate::NoSurvivor);
+            if is_incomplete && listed.is_dispensable(surveys) {
+                inventory.abandoned.insert(id, listed);
+            } else {
+                inventory.remains.append(&mut ranges);
+                inventory.kept.insert(id, listed);
+            }
+        }
+        inventory.check(surveys)?;
+        Ok(inventory)
+    }
+
+    /// Adds the keyspaces whose IDs range 0 has not handed out. One with a lower ID and without a
+    /// record was dropped.
+    fn add_forgotten(&mut self, records: &Records, surveys: &Surveys) {
+        let counter = records.cluster.as_ref().map(|cluster| cluster.value.next_keyspace_id);
+        let Some(map) = surveys.best_map() else { return };
+        for keyspace in map.keyspaces.iter().filter(|one| Some(one.id) >= counter) {
+            let ranges = map.ranges.iter().filter(|range| range.keyspace_id == keyspace.id);
+            let ranges = ranges.map(|range| (RangeId(range.id), range.clone())).collect();
+            self.add(Listed { keyspace: keyspace.clone(), ranges, source: Source::Map });
+        }
+        let after_map = map.keyspaces.iter().map(|keyspace| keyspace.id + 1).max().unwrap_or(0);
+        let first = counter.unwrap_or(after_map);
+        let replicas = surveys.nodes.values().flat_map(|node| &node.replicas);
+        for descriptor in replicas.filter_map(|replica| replica.descriptor.as_ref()) {
+            let is_new = |range: &&v1::Range| {
+                range.keyspace_id >= first && !self.kept.contains_key(&range.keyspace_id)
+            };
+            if let Some(range) = descriptor.range.as_ref().filter(is_new) {
+                self.add(described(descriptor, range));
+            }
+        }
+    }
+
+    fn add(&mut self, listed: Listed) {
+        if !self.abandoned.contains_key(&listed.keyspace.id) {
+            self.kept.entry(listed.keyspace.id).or_insert(listed);
+        }
+    }
+
+    fn check(&self, surveys: &Surveys) -> Result<(), String> {
+        if self.remains.get(&SYSTEM_RANGE).is_none_or(|range| range.fate() == Fate::NoSurvivor) {
+            return Err(format!(
+                "no remaining node has a usable replica of the system range (range 0); {SALVAGE}"
+            ));
+        }
+        let replicas = surveys.by_range();
+        for (id, range) in &self.remains {
+            if let Fate::Undecided(NodeId(node)) = range.fate() {
+                let mut there = replicas.get(id).into_iter().flatten();
+                let closed = there.find(|(host, _)| host.node_id == node);
+                return Err(format!(
+                    "the replica of range {} on node {node} is needed, but it is not running ({}); \
+                     resolve that, and try again",
+                    id.0,
+                    closed.map_or("", |(_, replica)| &replica.problem)
+                ));
+            }
+        }
+        for listed in self.kept.values() {
+            let is_as_listed = |(id, range): (&RangeId, &v1::Range)| {
+                let remaining = replicas.get(id).into_iter().flatten();
+                remaining.filter_map(|(_, replica)| replica.config.as_ref()).all(|config| {
+                    (config.keyspace_id, config.start, config.end)
+                        == (range.keyspace_id, range.start, range.end)
+                })
+            };
+            if !listed.covers_ring() || !listed.ranges.iter().all(is_as_listed) {
+                return Err(format!(
+                    "the remaining ranges of keyspace {:?} do not cover its keys exactly once; \
+                     {SALVAGE}",
+                    listed.keyspace.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns each range to keep, with its keyspace and its remains.
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (&Listed, &v1::Range, &RangeRemains)> {
+        self.kept.values().flat_map(move |listed| {
+            let ranges = listed.ranges.iter();
+            ranges.filter_map(move |(id, range)| Some((listed, range, self.remains.get(id)?)))
+        })
+    }
+}
+
+impl Listed {
+    /// Whether nobody can miss the keyspace: it was never in use, or it was dropped since.
+    fn is_dispensable(&self, surveys: &Surveys) -> bool {
+        let Some(map) = surveys.best_map() else { return false };
+        if map.keyspaces.iter().any(|keyspace| keyspace.id == self.keyspace.id) {
+            return false;
+        }
+        match self.source {
+            Source::Record { revision, is_creating: false } => revision <= map.revision,
+            _ => {
+                let seen = surveys.seen_revisions();
+                self.ranges.keys().all(|id| seen.get(id).is_none_or(|revision| *revision == 0))
+            }
+        }
+    }
+
+    fn covers_ring(&self) -> bool {
+        let mut spans: Vec<_> = self.ranges.values().map(|one| (one.start, one.end)).collect();
+        spans.sort_unstable();
+        let starts = spans.iter().map(|(start, _)| *start).chain([0]);
+        let ends = [0].into_iter().chain(spans.iter().map(|(_, end)| *end));
+        starts.eq(ends) && spans.iter().filter(|(start, _)| *start == 0).count() == 1
+    }
+}
+
+fn recorded(records: &Records, record: &Versioned<KeyspaceRecord>) -> Listed {
+    let keyspace = record.value.keyspace.clone().unwrap_or_default();
+    let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+    let published = published.filter(|range| range.keyspace_id == keyspace.id);
+    let ranges = record.value.planned.iter().chain(published);
+    Listed {
+        ranges: ranges.map(|range| (RangeId(range.id), range.clone())).collect(),
+        source: Source::Record { revision: record.revision, is_creating: record.value.creating },
+        keyspace,
+    }
+}
+
+/// Returns the keyspace of one replica. It was created with equal spans and consecutive range IDs,
+/// so one range implies the others.
+fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
+    let width = own.end.wrapping_sub(own.start);
+    let count = u64::MAX.checked_div(width).map_or(1, |count| count.saturating_add(1));
+    let count = u32::try_from(count).unwrap_or(0);
+    let first = own.id.checked_sub(own.start.checked_div(width).unwrap_or(0));
+    let first = first.filter(|_| count.is_power_of_two() && count <= RANGES_PER_KEYSPACE_MAX);
+    let range = |(id, span): (u64, Span)| {
+        let (keyspace_id, start, end) = (own.keyspace_id, span.start, span.end);
+        (RangeId(id), v1::Range { id, keyspace_id, start, end, epoch: own.epoch, ..<_>::default() })
+    };
+    let ranges = first.into_iter().flat_map(|first| (first..).zip(Span::split_ring(count)));
+    // Manual compaction is the default only for this kind.
+    let is_manual = descriptor.history == Some(holdfast_model::History::Manual.into());
+    let is_etcd = count == 1 && (is_manual || descriptor.keyspace == ETCD_KEYSPACE);
+    let kind = if is_etcd { v1::KeyspaceKind::Etcd } else { v1::KeyspaceKind::Native };
+    let defaults = system_keyspace(u32::try_from(own.replicas.len()).unwrap_or(1).max(1));
+    let keyspace = v1::Keyspace {
+        id: own.keyspace_id,
+        name: descriptor.keyspace.clone(),
+        ranges: count,
+        history: descriptor.history.or(defaults.history),
+        compaction: descriptor.compaction,
+        kind: kind.into(),
+        ..defaults
+    };
+    Listed { keyspace, ranges: ranges.map(range).collect(), source: Source::Replicas }
+}

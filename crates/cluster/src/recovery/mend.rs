@@ -1,0 +1,401 @@
+//! The writes that make range 0 agree with the remaining nodes and their replicas.
+//!
+//! They do not fit one transaction. The coordinator writes a prefix of them, and computes them again
+//! from a new read of range 0 and new surveys, until none is left.
+//!
+//! Invariants:
+//! * After any prefix, the [`Inventory`] is the same.
+//! * The ranges of a keyspace are written before the keyspace, so no map shows a part of it.
+//! * The keyspace counter is raised last: a lower ID without a record means a dropped keyspace.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use holdfast_model::limits::{NAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use holdfast_model::{LogIndex, NodeId, RangeId};
+use holdfast_placement::recovery::{Fate, RangeRemains, Survivor, mended_records, next_unused};
+use holdfast_placement::{NodeState, RangeRecords, ReplicaRecord};
+use holdfast_wire::peer::v1::NodeSurvey;
+use holdfast_wire::system::v1::{
+    Cluster, ClusterVersion, KeyspaceRecord, NodeRecord, RangeRecord, node_record,
+};
+use holdfast_wire::v1;
+use prost::Message;
+
+use super::inventory::{Inventory, Listed, Source};
+use super::plan::unfilled;
+use super::surveys::Surveys;
+use crate::system_range::convert;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::store::{at_revision, delete_step, put_step};
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::versions::RECOVERY;
+
+/// Operations of a transaction, besides the two for the cluster's own record.
+pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
+/// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may have
+/// used some that only clients and backups know.
+const MARGIN: u64 = 1_000;
+
+/// A change of one record.
+#[derive(Debug)]
+struct Write {
+    key: Bytes,
+    /// `None` deletes it.
+    value: Option<Vec<u8>>,
+    /// The revision that the record must still have. Records of ranges and replicas need none:
+    /// fenced nodes write only what the surveys show anyway.
+    unchanged: Option<u64>,
+}
+
+/// The writes that are left.
+pub(super) struct Mending<'a> {
+    records: &'a Records,
+    surveys: &'a Surveys,
+    gone: BTreeSet<NodeId>,
+    by_range: BTreeMap<RangeId, RangeRecords>,
+    writes: Vec<Write>,
+    /// The consequences of the writes that the operator should know.
+    pub(super) warnings: Vec<String>,
+}
+
+impl<'a> Mending<'a> {
+    /// Computes the writes. `records` was read before `surveys`, and no range is in need any more.
+    pub(super) fn new(records: &'a Records, surveys: &'a Surveys, inventory: &Inventory) -> Self {
+        let mut mending = Self {
+            records,
+            surveys,
+            gone: surveys.gone(),
+            by_range: records.by_range(),
+            writes: Vec::new(),
+            warnings: Vec::new(),
+        };
+        mending.nodes();
+        let remains = surveys.remains();
+        inventory.abandoned.values().for_each(|listed| mending.abandon(listed, &remains));
+        for listed in inventory.kept.values() {
+            let ranges = listed.ranges.iter();
+            for (range, remains) in
+                ranges.filter_map(|(id, r)| Some((r, inventory.remains.get(id)?)))
+            {
+                mending.range(range, remains);
+            }
+            mending.keyspace(listed, inventory);
+        }
+        let waiting = unfilled(records, surveys);
+        let is_done = |id: &&RangeId| !waiting.contains(id) || !inventory.remains.contains_key(id);
+        for id in records.unfilled.iter().filter(is_done) {
+            mending.delete(layout::unfilled_key(*id));
+        }
+        mending
+    }
+
+    /// Returns as many writes as fit one transaction; `None` if none is left.
+    pub(super) fn next_transaction(&self) -> Option<Transaction> {
+        let mut transaction = Transaction::new(self.records);
+        let mut keys = BTreeSet::new();
+        for Write { key, value, unchanged } in &self.writes {
+            let operations = transaction.compares.len() + transaction.steps.len();
+            if operations + 2 > OPERATIONS_MAX || !keys.insert(key) {
+                break;
+            }
+            transaction.compares.extend(unchanged.map(|known| at_revision(key.clone(), known)));
+            transaction.steps.push(match value {
+                Some(value) => put_step(key.clone(), value.clone()),
+                None => delete_step(key.clone()),
+            });
+        }
+        (!transaction.is_empty()).then_some(transaction)
+    }
+
+    fn put(&mut self, key: Bytes, unchanged: Option<u64>, record: &impl Message) {
+        self.writes.push(Write { key, value: Some(record.encode_to_vec()), unchanged });
+    }
+
+    fn delete(&mut self, key: Bytes) {
+        self.writes.push(Write { key, value: None, unchanged: None });
+    }
+
+    /// Removes the lost nodes, and adds the remaining ones that range 0 has forgotten.
+    fn nodes(&mut self) {
+        let (records, surveys) = (self.records, self.surveys);
+        for NodeId(id) in self.gone.clone() {
+            let known = records.nodes.get(&id);
+            if known.is_some_and(|known| convert::node_state(&known.value) == NodeState::Removed) {
+                continue;
+            }
+            let removed = NodeRecord {
+                node: Some(v1::Node { id, ..v1::Node::default() }),
+                store_id: known.map(|known| known.value.store_id.clone()).unwrap_or_default(),
+                state: node_record::State::Removed.into(),
+                joined_at_ms: known.map_or(surveys.wall_ms(), |known| known.value.joined_at_ms),
+                ..NodeRecord::default()
+            };
+            self.put(layout::node_key(id), Some(revision_of(known)), &removed);
+        }
+        for node in surveys.nodes.values().filter(|n| !records.nodes.contains_key(&n.node_id)) {
+            self.put(layout::node_key(node.node_id), Some(0), &joined(node));
+        }
+        if records.cluster_version() < RECOVERY {
+            let known = Some(revision_of(records.version.as_ref()));
+            let version = ClusterVersion { version: RECOVERY };
+            self.put(Bytes::from_static(layout::VERSION), known, &version);
+        }
+    }
+
+    /// Drops a keyspace. Its ranges need not be closed first: every node gets the new map before it
+    /// is released, and the lost ones are refused.
+    fn abandon(&mut self, listed: &Listed, remains: &BTreeMap<RangeId, RangeRemains>) {
+        let name = &listed.keyspace.name;
+        let known = self.records.keyspaces.get(name);
+        let known = known.filter(|_| matches!(listed.source, Source::Record { .. }));
+        if let Some(known) = known.filter(|known| !known.value.dropping) {
+            if known.value.creating {
+                let text = "was still being created, and has been dropped; create it again";
+                self.warnings.push(format!("keyspace {name:?} {text}"));
+            }
+            let dropping = KeyspaceRecord { dropping: true, ..known.value.clone() };
+            return self.put(layout::keyspace_key(name), Some(known.revision), &dropping);
+        }
+        for id in listed.ranges.keys().copied() {
+            let old = self.by_range.remove(&id).unwrap_or_default();
+            let found = remains.get(&id).into_iter().flat_map(|range| &range.replicas);
+            let hosts = old.replicas.iter().map(|(replica, record)| (*replica, record.node));
+            let hosts = hosts.chain(found.map(|remnant| (remnant.replica, remnant.node)));
+            let removed_at = Some(LogIndex(u64::MAX));
+            let condemned =
+                hosts.filter(|(_, node)| !self.gone.contains(node)).map(|(one, node)| {
+                    (one, ReplicaRecord { range: id, node, planned_on: None, removed_at })
+                });
+            let new = RangeRecords { planned_move: None, replicas: condemned.collect() };
+            self.replicas(id, &old, &new);
+            self.forget_divergence(id);
+            if self.records.ranges.contains_key(&id) {
+                self.delete(layout::range_key(id));
+            }
+        }
+        if let Some(known) = known {
+            let key = layout::keyspace_key(name);
+            self.writes.push(Write { key, value: None, unchanged: Some(known.revision) });
+        }
+    }
+
+    fn range(&mut self, range: &v1::Range, remains: &RangeRemains) {
+        let id = RangeId(range.id);
+        let old = self.by_range.remove(&id).unwrap_or_default();
+        let new = mended_records(id, remains, &old, &self.gone, self.surveys.is_rolled_back());
+        self.replicas(id, &old, &new);
+        let published = self.records.ranges.get(&id).and_then(|known| known.value.range.as_ref());
+        let next = match remains.fate() {
+            Fate::Forced(survivor) => {
+                self.forget_divergence(id);
+                let members =
+                    |of: &v1::Range| (of.membership_term, of.membership_index, of.replicas.clone());
+                let forced = forced_copy(self.surveys, range, survivor);
+                Some(forced).filter(|forced| published.map(members) != Some(members(forced)))
+            }
+            // Without a leader, the planner waits until the range has published itself.
+            _ => published.is_none().then(|| unpublished_copy(range, remains)),
+        };
+        if next.is_some() {
+            self.put(layout::range_key(id), None, &RangeRecord { range: next });
+        }
+    }
+
+    /// Adds the writes that turn the `old` records of a range into the `new` ones.
+    fn replicas(&mut self, id: RangeId, old: &RangeRecords, new: &RangeRecords) {
+        if old.planned_move.is_some() && new.planned_move.is_none() {
+            self.delete(layout::move_key(id));
+        }
+        for (replica, record) in &new.replicas {
+            if old.replicas.get(replica) != Some(record) {
+                self.put(layout::replica_key(*replica), None, &convert::replica_record(record));
+            }
+        }
+        for replica in old.replicas.keys().filter(|one| !new.replicas.contains_key(one)) {
+            self.delete(layout::replica_key(*replica));
+        }
+    }
+
+    fn forget_divergence(&mut self, id: RangeId) {
+        if self.records.divergences.contains_key(&id) {
+            self.delete(layout::divergence_key(id));
+        }
+    }
+
+    fn keyspace(&mut self, listed: &Listed, inventory: &Inventory) {
+        let name = &listed.keyspace.name;
+        let known = self.records.keyspaces.get(name);
+        let Some(known) = known.filter(|_| matches!(listed.source, Source::Record { .. })) else {
+            return self.remember(listed, inventory);
+        };
+        // Founders that can no longer be members must not be created.
+        let may_join = |range: &&v1::Range| {
+            inventory.remains.get(&RangeId(range.id)).is_some_and(|range| !range.is_held)
+        };
+        let founders = known.value.planned.iter().filter(may_join).flat_map(|one| &one.replicas);
+        let founders = founders.filter(|replica| !self.gone.contains(&NodeId(replica.node_id)));
+        let founders: BTreeSet<u64> = founders.map(|replica| replica.id).collect();
+        let mut next = known.value.clone();
+        next.unconfirmed_replicas.retain(|replica| founders.contains(replica));
+        if next != known.value {
+            layout::forget_plan(&mut next);
+            self.put(layout::keyspace_key(name), Some(known.revision), &next);
+        }
+    }
+
+    /// Writes the record of a keyspace that range 0 has forgotten.
+    fn remember(&mut self, listed: &Listed, inventory: &Inventory) {
+        let mut keyspace = listed.keyspace.clone();
+        let old_name = &listed.keyspace.name;
+        let is_free = |name: &String| {
+            let holder = self.records.keyspaces.get(name).and_then(|r| r.value.keyspace.as_ref());
+            holder.is_none_or(|holder| inventory.abandoned.contains_key(&holder.id))
+        };
+        let stem: String = old_name.chars().take(NAME_BYTES_MAX / 2).collect();
+        let others = (keyspace.id..).map(|number| format!("{stem}-{number}"));
+        keyspace.name =
+            [old_name.clone()].into_iter().chain(others).find(is_free).unwrap_or_default();
+        let name = keyspace.name.clone();
+        if self.records.keyspaces.contains_key(&name) {
+            // The abandoned keyspace has to go first.
+            return;
+        }
+        if name != *old_name {
+            self.warnings.push(format!(
+                "two keyspaces had the name {old_name:?}; the newer one is now {name:?}; `holdfast \
+                 keyspace replace {old_name} --with {name}` swaps them"
+            ));
+        }
+        if listed.source == Source::Replicas {
+            self.warnings.push(format!(
+                "the settings of keyspace {name:?} were lost; check them with `holdfast keyspace \
+                 show {name}`"
+            ));
+        }
+        let requested = std::mem::take(&mut keyspace.replication_factor_requested);
+        let replicas_wanted = requested.max(keyspace.replication_factor);
+        let record = KeyspaceRecord { keyspace: Some(keyspace), replicas_wanted, ..<_>::default() };
+        self.put(layout::keyspace_key(&name), Some(0), &record);
+    }
+}
+
+fn joined(node: &NodeSurvey) -> NodeRecord {
+    NodeRecord {
+        node: node.node.clone(),
+        store_id: node.store_id.clone(),
+        newest_version: node.newest_version,
+        state: node_record::State::Active.into(),
+        joined_at_ms: node.wall_ms,
+        ..NodeRecord::default()
+    }
+}
+
+/// Returns the copy that a forced range publishes.
+fn forced_copy(surveys: &Surveys, range: &v1::Range, survivor: Survivor) -> v1::Range {
+    let replica = surveys.replica(survivor.node, survivor.replica);
+    let position = replica.and_then(|one| one.membership.as_ref()?.position).unwrap_or_default();
+    v1::Range {
+        membership_term: position.term,
+        membership_index: position.index,
+        replicas: vec![v1::Replica {
+            id: survivor.replica.0,
+            node_id: survivor.node.0,
+            voter: true,
+        }],
+        leader_node_id: survivor.node.0,
+        ..range.clone()
+    }
+}
+
+/// Returns a copy of a running range that any copy of its leader replaces.
+fn unpublished_copy(range: &v1::Range, remains: &RangeRemains) -> v1::Range {
+    let newest = remains.replicas.iter().max_by_key(|remnant| remnant.last);
+    let replicas = newest.into_iter().flat_map(|newest| {
+        let membership = &newest.membership;
+        membership.members.iter().map(|(id, node)| v1::Replica {
+            id: id.0,
+            node_id: node.0,
+            voter: membership.is_voter(*id),
+        })
+    });
+    v1::Range {
+        membership_term: 0,
+        membership_index: 0,
+        replicas: replicas.collect(),
+        leader_node_id: 0,
+        ..range.clone()
+    }
+}
+
+/// Returns the counters of `known`, above every ID that a node has stored.
+pub(super) fn raised(known: &Cluster, surveys: &Surveys) -> Cluster {
+    let highest = surveys.highest_ids();
+    let margin = if surveys.is_rolled_back() { MARGIN } else { 0 };
+    Cluster {
+        // A node that no remaining one has met is refused by the ID of its data directory.
+        next_node_id: next_unused(known.next_node_id, highest.node_id),
+        next_keyspace_id: next_unused(known.next_keyspace_id, highest.keyspace_id + margin),
+        next_range_id: next_unused(known.next_range_id, highest.range_id + margin),
+        next_replica_id: next_unused(known.next_replica_id, highest.replica_id + margin),
+        ..known.clone()
+    }
+}
+
+/// Returns the last transaction of a recovery. It raises the counters, and if range 0 was forced, it
+/// replaces the key for tokens: a token may stem from a password that range 0 has forgotten.
+pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes) -> Transaction {
+    let mut transaction = Transaction::new(records);
+    transaction.cluster = raised(&transaction.cluster, surveys);
+    let seen = surveys.nodes.values().map(|node| node.users_revision).max().unwrap_or(0);
+    if !surveys.is_rolled_back() || (records.auth.is_none() && seen == 0) {
+        return transaction;
+    }
+    let mut auth = records.auth.as_ref().map(|auth| (*auth.value).clone()).unwrap_or_default();
+    // Nodes ignore users with a lower revision than they know.
+    auth.revision = auth.revision.max(seen) + MARGIN;
+    (auth.token_key, auth.former_token_key) = (key, Bytes::new());
+    auth.token_key_since_ms = surveys.wall_ms();
+    if auth.is_head {
+        auth.tokens_from = auth.revision;
+    }
+    auth.users.iter_mut().for_each(|user| user.tokens_from = auth.revision);
+    transaction.put(Bytes::from_static(layout::AUTH), revision_of(records.auth.as_ref()), &auth);
+    transaction
+}
+
+/// Returns the losses that mending cannot undo, and that the plan does not show.
+pub(super) fn remaining_problems(
+    records: &Records,
+    surveys: &Surveys,
+    inventory: &Inventory,
+) -> Vec<String> {
+    let mut problems = Vec::new();
+    let had_users = surveys.best_map().is_some_and(|map| map.has_users);
+    if had_users && !records.auth.as_ref().is_some_and(|auth| auth.value.enabled) {
+        let text = "the change that enabled authentication was lost, so every client has full \
+                    access; see `holdfast auth list`, and run `holdfast auth enable`";
+        problems.push(text.to_owned());
+    }
+    let replicas = surveys.by_range();
+    for (name, known) in &records.keyspaces {
+        let KeyspaceRecord { keyspace: Some(keyspace), replacement: None, successor_id: 0, .. } =
+            &known.value
+        else {
+            continue;
+        };
+        let ranges = inventory.kept.get(&keyspace.id).into_iter().flat_map(|one| one.ranges.keys());
+        let is_stuck = |id: &RangeId| {
+            let newest =
+                replicas.get(id).into_iter().flatten().max_by_key(|(_, r)| r.applied_index);
+            newest.is_some_and(|(_, replica)| replica.suspended) && !records.unfilled.contains(id)
+        };
+        if !keyspace.suspended && ranges.into_iter().any(is_stuck) {
+            problems.push(format!(
+                "keyspace {name:?} rejects clients, because a part of its replacement was lost; \
+                 repeat `holdfast keyspace replace`, or restore it with `holdfast restore --replace`"
+            ));
+        }
+    }
+    problems
+}

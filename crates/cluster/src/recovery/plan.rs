@@ -1,0 +1,136 @@
+//! The plan of a recovery as operators see it, and its comparison with a confirmed one.
+
+use std::collections::BTreeMap;
+
+use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_placement::recovery::{EntryId, Fate, Survivor};
+use holdfast_wire::v1::{self, RecoveryAction};
+
+use super::inventory::Inventory;
+use super::surveys::Surveys;
+use crate::system_range::layout::Records;
+
+/// Returns the plan for the state that the surveys show.
+pub(super) fn plan(
+    records: &Records,
+    surveys: &Surveys,
+    inventory: &Inventory,
+) -> v1::RecoveryPlan {
+    let seen = surveys.seen_revisions();
+    let unfilled = unfilled(records, surveys);
+    let mut ranges = Vec::new();
+    for (listed, range, remains) in inventory.ranges() {
+        let id = RangeId(range.id);
+        let (action, survivor, lossless) = match remains.fate() {
+            Fate::Force { survivor, is_lossless } => {
+                (RecoveryAction::Force, Some(survivor), is_lossless)
+            }
+            Fate::NoSurvivor => (RecoveryAction::Recreate, None, false),
+            _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
+            Fate::Forced(survivor) => (RecoveryAction::Finish, Some(survivor), false),
+            Fate::Healthy | Fate::Undecided(_) => continue,
+        };
+        let survivor = survivor.map(|survivor| described(surveys, survivor));
+        let unapplied = |kept: &v1::Survivor| Some(seen.get(&id)?.saturating_sub(kept.revision));
+        ranges.push(v1::RangeRecovery {
+            range_id: range.id,
+            keyspace: listed.keyspace.name.clone(),
+            keyspace_id: listed.keyspace.id,
+            start: range.start,
+            end: range.end,
+            action: action.into(),
+            lossless,
+            lost_revisions: survivor
+                .as_ref()
+                .filter(|_| !lossless)
+                .and_then(unapplied)
+                .unwrap_or(0),
+            survivor,
+        });
+    }
+    ranges.sort_by_key(|range| range.range_id);
+    let silence = surveys.shortest_silence().map(|(silence, ..)| silence).unwrap_or_default();
+    v1::RecoveryPlan {
+        cluster_id: surveys.best_map().map(|map| map.cluster_id.clone()).unwrap_or_default(),
+        lost_node_ids: surveys.lost.iter().map(|node| node.0).collect(),
+        silent_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
+        range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
+        ranges,
+        unfinished: surveys.is_unfinished(),
+    }
+}
+
+/// Returns the ranges that were created to be filled, and that no replica has seen resume.
+pub(super) fn unfilled(records: &Records, surveys: &Surveys) -> Vec<RangeId> {
+    let replicas = surveys.by_range();
+    let is_waiting = |id: &RangeId| {
+        let newest = replicas.get(id).into_iter().flatten().max_by_key(|(_, r)| r.applied_index);
+        newest.is_none_or(|(_, replica)| replica.suspended)
+    };
+    records.unfilled.iter().copied().filter(is_waiting).collect()
+}
+
+fn described(surveys: &Surveys, survivor: Survivor) -> v1::Survivor {
+    let replica = surveys.replica(survivor.node, survivor.replica).cloned().unwrap_or_default();
+    let wall_ms = surveys.nodes.get(&survivor.node).map_or(0, |node| node.wall_ms);
+    let heard_at_ms = replica.heard_ago_ms.map(|ago| wall_ms.saturating_sub(ago));
+    v1::Survivor {
+        node_id: survivor.node.0,
+        replica_id: survivor.replica.0,
+        last_term: survivor.last.term,
+        last_leader: survivor.last.leader,
+        last_index: survivor.last.index,
+        revision: replica.revision,
+        kept_until_ms: heard_at_ms.unwrap_or(replica.last_entry_at_ms),
+    }
+}
+
+/// Whether `now` may lose a node or a write that `confirmed` keeps.
+pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> bool {
+    let fates: BTreeMap<u64, Fate> =
+        confirmed.ranges.iter().map(|range| (range.range_id, fate(range))).collect();
+    let loses_more = |range: &v1::RangeRecovery| {
+        fate(range).is_worse_than(fates.get(&range.range_id).copied().unwrap_or(Fate::Healthy))
+    };
+    now.lost_node_ids.iter().any(|node| !confirmed.lost_node_ids.contains(node))
+        || now.ranges.iter().any(loses_more)
+}
+
+fn fate(range: &v1::RangeRecovery) -> Fate {
+    let survivor = range.survivor.as_ref().map(|one| Survivor {
+        node: NodeId(one.node_id),
+        replica: ReplicaId(one.replica_id),
+        last: EntryId { term: one.last_term, leader: one.last_leader, index: one.last_index },
+    });
+    match (range.action(), survivor) {
+        (RecoveryAction::Force, Some(survivor)) => {
+            Fate::Force { survivor, is_lossless: range.lossless }
+        }
+        (RecoveryAction::Recreate, _) => Fate::NoSurvivor,
+        // Nothing more is given up.
+        _ => Fate::Healthy,
+    }
+}
+
+/// Checks that the operator has said what to do with the ranges that have no survivor.
+///
+/// # Errors
+/// The refusal, with the choices.
+pub(super) fn check_survivors(
+    plan: &v1::RecoveryPlan,
+    choice: v1::WithoutSurvivor,
+) -> Result<(), String> {
+    let mut missing = plan.ranges.iter().filter(|range| range.action() == RecoveryAction::Recreate);
+    let Some(first) = missing.next().filter(|_| choice == v1::WithoutSurvivor::Unspecified) else {
+        return Ok(());
+    };
+    let more = match missing.count() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Err(format!(
+        "no usable replica remains of range {} (keyspace {:?}){more}; add --from STORE to restore \
+         the data from the last backup, or --empty to continue without it",
+        first.range_id, first.keyspace
+    ))
+}

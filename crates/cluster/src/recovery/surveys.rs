@@ -1,0 +1,310 @@
+//! The surveys of all remaining nodes, and the reasons to refuse a recovery that they give.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use holdfast_model::{LogIndex, NodeId, RangeId, ReplicaId};
+use holdfast_placement::Membership;
+use holdfast_placement::recovery::{Condition, EntryId, NodeFence, RangeRemains, Remnant};
+use holdfast_wire::peer::v1::replica_survey::State;
+use holdfast_wire::peer::v1::{
+    HighestIds, NodeSurvey, RecoveryFence, RecoveryNotes, ReplicaSurvey, SurveyedMembership,
+};
+use holdfast_wire::v1;
+use prost::Message;
+
+use crate::system_range::layout::Records;
+use crate::versions::RECOVERY;
+
+/// The system range.
+pub(super) const SYSTEM_RANGE: RangeId = RangeId(0);
+
+/// What the remaining nodes have reported.
+#[derive(Debug, Default)]
+pub(super) struct Surveys {
+    /// The nodes that the operator has named, and those of an unfinished recovery.
+    pub(super) lost: BTreeSet<NodeId>,
+    pub(super) nodes: BTreeMap<NodeId, NodeSurvey>,
+    /// The notes of all stored fences, merged.
+    notes: RecoveryNotes,
+}
+
+impl Surveys {
+    pub(super) fn new(lost: BTreeSet<NodeId>) -> Self {
+        Self { lost, ..Self::default() }
+    }
+
+    /// Adds the survey of one node.
+    pub(super) fn add(&mut self, survey: NodeSurvey) {
+        if let Some(fence) = &survey.fence {
+            self.lost.extend(fence.lost_node_ids.iter().copied().map(NodeId));
+            let notes = RecoveryNotes::decode(&*fence.plan).unwrap_or_default();
+            let maps = self.notes.map.take().into_iter().chain(notes.map);
+            self.notes.map = maps.max_by_key(|map| map.revision);
+            self.notes.nodes.extend(notes.nodes);
+            self.notes.doubtful_range_ids.extend(notes.doubtful_range_ids);
+        }
+        self.nodes.insert(NodeId(survey.node_id), survey);
+    }
+
+    fn fences(&self) -> impl Iterator<Item = &RecoveryFence> {
+        self.nodes.values().filter_map(|survey| survey.fence.as_ref())
+    }
+
+    /// Whether any node stores a fence.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.fences().next().is_some()
+    }
+
+    /// Whether range 0 is forced by this recovery, and so may have forgotten changes.
+    pub(super) fn is_rolled_back(&self) -> bool {
+        self.fences().any(|fence| fence.held_range_ids.contains(&SYSTEM_RANGE.0))
+    }
+
+    fn refused(&self) -> BTreeSet<NodeId> {
+        let refused = self.nodes.values().flat_map(|survey| &survey.refused_node_ids);
+        refused.copied().map(NodeId).collect()
+    }
+
+    /// Returns the nodes that this recovery or an earlier one has lost.
+    pub(super) fn gone(&self) -> BTreeSet<NodeId> {
+        &self.refused() | &self.lost
+    }
+
+    /// Returns the newest map that any node has now.
+    fn newest_map(&self) -> Option<&v1::MapResponse> {
+        self.nodes.values().filter_map(|survey| survey.map.as_ref()).max_by_key(|map| map.revision)
+    }
+
+    /// Returns the map that knows most. A forced range 0 gives its map a higher revision than any
+    /// before, although it may have forgotten changes.
+    pub(super) fn best_map(&self) -> Option<&v1::MapResponse> {
+        self.notes.map.as_ref().filter(|_| self.is_rolled_back()).or_else(|| self.newest_map())
+    }
+
+    /// Returns the nodes that have to respond, with their peer addresses. `records` is this node's
+    /// copy of range 0, which may be old or empty.
+    pub(super) fn members(&self, records: &Records) -> BTreeMap<NodeId, String> {
+        let mapped = || self.best_map().into_iter().chain(self.newest_map()).flat_map(|m| &m.nodes);
+        let recorded = mapped().map(|node| node.id).chain(records.nodes.keys().copied());
+        let highest = recorded.max().unwrap_or(0);
+        // These have joined since any map was made.
+        let met = self.nodes.values().flat_map(|survey| &survey.known);
+        let met = met.filter(|node| node.node_id > highest);
+        let mut members: BTreeMap<_, _> =
+            met.map(|node| (NodeId(node.node_id), node.peer_address.clone())).collect();
+        let described = self.notes.nodes.iter().chain(mapped());
+        members.extend(described.map(|node| (NodeId(node.id), node.peer_address.clone())));
+        let gone = self.gone();
+        members.retain(|id, _| !gone.contains(id));
+        members
+    }
+
+    /// Returns the highest IDs that any node has stored.
+    pub(super) fn highest_ids(&self) -> HighestIds {
+        let highest = |of: fn(&HighestIds) -> u64| {
+            self.nodes.values().filter_map(|node| node.highest.as_ref()).map(of).max().unwrap_or(0)
+        };
+        HighestIds {
+            node_id: highest(|ids| ids.node_id),
+            range_id: highest(|ids| ids.range_id),
+            replica_id: highest(|ids| ids.replica_id),
+            keyspace_id: highest(|ids| ids.keyspace_id),
+        }
+    }
+
+    /// Returns the shortest time for which any node has not heard from a lost one, with the lost
+    /// node and the one that heard it. Nodes that are already refused or removed do not count.
+    pub(super) fn shortest_silence(&self) -> Option<(Duration, NodeId, NodeId)> {
+        let refused = self.refused();
+        let mapped = self.best_map().into_iter().flat_map(|map| &map.nodes);
+        let mapped: BTreeSet<u64> = mapped.map(|node| node.id).collect();
+        let mut silences = Vec::new();
+        for (hearer, survey) in &self.nodes {
+            for silence in &survey.silences {
+                let lost = NodeId(silence.node_id);
+                let is_member = mapped.contains(&lost.0) || silence.connected;
+                if is_member && !refused.contains(&lost) {
+                    let silent_ms = if silence.connected { 0 } else { silence.silent_ms };
+                    silences.push((Duration::from_millis(silent_ms), lost, *hearer));
+                }
+            }
+        }
+        silences.into_iter().min()
+    }
+
+    /// Checks the conditions under which a recovery may begin.
+    ///
+    /// # Errors
+    /// The reason to refuse it, with the remedy.
+    pub(super) fn check(&self, silence_min: Duration) -> Result<(), String> {
+        let highest = self.highest_ids().node_id;
+        if let Some(NodeId(unknown)) = self.lost.iter().find(|node| node.0 > highest) {
+            return Err(format!("the cluster has no node {unknown}; see `holdfast cluster nodes`"));
+        }
+        let too_short = self.shortest_silence().filter(|(silence, ..)| *silence < silence_min);
+        if let Some((silence, NodeId(lost), NodeId(hearer))) = too_short {
+            if silence.is_zero() {
+                return Err(format!(
+                    "node {lost} is not lost: node {hearer} is connected to it; leave it out of \
+                     --lost, or stop it permanently"
+                ));
+            }
+            return Err(format!(
+                "node {hearer} has missed node {lost} for only {} s, but {} s are required; try \
+                 again in {} s",
+                silence.as_secs(),
+                silence_min.as_secs_f64().ceil(),
+                silence_min.saturating_sub(silence).as_secs() + 1,
+            ));
+        }
+        self.check_versions()
+    }
+
+    /// One node at the version proves that the upgrade was finalized. The fence raises the others.
+    fn check_versions(&self) -> Result<(), String> {
+        let version = self.nodes.values().map(|node| node.cluster_version).max().unwrap_or(0);
+        if version < RECOVERY {
+            return Err(format!(
+                "a recovery requires cluster version {RECOVERY}, but the cluster is at version \
+                 {version}; if the system range (range 0) has a quorum, run `holdfast cluster \
+                 upgrade --finalize --without {}`; otherwise export each keyspace with `holdfast \
+                 -o json scan --read follower`, and `holdfast load` it into a new cluster",
+                listed(&self.lost)
+            ));
+        }
+        match self.nodes.values().find(|node| node.newest_version < RECOVERY) {
+            Some(old) => Err(format!("node {} runs an older version; upgrade it", old.node_id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the replicas of all nodes, by range.
+    pub(super) fn by_range(&self) -> BTreeMap<RangeId, Vec<(&NodeSurvey, &ReplicaSurvey)>> {
+        let mut ranges: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for node in self.nodes.values() {
+            for replica in &node.replicas {
+                ranges.entry(RangeId(replica.range_id)).or_default().push((node, replica));
+            }
+        }
+        ranges
+    }
+
+    /// Returns what remains of each range that has a replica or is held.
+    pub(super) fn remains(&self) -> BTreeMap<RangeId, RangeRemains> {
+        let mut ranges: BTreeMap<RangeId, RangeRemains> = BTreeMap::new();
+        for node in self.nodes.values() {
+            let removed: BTreeMap<_, _> =
+                node.removed.iter().map(|one| (one.range_id, one.replica_id)).collect();
+            for replica in &node.replicas {
+                let is_removed = removed.get(&replica.range_id) >= Some(&replica.replica_id);
+                let range = ranges.entry(RangeId(replica.range_id)).or_default();
+                range.replicas.push(remnant(NodeId(node.node_id), replica, is_removed));
+            }
+        }
+        let doubtful: BTreeSet<_> = self.notes.doubtful_range_ids.iter().collect();
+        for fence in self.fences() {
+            let has_lost_more = fence.lost_node_ids.len() < self.lost.len();
+            for id in &fence.held_range_ids {
+                let range = ranges.entry(RangeId(*id)).or_default();
+                range.is_held = true;
+                range.was_forced_elsewhere |= has_lost_more || doubtful.contains(id);
+            }
+        }
+        ranges
+    }
+
+    /// Returns the fence of each node.
+    pub(super) fn node_fences(&self) -> BTreeMap<NodeId, NodeFence> {
+        let fence = |(id, node): (&NodeId, &NodeSurvey)| {
+            let held = node.fence.iter().flat_map(|fence| &fence.held_range_ids);
+            (*id, NodeFence { attempt: node.attempt, held: held.copied().map(RangeId).collect() })
+        };
+        self.nodes.iter().map(fence).collect()
+    }
+
+    /// Returns the notes for the next fence.
+    pub(super) fn next_notes(&self) -> RecoveryNotes {
+        let doubtful = self.remains().into_iter().filter(|(_, range)| range.was_forced_elsewhere);
+        RecoveryNotes {
+            map: self.best_map().cloned(),
+            nodes: self.nodes.values().filter_map(|node| node.node.clone()).collect(),
+            doubtful_range_ids: doubtful.map(|(id, _)| id.0).collect(),
+        }
+    }
+
+    /// Returns the highest revision of each range that any node has applied or shown to a client.
+    pub(super) fn seen_revisions(&self) -> BTreeMap<RangeId, u64> {
+        let mut seen = BTreeMap::new();
+        for node in self.nodes.values() {
+            let applied = node.replicas.iter().map(|one| (one.range_id, one.revision));
+            let shown = node.shown.iter().map(|one| (one.range_id, one.revision));
+            let copied = node.map.iter().map(|map| (SYSTEM_RANGE.0, map.revision));
+            for (range, revision) in applied.chain(shown).chain(copied) {
+                let known: &mut u64 = seen.entry(RangeId(range)).or_default();
+                *known = revision.max(*known);
+            }
+        }
+        seen
+    }
+
+    /// Returns the highest term of each range in any vote, log or map.
+    pub(super) fn seen_terms(&self) -> BTreeMap<RangeId, u64> {
+        let replicas = self.nodes.values().flat_map(|node| &node.replicas);
+        let maps = self.nodes.values().filter_map(|node| node.map.as_ref()).chain(&self.notes.map);
+        let mapped = maps.flat_map(|map| &map.ranges).map(|one| (one.id, one.membership_term));
+        let mut seen = BTreeMap::new();
+        for (range, term) in replicas.map(|one| (one.range_id, one.term)).chain(mapped) {
+            let known: &mut u64 = seen.entry(RangeId(range)).or_default();
+            *known = term.max(*known);
+        }
+        seen
+    }
+
+    /// Returns the median of the wall clocks, in milliseconds since the Unix epoch; of two, the
+    /// later one.
+    pub(super) fn wall_ms(&self) -> u64 {
+        let mut clocks: Vec<u64> = self.nodes.values().map(|node| node.wall_ms).collect();
+        clocks.sort_unstable();
+        clocks.get(clocks.len() / 2).copied().unwrap_or(0)
+    }
+
+    /// Returns the survey of a replica.
+    pub(super) fn replica(&self, node: NodeId, replica: ReplicaId) -> Option<&ReplicaSurvey> {
+        self.nodes.get(&node)?.replicas.iter().find(|one| one.replica_id == replica.0)
+    }
+}
+
+/// Returns node IDs as `--lost` takes them.
+pub(super) fn listed(nodes: &BTreeSet<NodeId>) -> String {
+    nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
+}
+
+fn remnant(node: NodeId, replica: &ReplicaSurvey, is_removed: bool) -> Remnant {
+    let condition = match replica.state() {
+        _ if is_removed => Condition::Retired,
+        State::Retired => Condition::Retired,
+        State::Running if replica.distrusted => Condition::Distrusted,
+        State::Running => Condition::Sound,
+        State::Closed | State::Unspecified => Condition::Closed,
+    };
+    let last = replica.last.as_ref();
+    Remnant {
+        node,
+        replica: ReplicaId(replica.replica_id),
+        condition,
+        last: last.map(|last| EntryId { term: last.term, leader: last.leader, index: last.index }),
+        membership: replica.membership.as_ref().map(membership).unwrap_or_default(),
+        committed: replica.committed_membership.as_ref().map(membership).unwrap_or_default(),
+    }
+}
+
+fn membership(surveyed: &SurveyedMembership) -> Membership {
+    let sets = surveyed.voters.iter().map(|set| set.replica_ids.iter().copied().map(ReplicaId));
+    let members = surveyed.members.iter().map(|one| (ReplicaId(one.id), NodeId(one.node_id)));
+    Membership {
+        position: LogIndex(surveyed.position.as_ref().map_or(0, |entry| entry.index)),
+        voters: sets.map(Iterator::collect).collect(),
+        members: members.collect(),
+    }
+}
