@@ -14,7 +14,7 @@ use crate::args::{Cli, Cluster, Output};
 use crate::exit::{Exit, code_name, failure, refused};
 use crate::keyspace::keyspace_json;
 use crate::output::{self, Table};
-use crate::{hot, manual_move, moves, nodes, session, status, upgrade};
+use crate::{hot, manual_move, moves, nodes, recover, session, status, upgrade};
 
 /// Time limit of commands that create or drop replicas.
 pub const CREATE_LIMIT: Duration = Duration::from_secs(60);
@@ -125,6 +125,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Drain { node, cancel: true, .. } => nodes::cancel_drain(cli, *node).await,
         Cluster::Drain { node, wait, .. } => nodes::drain(cli, *node, *wait).await,
         Cluster::Remove { node } => nodes::remove(cli, *node).await,
+        Cluster::Recover(arguments) => recover::run(cli, arguments).await,
         Cluster::Maintain { node, time } => nodes::maintain(cli, *node, *time).await,
         Cluster::Upgrade { finalize, without } => upgrade::run(cli, *finalize, without).await,
     }

@@ -27,6 +27,7 @@ mod nodes;
 mod occupant;
 mod profile;
 mod reach;
+mod recover;
 mod restore;
 mod script;
 mod session;

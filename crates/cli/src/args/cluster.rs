@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 
 use crate::args::values::duration;
+use crate::recover::RecoverArgs;
 
 /// `holdfast cluster …`
 #[derive(Debug, Subcommand)]
@@ -102,6 +103,12 @@ pub enum Cluster {
         /// ID of the node.
         node: u64,
     },
+    /// Rebuild the ranges that have permanently lost a majority of their replicas.
+    ///
+    /// Each range continues from the newest replica that remains, so it may lose its most recent
+    /// writes. The command first prints what is kept and what may be lost. The lost nodes are
+    /// removed, and refused if they return. If the command is interrupted, repeat it.
+    Recover(Box<RecoverArgs>),
     /// Put a node in maintenance mode, so that its replicas are not replaced while it is down.
     Maintain {
         /// ID of the node.

@@ -1,0 +1,224 @@
+//! The plan and the result of a recovery, for people and for programs.
+
+use std::collections::BTreeMap;
+
+use holdfast_backup::format::format_time;
+use holdfast_backup::restore::RangeSource;
+use holdfast_client::{RangeId, RangeRecovery, RecoveryAction, RecoveryPlan};
+use holdfast_health::count;
+use serde_json::{Value, json};
+
+use super::lacks_data;
+use crate::confirm::Plan;
+use crate::output::Table;
+
+/// A plan, with what is known about backups.
+pub(super) struct Report {
+    pub(super) plan: RecoveryPlan,
+    /// The backups from which ranges without a survivor are restored.
+    pub(super) sources: BTreeMap<RangeId, RangeSource>,
+    /// The time of the last backup that the cluster has recorded.
+    pub(super) backup_ms: Option<u64>,
+}
+
+/// Returns the lost nodes as `--lost` takes them.
+pub(super) fn lost_nodes(plan: &RecoveryPlan) -> String {
+    plan.lost.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(",")
+}
+
+impl Report {
+    /// Returns the plan that the operator confirms.
+    pub(super) fn to_confirm(&self) -> Plan {
+        let mut table = Table::new(["range", "keyspace", "from", "kept until", "lost"]);
+        for range in &self.plan.ranges {
+            let source = match (range.survivor, self.sources.get(&range.range)) {
+                (Some(survivor), _) => format!("node {}", survivor.node.0),
+                (None, Some(_)) => "backup".into(),
+                (None, None) => "-".into(),
+            };
+            let kept_until = self.kept_until_ms(range).map_or("-".into(), format_time);
+            let (id, keyspace) = (range.range.0.to_string(), range.keyspace.clone());
+            table.row(vec![id, keyspace, source, kept_until, self.loss(range)]);
+        }
+        let table = if self.plan.ranges.is_empty() { String::new() } else { table.render() };
+        let text = format!("{}\n{table}{}", self.introduction(), self.consequences());
+        Plan { text, document: self.json() }
+    }
+
+    /// Returns "Node 2 has" or "Nodes 2, 3 have", with the verb in its right form.
+    fn subject(&self, [singular, plural]: [&str; 2]) -> String {
+        let nodes = lost_nodes(&self.plan).replace(',', ", ");
+        match self.plan.lost.len() {
+            1 => format!("Node {nodes} {singular}"),
+            _ => format!("Nodes {nodes} {plural}"),
+        }
+    }
+
+    fn introduction(&self) -> String {
+        let plan = &self.plan;
+        let is_continued = plan.ranges.iter().any(|range| range.action == RecoveryAction::Fill);
+        let situation = if plan.is_unfinished || is_continued {
+            "An earlier recovery was interrupted, and is continued.".to_owned()
+        } else if plan.silent_for.is_zero() {
+            format!("{} not part of the cluster.", self.subject(["is", "are"]))
+        } else {
+            let time = match usize::try_from(plan.silent_for.as_secs()).unwrap_or(usize::MAX) {
+                seconds @ ..120 => count(seconds, "second"),
+                seconds => count(seconds / 60, "minute"),
+            };
+            format!("{} been unreachable for {time}.", self.subject(["has", "have"]))
+        };
+        format!("{situation} Ranges to recover: {} of {}.", plan.ranges.len(), plan.range_count)
+    }
+
+    fn kept_until_ms(&self, range: &RangeRecovery) -> Option<u64> {
+        match range.action {
+            RecoveryAction::Force => range.survivor?.kept_until_ms,
+            _ => self.sources.get(&range.range).map(|source| source.wall_ms),
+        }
+    }
+
+    fn loss(&self, range: &RangeRecovery) -> String {
+        let later = match range.range {
+            RangeId(0) => "later changes of keyspaces, nodes and users, if any",
+            _ => "later writes, if any",
+        };
+        match range.action {
+            RecoveryAction::Finish => "nothing more: it is already rebuilt".into(),
+            _ if range.is_lossless => "nothing".into(),
+            _ if self.sources.contains_key(&range.range) => "writes after the backup".into(),
+            _ if lacks_data(range) => "ALL DATA: no replica remains".into(),
+            _ if range.lost_revisions == 0 => later.into(),
+            _ => format!(
+                "{later}; other nodes have seen {} more",
+                count(usize::try_from(range.lost_revisions).unwrap_or(usize::MAX), "revision")
+            ),
+        }
+    }
+
+    /// Whether the last backup was taken after the survivor of `range` last heard from a leader.
+    fn is_backup_newer(&self, range: &RangeRecovery) -> bool {
+        let may_lose = range.action == RecoveryAction::Force && !range.is_lossless;
+        may_lose && self.kept_until_ms(range).is_some_and(|kept| Some(kept) < self.backup_ms)
+    }
+
+    fn consequences(&self) -> String {
+        let ranges = self.plan.ranges.iter();
+        let newer = ranges.filter(|range| self.is_backup_newer(range)).count();
+        let backup = match (self.backup_ms.map(format_time), newer) {
+            (None, _) => "The remaining nodes know of no backup.".to_owned(),
+            (Some(time), 0) => {
+                format!("The last backup, of {time}, is not newer than any survivor.")
+            }
+            (Some(time), newer) => format!(
+                "The last backup, of {time}, may have writes that the survivors of {} lack. \
+                 Restore it under another name afterwards to compare.",
+                count(newer, "range")
+            ),
+        };
+        format!(
+            "{backup}\nRanges may be kept until different times. Watches must start over, and locks \
+             that were granted later are lost.\n{} be refused permanently, and must stay switched \
+             off.",
+            self.subject(["will", "will"])
+        )
+    }
+
+    /// Returns the sentences that end a recovery.
+    pub(super) fn result_text(&self) -> String {
+        let has_forced_system_range = self.plan.ranges.iter().any(|one| one.range == RangeId(0));
+        let logins = if has_forced_system_range { " Users must log in again." } else { "" };
+        format!(
+            "Recovered {}. {} removed.{logins}\nEach recovered range has one replica until the \
+             cluster has added more. Replace the lost nodes, and run `holdfast cluster wait`.",
+            count(self.plan.ranges.len(), "range"),
+            self.subject(["is", "are"])
+        )
+    }
+
+    /// Returns the document that ends a recovery.
+    pub(super) fn result_json(&self, warnings: &[String]) -> Value {
+        let mut document = self.json();
+        document["warnings"] = json!(warnings);
+        document
+    }
+
+    fn json(&self) -> Value {
+        let range = |range: &RangeRecovery| {
+            let action = match range.action {
+                RecoveryAction::Recreate => "recreate",
+                RecoveryAction::Finish => "finish",
+                RecoveryAction::Fill => "fill",
+                _ => "force",
+            };
+            let source = self.sources.get(&range.range);
+            let revision = range.survivor.map(|survivor| survivor.revision.0);
+            json!({
+                "range": range.range.0, "keyspace": range.keyspace, "action": action,
+                "survivor": range.survivor.map(|survivor| survivor.node.0),
+                "backup": source.map(|source| &source.backup),
+                "kept_until_ms": self.kept_until_ms(range),
+                "kept_revision": revision.or(source.map(|source| source.revision)),
+                "lossless": range.is_lossless, "lost_revisions": range.lost_revisions,
+                "backup_is_newer": self.is_backup_newer(range),
+            })
+        };
+        json!({
+            "lost": self.plan.lost.iter().map(|node| node.0).collect::<Vec<_>>(),
+            "unfinished": self.plan.is_unfinished, "range_count": self.plan.range_count,
+            "last_backup_ms": self.backup_ms,
+            "ranges": self.plan.ranges.iter().map(range).collect::<Vec<_>>(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_wire::v1;
+
+    use super::*;
+
+    #[test]
+    fn plan_says_what_each_range_keeps_and_loses() {
+        let range = |range_id, action: v1::RecoveryAction, kept_until_ms| v1::RangeRecovery {
+            range_id,
+            keyspace: "shop".into(),
+            action: action.into(),
+            survivor: (kept_until_ms > 0).then_some(v1::Survivor {
+                node_id: 1,
+                kept_until_ms,
+                ..<_>::default()
+            }),
+            ..v1::RangeRecovery::default()
+        };
+        let force = v1::RecoveryAction::Force;
+        let ranges = vec![
+            v1::RangeRecovery { lost_revisions: 12, ..range(4, force, 1_250) },
+            v1::RangeRecovery { lossless: true, ..range(5, force, 1_000) },
+            range(6, v1::RecoveryAction::Recreate, 0),
+            range(7, v1::RecoveryAction::Recreate, 0),
+        ];
+        let (lost_node_ids, silent_ms, range_count) = (vec![2, 3], 840_000, 10);
+        let plan =
+            v1::RecoveryPlan { lost_node_ids, silent_ms, range_count, ranges, ..<_>::default() };
+        let source = RangeSource { backup: "b".into(), wall_ms: 2_000, revision: 9 };
+        let sources = [(RangeId(7), source)].into();
+        let plan = Report { plan: plan.into(), sources, backup_ms: Some(2_000) }.to_confirm();
+        let lines: Vec<_> = plan.text.lines().map(|line| line.split_whitespace()).collect();
+        let lines: Vec<_> =
+            lines.into_iter().map(|line| line.collect::<Vec<_>>().join(" ")).collect();
+        let expected = [
+            "Nodes 2, 3 have been unreachable for 14 minutes. Ranges to recover: 4 of 10.",
+            "range keyspace from kept until lost",
+            "4 shop node 1 1970-01-01T00:00:01.250Z later writes, if any; other nodes have seen 12 \
+             revisions more",
+            "5 shop node 1 1970-01-01T00:00:01.000Z nothing",
+            "6 shop - - ALL DATA: no replica remains",
+            "7 shop backup 1970-01-01T00:00:02.000Z writes after the backup",
+        ];
+        assert_eq!(lines[..6], expected);
+        assert!(lines[6].contains("may have writes that the survivors of 1 range lack"));
+        assert_eq!(plan.document["ranges"][0]["backup_is_newer"], true);
+        assert_eq!(plan.document["ranges"][3]["kept_revision"], 9);
+    }
+}
