@@ -63,7 +63,7 @@ pub async fn start_drain(cli: &Cli, node: NodeId, waits: bool, end: Option<Insta
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
-            started => return Ok(started?),
+            started => return started.map_err(crate::recover::with_remedy),
         };
         match look(cli, &cluster, node).await {
             Some(arrival) if !waits => {

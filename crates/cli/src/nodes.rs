@@ -15,7 +15,7 @@ use crate::cluster::{changes, say};
 use crate::exit::{Exit, refused, unfinished};
 use crate::moves::Snapshots;
 use crate::occupant::Occupant;
-use crate::{arrival, moves, output, session};
+use crate::{arrival, moves, output, recover, session};
 
 /// Pause between two looks at a node that is being drained.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
     // Afterwards the node has exited, and the map no longer has its address.
     let limit = STATUS_LIMIT.min(cli.timeout());
     let occupant = Occupant::of(&cli.endpoints, NodeId(node), limit).await;
-    cluster.remove_node(NodeId(node)).await?;
+    cluster.remove_node(NodeId(node)).await.map_err(recover::with_remedy)?;
     let sentence = format!("node {node} is removed. {}", aftercare(occupant));
     let successor = match occupant {
         Occupant::Member(successor) => Some(successor.0),

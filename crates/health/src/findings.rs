@@ -78,11 +78,18 @@ fn outages(observations: &Observations<'_>, assessment: &Assessment) -> Vec<Stri
         true => "a disk or a journal is full".to_owned(),
         false => format!("free disk space on {}", words::nodes(&full)),
     };
+    let remedy = match assessment.nodes.values().any(|node| node.presence == Presence::Down) {
+        true => {
+            "; bring the nodes back, or if they are permanently lost, see `holdfast cluster \
+             recover` and `holdfast backup create --salvage`"
+        }
+        false => "",
+    };
     let unavailable = ["is unavailable", "are unavailable"];
     let unknown = ["is in an unknown state", "are in an unknown state"];
     let sentences = [
         assessment.ranges.is_empty().then(|| "the cluster has no ranges yet".to_owned()),
-        sentence(Availability::NoQuorum, unavailable, "no leader has a quorum"),
+        sentence(Availability::NoQuorum, unavailable, &format!("no leader has a quorum{remedy}")),
         sentence(Availability::Stalled, unavailable, "replication is stalled"),
         sentence(Availability::DiskFull, ["rejects writes", "reject writes"], &space),
         sentence(Availability::Unspecified, unknown, "most replicas did not respond"),

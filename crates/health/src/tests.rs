@@ -120,7 +120,9 @@ fn a_leader_without_a_quorum_does_not_count_whatever_its_version() {
         let found = cluster.assess();
         assert_eq!(availability(&found), [NoQuorum, NoQuorum, Writable]);
         assert_eq!((found.led_by(NodeId(1)), found.level()), (0, Level::Bad));
-        assert_eq!(texts(&found)[0], "2 ranges (1, 2) are unavailable: no leader has a quorum");
+        let outage = &texts(&found)[0];
+        assert!(outage.starts_with("2 ranges (1, 2) are unavailable: no leader has a quorum; "));
+        assert!(outage.contains("`holdfast cluster recover`"), "{outage}");
         let summary = "Critical: 2 of 3 ranges unavailable; 2 of 5 nodes are unreachable.";
         assert_eq!(found.summary(), summary);
     }

@@ -151,7 +151,11 @@ impl fmt::Display for Reason {
             Self::ThirdNodeIsMissing => {
                 "the second replica becomes a voter once there is a third; add a node"
             }
-            Self::NoMajority => "a majority of the voters is unavailable; bring their nodes back",
+            Self::NoMajority => {
+                "a majority of the voters is unavailable; bring their nodes back, or if they are \
+                 permanently lost, see `holdfast cluster recover` and `holdfast backup create \
+                 --salvage`"
+            }
             Self::NoOtherNode => "no other node can take the replica; add a node",
             Self::NoRoomAnywhere => {
                 "no node has enough disk space for the range; add a node or a larger disk"
@@ -161,7 +165,10 @@ impl fmt::Display for Reason {
             Self::ReplicasDiffer => {
                 "its replicas differ, and it is unknown which are correct; run `holdfast check`"
             }
-            Self::MostNodesAreSilent => "most nodes are unreachable; check the network",
+            Self::MostNodesAreSilent => {
+                "most nodes are unreachable; check the network, or if they are permanently lost, \
+                 see `holdfast cluster recover`"
+            }
             Self::AnotherIsReplacedFirst => "another unreachable node or zone is replaced first",
             Self::NotNeeded => "the move is no longer needed",
             Self::LessUrgent => "a more urgent move replaces it",

@@ -225,7 +225,8 @@ fn dismiss(
         return Err(refused(format!("node {} has not been drained; {remedy}", node.0)));
     }
     if !can_remove(view, node) || is_named(records, node) {
-        let text = "still has replicas; wait until it is fully drained";
+        let text = "still has replicas; wait until it is fully drained, or if its ranges have \
+                    permanently lost their majority, see `holdfast cluster recover`";
         return Err(refused(format!("node {} {text}", node.0)));
     }
     Ok(Some(NodeRecord {
