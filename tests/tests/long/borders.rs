@@ -19,9 +19,11 @@ use tonic::Request;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Methods that need not succeed, although their requests are valid: they need other nodes, or a
 /// range that applies nothing at the time.
-const MAY_BE_REFUSED: [&str; 5] = [
+const MAY_BE_REFUSED: [&str; 7] = [
     "etcdserverpb.Cluster.MemberRemove",
     "etcdserverpb.Cluster.MemberPromote",
+    "holdfast.v1.Recovery.GetPlan",
+    "holdfast.v1.Recovery.Recover",
     "holdfast.v1.Cluster.MoveReplica",
     "holdfast.v1.Cluster.RemoveNode",
     "holdfast.v1.Cluster.StateHash",

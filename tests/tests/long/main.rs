@@ -39,6 +39,7 @@ mod replacement;
 mod restarts;
 mod restores;
 mod roles;
+mod runbook;
 mod semaphores;
 mod snapshots;
 #[path = "../support/mod.rs"]

@@ -56,6 +56,7 @@ fn users_of(method: &str) -> For {
         ("holdfast.v1.Cluster", _) => For::Administrators,
         ("holdfast.v1.BackupSchedules", "List") => For::Users,
         ("holdfast.v1.BackupSchedules", _) => For::Administrators,
+        ("holdfast.v1.Recovery", _) => For::Administrators,
         ("holdfast.v1.Session", _) => For::UsersOfKeyspace,
         ("etcdserverpb.Cluster", "MemberList") => For::UsersOfKeyspace,
         ("etcdserverpb.Maintenance", "Alarm" | "Status") => For::UsersOfKeyspace,
