@@ -21,7 +21,7 @@ pub struct Recovery {
     client: Client,
 }
 
-/// What a recovery does, and what it costs.
+/// The actions of a recovery, and the data that it may lose.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RecoveryPlan {
     /// The nodes that will never return, ascending.
@@ -50,7 +50,7 @@ pub struct RangeRecovery {
     pub keyspace_id: KeyspaceId,
     /// The hash positions that it owns.
     pub span: Span,
-    /// What the recovery does with it.
+    /// The action that the recovery takes.
     pub action: RecoveryAction,
     /// The remaining replica with the newest log, if there is one.
     pub survivor: Option<Survivor>,
@@ -60,7 +60,7 @@ pub struct RangeRecovery {
     pub lost_revisions: u64,
 }
 
-/// What a recovery does with a range.
+/// The action of a recovery on a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RecoveryAction {
@@ -86,7 +86,7 @@ pub struct Survivor {
     pub kept_until_ms: Option<u64>,
 }
 
-/// What a recovery does with ranges that have no survivor.
+/// The treatment of ranges that have no survivor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Unrecoverable {
     /// The request fails if there are any.

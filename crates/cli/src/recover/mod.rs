@@ -122,8 +122,8 @@ impl Recovery<'_> {
         let map = self.client.backups().map().await?;
         if let Some(member) = map.nodes.iter().find(|node| plan.lost.contains(&NodeId(node.id))) {
             return Err(refused(format!(
-                "every range still has a majority, so nothing needs recovery; remove each lost node \
-                 with `holdfast cluster drain {0} --wait` and `holdfast cluster remove {0}`",
+                "every range still has a majority, so nothing needs recovery; remove each lost \
+                 node with `holdfast cluster drain {0} --wait` and `holdfast cluster remove {0}`",
                 member.id
             )));
         }

@@ -117,9 +117,9 @@ impl Report {
             ),
         };
         format!(
-            "{backup}\nRanges may be kept until different times. Watches must start over, and locks \
-             that were granted later are lost.\n{} be refused permanently, and must stay switched \
-             off.",
+            "{backup}\nRanges may be kept until different times. Watches must start over, and \
+             locks that were granted later are lost.\n{} be refused permanently, and must stay \
+             switched off.",
             self.subject(["will", "will"])
         )
     }

@@ -174,8 +174,8 @@ fn not_taken_in(seed: &Seed, refusal: &Refusal) -> String {
     format!(
         "this node is empty and cannot join cluster {cluster} through {address}: {reason}; if it \
          was a member of that cluster, start it with its previous data directory (node.data_dir); \
-         if its data is lost, the cluster continues without it; if a majority of the nodes is lost, \
-         see `holdfast cluster recover` and `holdfast backup create --salvage`"
+         if its data is lost, the cluster continues without it; if a majority of the nodes is \
+         lost, see `holdfast cluster recover` and `holdfast backup create --salvage`"
     )
 }
 

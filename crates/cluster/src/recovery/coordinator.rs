@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! * No step is taken while the plan is worse than the confirmed one.
-//! * Range 0 is read before the surveys and written only if no decision was made since. A coordinator
-//!   that has been superseded therefore cannot change it after the release.
+//! * Range 0 is read before the surveys and written only if no decision was made since. A
+//!   coordinator that has been superseded therefore cannot change it after the release.
 //! * Nodes are released only when each has a copy of the mended range 0.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,7 @@ use crate::shared::own_node::OwnNode;
 use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records};
-use crate::system_range::store::put_step;
+use crate::system_range::store::{ACCESS_TIMEOUT, put_step};
 use crate::system_range::transaction::{Transaction, revision_of};
 
 /// The time for which no node must have heard from a lost one, unless `dead_after` is shorter.
@@ -54,8 +54,8 @@ const SILENCE_MIN: Duration = Duration::from_secs(60);
 const SURVEY_MAX: Duration = Duration::from_secs(4);
 /// Attempts to get the survey of a node.
 const SURVEY_ATTEMPTS: usize = 3;
-/// Longest wait for one read of range 0. The next one may know a newer map.
-const READ_MAX: Duration = Duration::from_secs(1);
+/// Time limit of the first read of range 0. It is short, because a retry may know a newer map.
+const READ_MIN: Duration = Duration::from_secs(1);
 /// Pause before something that has failed or is not ready is tried again.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Terms that a forced range skips. Clients may know terms that only the lost nodes have reached.
@@ -85,14 +85,14 @@ struct Run<'a> {
     reads_system_range: bool,
     /// Whether it has written its last transaction.
     has_mended: bool,
-    /// What it is doing, for the case that time runs out.
+    /// Its current activity, for the case that time runs out.
     activity: String,
     /// The ranges that it has seen in need, as they were before it changed them.
     done: BTreeMap<u64, v1::RangeRecovery>,
     warnings: BTreeSet<String>,
 }
 
-/// What one round has learned.
+/// The state that one round has found.
 struct Round {
     /// Range 0, or this node's copy while it is unavailable.
     records: Arc<Records>,
@@ -309,8 +309,10 @@ impl Run<'_> {
     /// Reads range 0 once it is available. Until then, returns this node's copy.
     async fn read_system_range(&mut self) -> Arc<Records> {
         let Coordinator { system_range, follower, .. } = self.coordinator;
+        let mut limit = READ_MIN;
         while self.reads_system_range {
-            let deadline = self.deadline.min(Deadline::after(READ_MAX));
+            let deadline = self.deadline.min(Deadline::after(limit));
+            limit = ACCESS_TIMEOUT.min(2 * limit);
             let read =
                 async { system_range.store()?.records(ReadLevel::Linearizable, deadline).await };
             match read.await {

@@ -1,8 +1,9 @@
 //! The keyspaces and ranges that the cluster should have after a recovery.
 //!
-//! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So three
-//! sources are combined, in this order: its records, the newest map from before it was forced, and
-//! the descriptors of the remaining replicas. Keyspaces are matched by ID, since names can change.
+//! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So
+//! three sources are combined, in this order: its records, the newest map from before it was
+//! forced, and the descriptors of the remaining replicas. Keyspaces are matched by ID, since names
+//! can change.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +17,8 @@ use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::system_range::layout::{Records, Versioned, system_keyspace};
 
 /// The remedy if a recovery is impossible.
-const SALVAGE: &str = "save what remains with `holdfast backup create STORE --salvage`, and restore \
-                       that or your last backup into a new cluster";
+const SALVAGE: &str = "save what remains with `holdfast backup create STORE --salvage`, and \
+                       restore that or your last backup into a new cluster";
 
 /// The source that knows a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

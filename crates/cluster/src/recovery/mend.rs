@@ -1,7 +1,7 @@
 //! The writes that make range 0 agree with the remaining nodes and their replicas.
 //!
-//! They do not fit one transaction. The coordinator writes a prefix of them, and computes them again
-//! from a new read of range 0 and new surveys, until none is left.
+//! They do not fit one transaction. The coordinator writes a prefix of them, and computes them
+//! again from a new read of range 0 and new surveys, until none is left.
 //!
 //! Invariants:
 //! * After any prefix, the [`Inventory`] is the same.
@@ -33,8 +33,8 @@ use crate::versions::RECOVERY;
 
 /// Operations of a transaction, besides the two for the cluster's own record.
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
-/// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may have
-/// used some that only clients and backups know.
+/// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may
+/// have used some that only clients and backups know.
 const MARGIN: u64 = 1_000;
 
 /// A change of one record.
@@ -342,8 +342,8 @@ pub(super) fn raised(known: &Cluster, surveys: &Surveys) -> Cluster {
     }
 }
 
-/// Returns the last transaction of a recovery. It raises the counters, and if range 0 was forced, it
-/// replaces the key for tokens: a token may stem from a password that range 0 has forgotten.
+/// Returns the last transaction of a recovery. It raises the counters, and if range 0 was forced,
+/// it replaces the key for tokens: a token may stem from a password that range 0 has forgotten.
 pub(super) fn last_transaction(records: &Records, surveys: &Surveys, key: Bytes) -> Transaction {
     let mut transaction = Transaction::new(records);
     transaction.cluster = raised(&transaction.cluster, surveys);
@@ -393,7 +393,7 @@ pub(super) fn remaining_problems(
         if !keyspace.suspended && ranges.into_iter().any(is_stuck) {
             problems.push(format!(
                 "keyspace {name:?} rejects clients, because a part of its replacement was lost; \
-                 repeat `holdfast keyspace replace`, or restore it with `holdfast restore --replace`"
+                 repeat `holdfast keyspace replace`, or run `holdfast restore --replace`"
             ));
         }
     }

@@ -19,7 +19,7 @@ use crate::versions::RECOVERY;
 /// The system range.
 pub(super) const SYSTEM_RANGE: RangeId = RangeId(0);
 
-/// What the remaining nodes have reported.
+/// The reports of the remaining nodes.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
     /// The nodes that the operator has named, and those of an unfinished recovery.

@@ -73,7 +73,7 @@ pub struct Survivor {
     pub last: EntryId,
 }
 
-/// What a recovery does with a range.
+/// The action of a recovery on a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
     /// The remaining replicas can elect a leader and commit. Nothing is lost.

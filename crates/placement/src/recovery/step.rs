@@ -30,7 +30,7 @@ pub struct NodeFence {
     pub held: BTreeSet<RangeId>,
 }
 
-/// What a coordinator knows after it has surveyed all remaining nodes.
+/// The knowledge of a coordinator after it has surveyed all remaining nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
     /// The attempt of this coordinator's last fence; `None` before the first one.
