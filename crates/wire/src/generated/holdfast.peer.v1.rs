@@ -230,7 +230,7 @@ pub struct EntryId {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-/// What a node knows about its replicas and the cluster. It contains no keys or values.
+/// The state of a node, its replicas and its map. It contains no keys or values.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeSurvey {
     #[prost(uint64, tag = "1")]

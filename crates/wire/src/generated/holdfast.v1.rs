@@ -1487,7 +1487,7 @@ pub struct PlanRecoveryRequest {
     #[prost(uint64, repeated, tag = "1")]
     pub lost_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
-/// What a recovery does, and what it costs.
+/// The actions of a recovery, and the data that it may lose.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecoveryPlan {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1578,7 +1578,7 @@ pub struct RecoverResponse {
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// What a recovery does with a range.
+/// The action of a recovery on a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RecoveryAction {
@@ -1618,7 +1618,7 @@ impl RecoveryAction {
         }
     }
 }
-/// What a recovery does with ranges that have no survivor.
+/// The treatment of ranges that have no survivor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum WithoutSurvivor {
