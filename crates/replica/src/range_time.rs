@@ -41,6 +41,9 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 const FALL_FACTOR: u32 = 2;
 /// The most received time that one message takes back.
 const FALL_MAX: Duration = Duration::from_millis(500);
+/// The most of its own time that a clock gains on another one, in thousandths: one of them runs
+/// 10 % fast, and the other one 10 % slow.
+const GAIN_PERMILLE_MAX: i128 = 182;
 
 /// Range time as received from a leader, continued by this node's own monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,13 +54,16 @@ pub(crate) struct LeaderTime {
     nanos: i128,
     /// Monotonic time when it was received.
     at: Duration,
+    /// The part of `nanos` that the last message did not confirm, and that this node's clock may
+    /// have gained on the leader's.
+    doubt: i128,
 }
 
 impl LeaderTime {
     /// Range time `clock_ms`, received from the leader of `term` at `monotonic` and sent at most a
     /// little before.
     pub(crate) fn new(term: Term, clock_ms: u64, monotonic: Duration) -> Self {
-        Self { term, nanos: i128::from(clock_ms) * 1_000_000, at: monotonic }
+        Self { term, nanos: i128::from(clock_ms) * 1_000_000, at: monotonic, doubt: 0 }
     }
 
     /// Returns the range time that is known after `newer` was received as well.
@@ -79,7 +85,9 @@ impl LeaderTime {
             true => passed.saturating_mul(FALL_FACTOR).min(FALL_MAX),
             false => Duration::ZERO,
         };
-        Self { nanos: newer.nanos.max(self.nanos_at(newer.at) - nanos(fall)), ..newer }
+        let kept = newer.nanos.max(self.nanos_at(newer.at) - nanos(fall));
+        let gain_max = self.doubt + nanos(passed) * GAIN_PERMILLE_MAX / 1_000;
+        Self { nanos: kept, doubt: gain_max.min(kept - newer.nanos), ..newer }
     }
 
     /// Returns the safer of two times that voters reported: the newer leader's or, for the same
@@ -95,8 +103,19 @@ impl LeaderTime {
 
     /// Returns the time to go on from: this one, unless the voters know a newer
     /// leader's time, `reported`.
+    ///
+    /// Messages that waited for a stalled process cannot show that its clock has gained on the
+    /// leader's. A voter that knows an earlier time of the same leader does show it.
     pub(crate) fn or_newer(self, reported: Option<Self>) -> Self {
-        reported.filter(|reported| reported.term > self.term).unwrap_or(self)
+        match reported {
+            Some(reported) if reported.term > self.term => reported,
+            Some(reported) if reported.term == self.term => {
+                let later = self.at.max(reported.at);
+                let ahead = self.nanos_at(later) - reported.nanos_at(later);
+                Self { nanos: self.nanos - ahead.clamp(0, self.doubt), doubt: 0, ..self }
+            }
+            _ => self,
+        }
     }
 
     /// Returns the term of the leader that sent it.
@@ -211,6 +230,21 @@ mod tests {
 
     fn seconds(s: u64) -> Duration {
         Duration::from_secs(s)
+    }
+
+    #[test]
+    fn a_voter_takes_back_what_a_fast_clock_gained_while_its_process_was_stalled() {
+        let told = |clock_ms, at| LeaderTime::new(Term(1), clock_ms, seconds(at));
+        // The leader's clock shows 9 s for 11 s of this one.
+        let stalled = told(100_000, 0).and_then(told(104_000, 11), SILENCE);
+        let start = |reported| stalled.or_newer(reported).at_ms(seconds(11)).1;
+        assert_eq!(start(None), 111_000);
+        assert_eq!(start(Some(told(109_000, 11))), 109_000);
+        assert_eq!(start(Some(told(112_000, 11))), 111_000);
+        // No difference of rates explains more.
+        assert_eq!(start(Some(told(50_000, 11))), 108_998);
+        let confirmed = stalled.and_then(told(112_000, 12), SILENCE);
+        assert_eq!(confirmed.or_newer(Some(told(50_000, 12))).at_ms(seconds(12)).1, 112_000);
     }
 
     /// Returns a clock that starts at monotonic time `at` from a stamp that was reached just then.
