@@ -17,6 +17,7 @@
 //! Kroening, "Faster linearizability checking via P-compositionality" (2015).
 
 mod bank;
+mod cuts;
 mod evidence;
 mod hashes;
 mod leases;
@@ -35,6 +36,7 @@ pub mod wgl;
 mod witness;
 
 pub use bank::BankTotal;
+pub use cuts::{CUT_PROCESS, Cuts};
 pub use evidence::{Evidence, Quota};
 pub use hashes::ReplicaHashes;
 pub use leases::{Lifetimes, Punctuality};
