@@ -10,7 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use async_trait::async_trait;
 use holdfast_client::Client;
-use holdfast_testkit::check::{Checker, Evidence, Punctuality, Quota, Report, everything, judge};
+use holdfast_testkit::check::{
+    Checker, Cuts, Evidence, Punctuality, Quota, Report, everything, judge,
+};
 use holdfast_testkit::history::{
     self, History, Level, Operation, Outcome, Record, Recorder, Request, RunClock,
 };
@@ -260,7 +262,7 @@ impl Seen {
     pub fn judge(&self, quota: Quota, demanded: &[&'static str]) -> Result<Report> {
         let history = self.history()?;
         let mut checkers = everything(punctuality(&history));
-        checkers.push(Box::new(Evidence(quota)) as Box<dyn Checker>);
+        checkers.extend([Box::new(Evidence(quota)) as Box<dyn Checker>, Box::new(Cuts)]);
         let report = judge(&history, &checkers);
         let report = demanded.iter().fold(report, |report, name| report.demand(name, 5));
         if report.is_clean() {

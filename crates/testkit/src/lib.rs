@@ -8,6 +8,7 @@
 //! * Every random choice is drawn from a seed, and the seed is printed.
 
 pub mod kv;
+pub mod restores;
 pub mod sim;
 
 pub use holdfast_checkers::{check, history, workload};

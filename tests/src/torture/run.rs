@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, History};
+use anyhow::{Context, Result, anyhow, ensure};
+use futures_util::future::join;
+use holdfast_client::{Client, Environment, History};
 use holdfast_testkit::Random;
 use holdfast_testkit::check::{Quota, Verdict};
+use holdfast_testkit::restores::Restores;
 use holdfast_testkit::workload::Plan;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::hashes;
@@ -53,6 +56,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(25);
 /// Number of these that each strike adds in which nodes come and go. It takes minutes, and the
 /// checkers must still be able to hold the history.
 const PAUSES_PER_TURNOVER: u32 = 4;
+/// Time between the cuts of the backup schedule, in longest pauses of a client.
+const PAUSES_PER_CUT: u32 = 80;
+/// The first cluster version with backups.
+const BACKUPS_VERSION: u32 = 5;
 
 /// One nemesis, or two at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,18 +163,27 @@ async fn stricken(
 ) -> Result<(RunCounts, Option<usize>)> {
     let seed = load.seed();
     let mut field = Field::new(cluster, client.clone(), Random::new(seed));
-    let mut proofs = Vec::new();
-    for strike in strikes {
-        sleep(CALM).await;
-        proofs.extend(struck(&mut field, &load, strike, stand).await.context(strike.to_string())?);
-        let lost = field.is_weak_lost.then_some(field.weak);
-        field.cluster.healthy_but_for(lost).await.with_context(|| format!("after {strike}"))?;
-        let used = load.acknowledges(CHANGES_AFTER_STRIKE).await;
-        used.with_context(|| format!("after {strike}"))?;
-    }
-    sleep(CALM).await;
+    let has_backups = field.cluster.status(1).await?.cluster_version >= BACKUPS_VERSION;
+    let restores = Restores::new(client, &Environment::default(), load.recorder());
+    let stop = Notify::new();
+    let period = plan(seed, strikes).pause_max * PAUSES_PER_CUT;
+    let backups = async {
+        if has_backups { restores.back_up(period, stop.notified()).await } else { Ok(()) }
+    };
+    let faults = async {
+        let proofs = strike_all(&mut field, &load, strikes, stand).await;
+        stop.notify_one();
+        proofs
+    };
+    let (proofs, backed_up) = join(faults, backups).await;
+    let proofs = proofs?;
+    backed_up.map_err(|why| anyhow!("backups: {why}"))?;
     let lost = field.is_weak_lost.then_some(field.weak);
     let seen = load.stop().await?;
+    if has_backups {
+        let cuts = restores.check_every_cut().await.map_err(|why| anyhow!("restores: {why}"))?;
+        ensure!(cuts >= 2, "no evidence: {cuts} cuts were restored");
+    }
     let turnovers = field.turnovers;
     let hashes = hashes::take(cluster, client.keyspace_name(), seen.recorder(), lost).await;
     let hashes = hashes.context("hashes of replicas")?;
@@ -192,6 +208,26 @@ async fn stricken(
         judged,
     };
     Ok((counts, lost))
+}
+
+/// Performs the strikes one after the other, and returns the proofs of their nemeses.
+async fn strike_all(
+    field: &mut Field<'_>,
+    load: &Load,
+    strikes: &[Strike],
+    stand: Duration,
+) -> Result<Vec<String>> {
+    let mut proofs = Vec::new();
+    for strike in strikes {
+        sleep(CALM).await;
+        proofs.extend(struck(field, load, strike, stand).await.context(strike.to_string())?);
+        let lost = field.is_weak_lost.then_some(field.weak);
+        field.cluster.healthy_but_for(lost).await.with_context(|| format!("after {strike}"))?;
+        let used = load.acknowledges(CHANGES_AFTER_STRIKE).await;
+        used.with_context(|| format!("after {strike}"))?;
+    }
+    sleep(CALM).await;
+    Ok(proofs)
 }
 
 /// Returns the evidence that a run with this many nemeses must provide.

@@ -409,7 +409,7 @@ fn operation(step: &Step) -> sdk::Operation {
 
 /// Converts an entry. A value that is not UTF-8 becomes text that no client wrote, so that a
 /// checker reports it.
-fn item(entry: &sdk::Entry) -> Item {
+pub(crate) fn item(entry: &sdk::Entry) -> Item {
     Item {
         value: String::from_utf8_lossy(&entry.value).into_owned(),
         revision: entry.revision.0,

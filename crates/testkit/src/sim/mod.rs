@@ -12,6 +12,7 @@
 //! Source: turmoil for network and time.
 
 mod audit;
+mod backups;
 mod bootstrap;
 mod brakes;
 mod buggify;

@@ -110,6 +110,8 @@ pub struct Options {
     pub has_offices: bool,
     /// Whether clients use the etcd API during the run, besides the native one.
     pub has_etcd: bool,
+    /// Whether backups are created during the run, and every cut is restored at its end.
+    pub has_backups: bool,
     /// Rate at which a disk reads and writes.
     pub disk_bytes_per_second: u64,
     /// Whether disks copy on write, so that nodes keep a ballast.
@@ -367,6 +369,7 @@ impl Options {
             is_audited: false,
             has_offices: false,
             has_etcd: false,
+            has_backups: false,
             copies_on_write: false,
             memtable_bytes: 16 << (10 + random.below(6)),
             segment_bytes: 256 << (10 + random.below(4)),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use holdfast_client::{Error, History as Versions, KeyspaceOptions};
 use parking_lot::Mutex;
 
+use super::backups::Backups;
 use super::churn::Churn;
 use super::cluster::{Cluster, Violation};
 use super::etcd::Etcd;
@@ -93,6 +94,7 @@ struct Storm {
     nemesis: Nemesis,
     invariants: Invariants,
     ledgers: Option<Ledgers>,
+    backups: Option<Backups>,
     history: History,
     verdicts: check::Report,
 }
@@ -111,6 +113,7 @@ impl Storm {
             trace: Trace::default(),
             invariants: Invariants::default(),
             ledgers: None,
+            backups: None,
             history: History::default(),
             verdicts: check::Report::default(),
         }
@@ -180,6 +183,8 @@ impl Storm {
             has_offices.then(|| Offices::begin(cluster, self.seed, &self.options, &self.trace));
         let has_etcd = self.options.has_etcd;
         let etcd = has_etcd.then(|| Etcd::begin(cluster, self.seed, &self.options, &self.trace));
+        let Options { has_backups, storm, .. } = self.options;
+        self.backups = has_backups.then(|| Backups::begin(cluster, storm, load.recorder()));
         let clients = (&load, churn.as_ref(), offices.as_ref(), etcd.as_ref());
         let outcome = self.work_and_heal(cluster, clients, turnover.as_mut());
         for struck in self.nemesis.times() {
@@ -240,6 +245,9 @@ impl Storm {
         offices.map_or(Ok(()), |offices| offices.finish(cluster, 4 * HEALING_MAX))?;
         etcd.map_or(Ok(()), |etcd| etcd.finish(cluster, 4 * HEALING_MAX))?;
         load.audit(cluster, 2 * HEALING_MAX)?;
+        self.backups
+            .as_ref()
+            .map_or(Ok(()), |backups| backups.finish(cluster, 20 * HEALING_MAX))?;
         let out = self.out(cluster);
         super::remains::settle(cluster, &out)?;
         self.compare(cluster, load)?;

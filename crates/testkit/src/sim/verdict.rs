@@ -2,7 +2,7 @@
 
 use super::faults::FaultKind;
 use super::options::Options;
-use crate::check::{Evidence, Punctuality, Quota, Report, Service, everything, judge};
+use crate::check::{Cuts, Evidence, Punctuality, Quota, Report, Service, everything, judge};
 use crate::history::History;
 use crate::workload::Kind;
 
@@ -42,6 +42,9 @@ pub(super) fn judge_run(history: &History, options: &Options) -> Report {
         ..Quota::default()
     };
     checkers.push(Box::new(Evidence(quota)));
+    if options.has_backups {
+        checkers.push(Box::new(Cuts));
+    }
     checkers.push(Box::new(Service {
         silence_max_ms: if options.is_enduring { SILENCE_MAX_MS } else { u64::MAX },
         put_max_ms: if is_calm && options.spares == 0 { PUT_CALM_MAX_MS } else { u64::MAX },

@@ -426,6 +426,14 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
         &[node_long("outside", "a_node_asks_others_for_what_its_own_replica_is_no_member_of")],
     ),
     (
+        d::MARKS_RELEASED_EARLY,
+        &[testkit("backups", "an_increment_follows_a_failed_backup_however_short_the_history")],
+    ),
+    (
+        d::FLOOR_FROM_BACKUP,
+        &[testkit("backups", "no_revision_repeats_even_if_a_backup_is_restored_twice")],
+    ),
+    (
         d::UNKNOWN_OUTCOME_REPEATED,
         &[client("retries", "a_put_without_session_is_never_sent_again_after_an_unknown_outcome")],
     ),
