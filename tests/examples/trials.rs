@@ -1,8 +1,8 @@
 //! Runs large and long trials of real processes from the command line; the last line is a summary.
 //!
 //! ```text
-//! trials [--only drops,removal,memory,stall,restore,space,links,turnover,logins,limits,strangers]
-//!        [--scale PERCENT] [--json FILE]
+//! trials [--only drops,removal,memory,stall,restore,space,links,turnover,logins,limits,strangers,
+//!        backups] [--scale PERCENT] [--json FILE]
 //! ```
 
 use std::process::ExitCode;

@@ -7,6 +7,7 @@
 
 pub(crate) mod abuse;
 pub(crate) mod availability;
+mod backups;
 mod drops;
 pub(crate) mod lifetimes;
 mod limits;
@@ -65,6 +66,8 @@ pub enum Trial {
     Limits,
     /// Callers say nothing, or measure refusals.
     Strangers,
+    /// Millions of keys are backed up and restored.
+    Backups,
     /// Clients send more than nodes can take.
     Abuse {
         /// The duration of the abuse.
@@ -120,7 +123,7 @@ pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, R
 
 impl Trial {
     /// The trials of `make trials`, which have no parameter but the scale.
-    pub const SCALED: [Self; 11] = [
+    pub const SCALED: [Self; 12] = [
         Self::Drops,
         Self::Removal,
         Self::Memory,
@@ -132,6 +135,7 @@ impl Trial {
         Self::Logins,
         Self::Limits,
         Self::Strangers,
+        Self::Backups,
     ];
 
     /// Runs the trial; fails if something cannot be measured, or a response is wrong.
@@ -148,6 +152,7 @@ impl Trial {
             Self::Logins => logins::trial(scale).await,
             Self::Limits => limits::trial(scale).await,
             Self::Strangers => strangers::trial(scale).await,
+            Self::Backups => backups::trial(scale).await,
             Self::Abuse { time, seed } => abuse::trial(time, seed).await,
             Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
             Self::Availability { event, count } => availability::trial(event, count).await,
