@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile bench-report dist check-platforms
+        coverage bench-profile bench-report dist check-platforms test-s3
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -131,6 +131,9 @@ test-rest: ### test the REST API against its OpenAPI description (EXAMPLES=100 p
 
 test-console: ### test the console in headless Chromium (MOCK=1 uses mock data and skips the build)
 	@CARGO="$(CARGO)" tests/console/run $(if $(MOCK),mock)
+
+test-s3: ### back up to a real S3 server, SeaweedFS, restart it meanwhile, and restore
+	@CARGO="$(CARGO)" tests/s3
 
 test-patroni: ### run Patroni with two PostgreSQL servers through node and leader failures
 	@CARGO="$(CARGO)" tests/patroni/run

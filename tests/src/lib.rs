@@ -32,6 +32,7 @@ mod rpc;
 pub mod runner;
 mod scenario;
 pub mod score;
+mod seaweed;
 pub mod torture;
 pub mod trials;
 mod wait;
@@ -52,6 +53,7 @@ pub use node::{Node, WrongClock};
 pub use report::Report;
 pub use rpc::{RawCodec, Rpc, refusal};
 pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
+pub use seaweed::Seaweed;
 pub use wait::eventually;
 
 /// Records from Debian's package index (key TAB value), as a sample of input for `holdfast load`.

@@ -28,6 +28,7 @@ mod logs;
 mod manual;
 mod metrics;
 mod minority;
+mod object_store;
 mod one_way;
 mod overheard;
 mod panics;

@@ -165,7 +165,7 @@ fn encryption_needs_few_libraries() {
     let compiled = left_without(&packages, &[]);
     let others = left_without(&packages, &FOR_ENCRYPTION);
     let brought: Vec<&str> = compiled.difference(&others).copied().collect();
-    assert!(brought.contains(&"untrusted"), "{brought:?}");
+    assert!(brought.contains(&"ring"), "{brought:?}");
     assert!(brought.len() <= FOR_ENCRYPTION_MAX, "{} libraries: {brought:?}", brought.len());
 }
 
