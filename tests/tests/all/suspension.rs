@@ -45,7 +45,7 @@ fn every_api_reports_a_suspension_and_works_at_the_floor_afterwards() {
         let options = KeyspaceOptions { kind: KeyspaceKind::Etcd, ..KeyspaceOptions::default() };
         let id = client.cluster().create_keyspace_with(KEYSPACE, options).await?.id;
         let old = client.put("k", "old").await?.revision.0;
-        let mut watch = client.watch("k").await?;
+        let mut watch = client.watch("k").start().await?;
         let range_id = client.map().lookup(KEYSPACE, 0)?.id.0;
         let (backups, rpc, http) = (client.backups(), cluster.rpc(2).await?, &cluster.node(3).http);
         backups.suspend(v1::FillRequest { range_id }).await?;
