@@ -33,6 +33,7 @@ mod one_way;
 mod overheard;
 mod panics;
 mod pauses;
+mod recovery;
 mod released;
 mod released_fcd813d4;
 mod removals;

@@ -468,6 +468,9 @@ impl Machine {
         config.journal.retention_range_bytes = self.options.retention_bytes;
         config.peers.snapshot_bytes_per_second = self.options.snapshot_bytes_per_second;
         config.cluster.check_interval_ms = self.options.check_interval.as_millis() as u64;
+        if let Some(dead_after) = self.options.dead_after {
+            config.cluster.dead_after_ms = dead_after.as_millis() as u64;
+        }
         let state = self.state.lock();
         config.cluster.seeds = state.seeds.clone();
         config.node.zone = state.zone.to_owned();

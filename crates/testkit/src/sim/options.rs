@@ -133,6 +133,8 @@ pub struct Options {
     pub is_squeezed: bool,
     /// Time within which the nodes compare the replicas of each range; zero = never.
     pub check_interval: Duration,
+    /// Silence after which the replicas of a node are replaced; `None` = the default.
+    pub dead_after: Option<Duration>,
     /// Whether syncs take time, and power-cut images of the disks are checked: for the votes and
     /// entries that replicas have promised, and for a recovery without damage.
     pub audits_disks: bool,
@@ -379,6 +381,7 @@ impl Options {
             value_bytes: 4 << random.below(8),
             is_squeezed: false,
             check_interval: Duration::ZERO,
+            dead_after: None,
             audits_disks: false,
             is_buggified: false,
             has_tiny_watch_buffers: false,

@@ -4,6 +4,7 @@ mod backups;
 mod campaigns;
 mod halfway;
 mod health;
+mod lost_majority;
 mod names;
 mod public_histories;
 mod runs;

@@ -1,0 +1,132 @@
+//! What must be left after a recovery, judged without the coordinator's own survey.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use holdfast_client::RecoveryPlan;
+use holdfast_journal::LogPosition;
+use holdfast_kv::{At, ScanRequest};
+use holdfast_model::{RangeId, Revision, Span, position};
+use holdfast_replica::Hosted;
+
+use super::clients::{History, KEY_BYTES, PREFIX};
+use super::replicas;
+use crate::sim::cluster::{Cluster, Violation};
+use crate::sim::load::KEYSPACE;
+
+/// Revisions from this one on were handed out after a recovery, which continues at the wall time.
+pub(super) const RECOVERED_FROM: Revision = Revision(1 << 40);
+
+/// The remaining replicas of the clients' ranges, before the recovery.
+pub(super) struct Evidence {
+    spans: BTreeMap<RangeId, Span>,
+    /// The end of each range's newest log, and the keys that this replica has applied or logged.
+    newest: BTreeMap<RangeId, (Option<LogPosition>, BTreeSet<String>)>,
+}
+
+impl Evidence {
+    pub(super) fn collect(cluster: &Cluster, remaining: &[usize]) -> Result<Self, Violation> {
+        let mut evidence = Self { spans: BTreeMap::new(), newest: BTreeMap::new() };
+        for node in remaining.iter().filter_map(|machine| cluster.node(*machine)) {
+            let map = node.map().load();
+            let ranges = map.ranges_of(KEYSPACE).unwrap_or_default();
+            evidence.spans.extend(ranges.iter().map(|range| (range.id, range.span)));
+            let hosted = node.registry().hosted();
+            for hosted in hosted.values().filter(|h| h.descriptor.keyspace == KEYSPACE) {
+                let last = hosted.journal.log_state(hosted.group).last;
+                let newest = evidence.newest.entry(hosted.group.range).or_default();
+                if last > newest.0 {
+                    *newest = (last, keys_of(hosted)?);
+                }
+            }
+        }
+        Ok(evidence)
+    }
+
+    /// Whether every range has one of `keys`.
+    pub(super) fn is_covered_by<'a>(&self, keys: impl Iterator<Item = &'a String>) -> bool {
+        keys.map(|key| self.range_of(key)).collect::<BTreeSet<_>>().len() == self.spans.len()
+    }
+
+    fn range_of(&self, key: &str) -> RangeId {
+        let mut spans = self.spans.iter();
+        let found = spans.find(|(_, span)| span.contains(position(key.as_bytes())));
+        *found.expect("the spans cover the ring").0
+    }
+
+    /// Checks the recovered cluster, and the history of its clients.
+    pub(super) fn check(
+        &self,
+        cluster: &Cluster,
+        plan: &RecoveryPlan,
+        history: &History,
+    ) -> Result<(), Violation> {
+        if let Some(pair) = history.tokens.windows(2).find(|pair| pair[0] >= pair[1]) {
+            return Err(Violation(format!("fencing token {} follows {}", pair[1], pair[0])));
+        }
+        let mut revisions = BTreeSet::new();
+        let mut lost = 0;
+        for (key, revision) in &history.writes {
+            let range = self.range_of(key);
+            if !revisions.insert((range, *revision)) {
+                return Err(Violation(format!("{range} has handed out {revision:?} twice")));
+            }
+            let planned = plan.ranges.iter().find(|planned| planned.range == range);
+            let is_kept = planned.is_none_or(|planned| {
+                let applied = planned.survivor.map(|survivor| survivor.revision);
+                planned.is_lossless || Some(*revision) <= applied || *revision >= RECOVERED_FROM
+            });
+            let found = revision_of(cluster, range, key)?;
+            if found != Some(*revision) && (is_kept || found.is_some()) {
+                return Err(Violation(format!("{key} of {revision:?} is {found:?}: {planned:?}")));
+            }
+            lost += usize::from(found.is_none());
+        }
+        for range in plan.ranges.iter().map(|planned| planned.range) {
+            for key in self.newest.get(&range).iter().flat_map(|(_, keys)| keys) {
+                if revision_of(cluster, range, key)?.is_none() {
+                    return Err(Violation(format!("{key} was in the newest log of {range}")));
+                }
+            }
+        }
+        let (forced, written) = (plan.ranges.len(), history.writes.len());
+        cluster.say(format_args!("{forced} ranges recovered; {lost} of {written} writes lost"));
+        Ok(())
+    }
+}
+
+/// Returns the keys that a replica has applied, and those in the rest of its log.
+fn keys_of(hosted: &Hosted) -> Result<BTreeSet<String>, Violation> {
+    let failed = |error: &dyn std::fmt::Display| Violation(format!("{hosted:?}: {error}"));
+    let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
+    let reader = hosted.replica.reader();
+    let mut keys = BTreeSet::new();
+    let mut request = reader.range_config().map(|_| ScanRequest::new(PREFIX, "x"));
+    while let Some(next) = &request {
+        let page = reader.scan(next).map_err(|error| failed(&error))?;
+        keys.extend(page.entries.iter().map(|entry| text(&entry.key)));
+        request = page.resume.map(|start| ScanRequest::new(start, "x"));
+    }
+    let last = hosted.journal.log_state(hosted.group).last.map_or(0, |last| last.index);
+    for index in reader.point().index.0 + 1..=last {
+        let read = hosted.journal.read(hosted.group, index..index + 1, 1);
+        for entry in read.map_err(|error| failed(&error))? {
+            let logged = entry.payload.windows(KEY_BYTES);
+            keys.extend(logged.filter(|key| key.starts_with(PREFIX.as_bytes())).map(text));
+        }
+    }
+    Ok(keys)
+}
+
+/// Returns the revision of `key` in a replica of `range`; all replicas are equal by now.
+fn revision_of(
+    cluster: &Cluster,
+    range: RangeId,
+    key: &str,
+) -> Result<Option<Revision>, Violation> {
+    let hosted = replicas(cluster, range).next();
+    let hosted = hosted.ok_or_else(|| Violation(format!("{range} has no replica")))?;
+    let found = hosted.replica.reader().get(&Bytes::copy_from_slice(key.as_bytes()), At::Current);
+    let found = found.map_err(|error| Violation(format!("{range} cannot be read: {error}")))?;
+    Ok(found.map(|entry| entry.revision))
+}

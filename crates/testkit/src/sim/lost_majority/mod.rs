@@ -1,0 +1,287 @@
+//! Nodes are permanently lost while clients work, and an operator recovers the cluster.
+//!
+//! A run checks that:
+//! * the recovery finishes, also if a node loses power at one of its steps;
+//! * everything is kept that the plan called kept, and the whole log of each survivor;
+//! * no revision and no fencing token repeats, and no watch hangs;
+//! * the lost nodes are refused when they return;
+//! * all ranges serve again and regain their replicas, which agree.
+
+mod clients;
+mod evidence;
+mod recovering;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_client::{Error, Unrecoverable};
+use holdfast_env::sim::Random;
+use holdfast_model::RangeId;
+use holdfast_replica::{Hosted, MembershipInfo};
+use holdfast_runtime::sleep;
+
+use self::clients::Clients;
+use self::evidence::Evidence;
+use super::cluster::{Cluster, LinkState, Violation};
+use super::invariants::Invariants;
+use super::load::KEYSPACE;
+use super::machine::MachineState;
+use super::options::{COARSE_TICK, Options};
+use super::run::found;
+use super::scheduled::scheduled;
+use super::system::System;
+use super::trace::Trace;
+use super::turnover::{id_of, machine_of};
+
+pub use recovering::RecoveryStep;
+
+/// Ranges of the keyspace that the clients use.
+const RANGES: u32 = 2;
+/// Silence after which a node's replicas are replaced, and after which it may be declared lost.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+/// Longest wait for something that needs no new replicas.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Longest time until all ranges have their replicas again.
+const REPAIR_MAX: Duration = Duration::from_secs(400);
+/// Interval at which slow conditions are checked.
+const LOOK: Duration = Duration::from_millis(500);
+/// Part of every refusal of a lost node.
+const REFUSAL: &str = "was declared lost";
+
+/// The steps of a move at which nodes can be lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MovePhase {
+    /// The move is planned, and its replica is created.
+    Created,
+    /// That replica is a learner.
+    Learning,
+    /// The membership is joint.
+    Joint,
+    /// The leader has appended the new voters.
+    Changed,
+}
+
+/// A loss of nodes, and the faults of the recovery.
+#[derive(Clone, Copy, Debug)]
+pub struct MajorityLoss {
+    /// The nodes of the cluster, three or five.
+    pub nodes: usize,
+    /// The voters of one range that are lost: two, or all three.
+    pub lost: usize,
+    /// The step that a move of that range has reached, if there is one. It needs five nodes.
+    pub in_move: Option<MovePhase>,
+    /// The step of the recovery at which a remaining node loses power, if any does.
+    pub interrupted_at: Option<RecoveryStep>,
+}
+
+/// Runs a cluster through `loss`. The seed chooses the range, the nodes, whether they are switched
+/// off or only unreachable, and whether they acknowledge writes among themselves before.
+///
+/// # Errors
+/// [`Violation`]: one of the checks of this module has failed.
+pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, Trace) {
+    let options = Options {
+        nodes: loss.nodes,
+        spares: 3_usize.saturating_sub(loss.nodes - loss.lost),
+        dead_after: Some(DEAD_AFTER),
+        audits_disks: seed.is_multiple_of(4),
+        is_brief: true,
+        tick: COARSE_TICK,
+        faults: Vec::new(),
+        ..Options::drawn(seed)
+    };
+    scheduled(seed, options, move |cluster| {
+        let mut random = Random::new(seed ^ 0x10_57ed);
+        found(cluster, &Trace::default(), RANGES)?;
+        settle(cluster)?;
+        let clients = Clients::start(cluster);
+        cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
+        let lost = choose_victims(cluster, loss, &mut random)?;
+        let ids: Vec<u64> = lost.iter().filter_map(|machine| id_of(cluster, *machine)).collect();
+        let remaining: Vec<usize> = (0..loss.nodes).filter(|one| !lost.contains(one)).collect();
+        let is_off = lose(cluster, &lost, &remaining, &mut random)?;
+        cluster.run_for(DEAD_AFTER)?;
+        let evidence = Evidence::collect(cluster, &remaining)?;
+        let without_survivor =
+            if loss.lost < 3 { Unrecoverable::Refuse } else { Unrecoverable::Empty };
+        let order = recovering::Order { ids, remaining, without_survivor };
+        let plan = recovering::recover(cluster, &order, loss.interrupted_at, &mut random)?;
+        clients.await_service(cluster, &evidence)?;
+        refuse(cluster, &lost, &order.remaining, is_off)?;
+        clients.slow_down();
+        (loss.nodes..cluster.nodes()).for_each(|spare| cluster.take_in(spare));
+        let mut invariants = settle(cluster)?;
+        clients.finish(cluster)?;
+        conclude(cluster, &mut invariants)?;
+        evidence.check(cluster, &plan, &clients.history())
+    })
+}
+
+/// Returns the machines that belong to the cluster.
+fn members(cluster: &Cluster) -> impl Iterator<Item = usize> {
+    (0..cluster.nodes()).filter(|machine| cluster.belongs(*machine))
+}
+
+/// Returns the running replicas of `range` on the machines that belong to the cluster.
+fn replicas(cluster: &Cluster, range: RangeId) -> impl Iterator<Item = Arc<Hosted>> {
+    let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
+    nodes.filter_map(move |node| node.registry().hosted().get(&range).cloned())
+}
+
+/// Returns the members of `range` as its leader knows them.
+fn led(cluster: &Cluster, range: RangeId) -> Option<MembershipInfo> {
+    replicas(cluster, range).find(|hosted| hosted.leads()).map(|h| h.replica.membership())
+}
+
+/// Waits until all machines have joined, every range has three voters and nothing moves. Returns
+/// the checker of the invariants, which starts here because a recovery breaks them.
+fn settle(cluster: &mut Cluster) -> Result<Invariants, Violation> {
+    let mut invariants = Invariants::default();
+    let end = cluster.elapsed() + REPAIR_MAX;
+    let mut calm_looks = 0;
+    // The planner pauses between two moves.
+    while calm_looks < 6 {
+        let until = cluster.elapsed() + LOOK;
+        while cluster.elapsed() < until {
+            cluster.step()?;
+            invariants.look(cluster, |_| false)?;
+        }
+        let unread = || Some("range 0 cannot be read".to_owned());
+        let unrest = System::read(cluster).map_or_else(unread, |system| system.unrest());
+        let unready = |machine| cluster.node(machine).map_or_else(unread, |n| n.readiness().err());
+        let unrest = unrest.or_else(|| members(cluster).find_map(unready));
+        calm_looks = if unrest.is_none() { calm_looks + 1 } else { 0 };
+        if let Some(why) = unrest.filter(|_| cluster.elapsed() >= end) {
+            return Err(Violation(format!("the cluster does not settle: {why}")));
+        }
+    }
+    Ok(invariants)
+}
+
+/// Chooses a range, moves it if `loss` says so, and returns the machines of the voters to lose.
+fn choose_victims(
+    cluster: &mut Cluster,
+    loss: MajorityLoss,
+    random: &mut Random,
+) -> Result<Vec<usize>, Violation> {
+    let hosts = |range| -> BTreeSet<u64> {
+        replicas(cluster, range).map(|hosted| hosted.descriptor.node_id).collect()
+    };
+    let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
+    let mut ranges = BTreeSet::new();
+    for hosted in nodes.map(|node| node.registry().hosted()) {
+        let used = hosted.values().filter(|hosted| hosted.descriptor.keyspace == KEYSPACE);
+        ranges.extend(used.map(|hosted| hosted.group.range));
+    }
+    ranges.insert(RangeId(0));
+    // Range 0 cannot be recovered without a survivor.
+    ranges.retain(|range| loss.lost < 3 || hosts(*range) != hosts(RangeId(0)));
+    let range = ranges.iter().nth(random.below(ranges.len().max(1) as u64) as usize).copied();
+    let range = range.ok_or_else(|| Violation("all ranges are on the nodes of range 0".into()))?;
+    cluster.run_until("the range is led", PATIENCE, |cluster| led(cluster, range).is_some())?;
+    if let Some(phase) = loss.in_move {
+        move_until(cluster, range, phase, random)?;
+    }
+    let membership = led(cluster, range).ok_or_else(|| Violation("the leader is gone".into()))?;
+    let set = &membership.voters[random.below(membership.voters.len() as u64) as usize];
+    let voters = set.iter().filter_map(|voter| machine_of(cluster, membership.members[voter]));
+    let mut lost: Vec<usize> = voters.collect();
+    while lost.len() > loss.lost {
+        lost.remove(random.below(lost.len() as u64) as usize);
+    }
+    cluster.say(format_args!("{range} loses the machines {lost:?} of {membership:?}"));
+    Ok(lost)
+}
+
+/// Has an operator move a replica of `range`, and returns as soon as the move has reached `phase`.
+fn move_until(
+    cluster: &mut Cluster,
+    range: RangeId,
+    phase: MovePhase,
+    random: &mut Random,
+) -> Result<(), Violation> {
+    let before = led(cluster, range).unwrap_or_default();
+    let from = before.members.values().nth(random.below(3) as usize).copied().unwrap_or_default();
+    cluster.run_client("mover", PATIENCE, move |client| async move {
+        // One of unknown outcome may have begun.
+        while let Err(error) = client.cluster().move_replica(range, from, None).await
+            && !matches!(error, Error::Unknown(_))
+        {
+            sleep(LOOK).await;
+        }
+    });
+    cluster.run_until("the move reaches its step", PATIENCE, |cluster| {
+        led(cluster, range).is_some_and(|now| match phase {
+            MovePhase::Created => replicas(cluster, range).count() > before.members.len(),
+            MovePhase::Learning => now.members.len() > before.members.len(),
+            MovePhase::Joint => now.is_joint(),
+            MovePhase::Changed => !now.is_joint() && now.voters != before.voters,
+        })
+    })
+}
+
+/// Loses machines. Returns whether they are switched off; otherwise nothing can reach them.
+fn lose(
+    cluster: &mut Cluster,
+    lost: &[usize],
+    remaining: &[usize],
+    random: &mut Random,
+) -> Result<bool, Violation> {
+    lost.iter().for_each(|machine| cluster.let_go(*machine));
+    if random.chance(50) {
+        cluster.say("the nodes to be lost are cut off from the others, but not from clients");
+        cluster.set_links(lost, remaining, LinkState::Cut);
+        cluster.run_for(Duration::from_millis(random.below(3_000)))?;
+    }
+    // Clients never reach them again: no program can prevent that two of them serve.
+    let clients: Vec<usize> = (cluster.nodes()..cluster.ends()).collect();
+    cluster.set_links(lost, &clients, LinkState::Cut);
+    let is_off = random.chance(60);
+    if is_off {
+        lost.iter().for_each(|machine| cluster.cut_power(*machine, 50));
+    }
+    cluster.set_links(lost, remaining, LinkState::Cut);
+    Ok(is_off)
+}
+
+/// Lets the lost machines return, and checks that their nodes exit and never start again.
+fn refuse(
+    cluster: &mut Cluster,
+    lost: &[usize],
+    remaining: &[usize],
+    is_off: bool,
+) -> Result<(), Violation> {
+    let is_refused = |cluster: &Cluster| {
+        lost.iter().all(|machine| {
+            matches!(cluster.state(*machine), MachineState::Ended(why) if why.contains(REFUSAL))
+        })
+    };
+    cluster.set_links(lost, remaining, LinkState::Up);
+    if is_off {
+        lost.iter().for_each(|machine| cluster.start(*machine));
+    }
+    cluster.run_until("the lost nodes are refused", PATIENCE, is_refused)?;
+    cluster.set_links(lost, remaining, LinkState::Cut);
+    for machine in lost {
+        cluster.kill(*machine);
+        cluster.start(*machine);
+    }
+    cluster.run_until("the lost nodes remember the refusal", PATIENCE, is_refused)?;
+    lost.iter().for_each(|machine| cluster.dismiss(*machine));
+    Ok(())
+}
+
+/// Checks that the replicas of each range reach the same state, and that no node has a problem.
+fn conclude(cluster: &mut Cluster, invariants: &mut Invariants) -> Result<(), Violation> {
+    cluster.run_until("the replicas agree", PATIENCE, |cluster| {
+        cluster.replicas_agree(|machine| !cluster.belongs(machine))
+    })?;
+    for state in cluster.states(|_| false)? {
+        invariants.compare(&state)?;
+    }
+    invariants.conclude(cluster, |machine| !cluster.belongs(machine))?;
+    let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
+    let problem = nodes.flat_map(|node| node.problems()).next();
+    problem.map_or(Ok(()), |problem| Err(Violation(format!("a problem remains: {problem}"))))
+}
