@@ -35,7 +35,7 @@ pub(super) struct SeenRevisions {
 pub struct ShownRevisions(Arc<SeenRevisions>);
 
 impl ShownRevisions {
-    /// Returns the revision of each range, unless this node's own replica has been seen to reach it.
+    /// Returns the revision of each range, unless this node's replica is known to have reached it.
     pub fn all(&self) -> Vec<(RangeId, Revision)> {
         self.0.points.lock().iter().map(|(range, point)| (*range, point.revision)).collect()
     }

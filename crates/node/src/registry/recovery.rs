@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! * A replica is held by restarting it behind the fence. That ends its replication sessions and
-//!   snapshot transfers, drops the messages that it has queued, and makes a leader forget its lease.
+//!   snapshot transfers, drops the messages that it has queued, and ends the lease of a leader.
 //! * A restarted replica takes over the engine of its predecessor, with everything in it durable:
 //!   a state machine assumes that of the engine that it opens.
 //! * A replica that could not be restarted stays listed, and stopped, until the step is repeated.
@@ -141,7 +141,7 @@ impl Registry {
         self.stop_for_restart(old).await?;
         let hosted = match self.restart(old, Some(force)).await {
             Ok(hosted) => hosted,
-            // Nothing was appended or applied. The replica still has data that a backup can salvage.
+            // Nothing was applied. The replica still has data that a backup can salvage.
             Err(error @ RegistryError::Replica(Error::Journal(_))) => {
                 self.restart(old, None).await?;
                 return Err(error);

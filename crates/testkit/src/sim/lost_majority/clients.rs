@@ -25,7 +25,7 @@ const REQUEST_MAX: Duration = Duration::from_secs(2);
 /// Pause between two requests, while the results matter most.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// What the clients were told.
+/// The responses that the clients have received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     /// The acknowledged writes, each of a new key, in the order of their responses.

@@ -1,4 +1,4 @@
-//! What must be left after a recovery, judged without the coordinator's own survey.
+//! The data that a recovery must keep, determined without the coordinator's own survey.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -43,7 +43,7 @@ impl RecoveryStep {
         [Self::Fencing, Self::Forcing, Self::Forced, Self::Mending, Self::Releasing];
 }
 
-/// What the operator is to recover from.
+/// The loss that the operator is to recover from.
 pub(super) struct Order {
     /// The IDs of the lost nodes.
     pub(super) ids: Vec<u64>,
