@@ -154,7 +154,7 @@ fn runbook_brings_the_data_back_after_one_disaster_after_another() {
 
         let before = fill(&shop, "latest").await?;
         let alive = operator.run("cluster recover --lost 2,3 --yes", 2)?;
-        ensure!(alive.stderr.contains("is not lost"), "{alive:?}");
+        ensure!(alive.stderr.contains("leave it out of --lost"), "{alive:?}");
         lose_two(cluster).await?;
         let early = operator.run("cluster recover --lost 2 --yes", 2)?;
         ensure!(early.stderr.contains("--lost 2,3"), "{early:?}");
