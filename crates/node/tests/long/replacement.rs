@@ -5,9 +5,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use holdfast_gateway::api::{ApiError, Call, Get, Items, Password, Scan, Watch, WatchItem, Write};
 use holdfast_gateway::auth::Identity;
+use holdfast_gateway::roles::exported;
 use holdfast_kv::command::Put;
 use holdfast_model::{ClusterMap, Revision};
 use holdfast_runtime::{Deadline, timeout};
+use holdfast_wire::system::v1::{AuthRecord, AuthUser};
 use holdfast_wire::v1::change_users_request::Change;
 use holdfast_wire::v1::{self, ErrorCode};
 
@@ -266,4 +268,24 @@ async fn permissions_follow_the_name_and_users_move_to_another_cluster() {
     gateway.login(&anybody(), "shop", password()).await.unwrap();
     source.stop().await;
     target.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn largest_number_of_users_is_imported_and_exported_over_grpc() {
+    let user = |number| AuthUser {
+        name: format!("{number:0255}"),
+        password_hash: format!("$2a$04${}", "x".repeat(53)).into(),
+        ..AuthUser::default()
+    };
+    let content =
+        exported(&AuthRecord { users: (0..10_000).map(user).collect(), ..<_>::default() });
+    let node = Running::single().await;
+    create(&node, keyspace("ready", 1, true)).await;
+    let mut auth = v1::auth_client::AuthClient::new(node.channel().await);
+    let mut request = tonic::Request::new(v1::ImportUsersRequest { content: content.clone() });
+    request.set_timeout(PATIENCE);
+    assert!(auth.import(request).await.unwrap().into_inner().imported);
+    let again = auth.export(v1::ExportUsersRequest::default()).await.unwrap().into_inner();
+    assert!(again.users == 10_000 && again.content == content);
+    node.stop().await;
 }
