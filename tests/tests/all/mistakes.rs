@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error};
 use holdfast_tests::{Cli, Finished, Options, eventually, scenario};
+use holdfast_wire::v1::ForgetScheduleRequest;
 use serde_json::{Value, json};
 
 /// Longest wait on a busy machine.
@@ -125,6 +126,10 @@ fn undelete_refuses_a_partial_history_and_reads_a_backup_instead() {
         let client = etcd.keyspace("brief");
         fill(&client, "b/", 50).await?;
         shell.run(&format!("backup create {}", store.display()), 0)?;
+        // The marks of a backup would retain the history.
+        for schedule in client.backups().list_schedules().await?.schedules {
+            client.backups().forget_schedule(ForgetScheduleRequest { name: schedule.name }).await?;
+        }
         shell.run("--keyspace brief del --prefix b/", 0)?;
         // Only one of the two ranges loses its history.
         eventually(PATIENCE, async || {

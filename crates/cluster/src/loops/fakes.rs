@@ -197,6 +197,10 @@ impl LocalReplicas for NoReplicas {
         ready(Ok(())).boxed()
     }
 
+    fn space(&self) -> Space {
+        Space::default()
+    }
+
     never_called! {
         hosted() -> Arc<BTreeMap<RangeId, Arc<Hosted>>>;
         not_running() -> BTreeMap<GroupId, String>;
@@ -208,7 +212,6 @@ impl LocalReplicas for NoReplicas {
         highest_removed(RangeId) -> Option<ReplicaId>;
         note_removed(GroupId) -> BoxFuture<'_, Result<(), String>>;
         room() -> wire::Room;
-        space() -> Space;
         journal_bytes() -> (u64, u64);
     }
 }

@@ -43,9 +43,10 @@ impl KeyspaceReconciler {
             return Ok(());
         };
         let name = &running.plan.name;
+        // Users see problems even if they may not know the names of the keyspaces.
         let problem = format!(
-            "cannot finish replacing keyspace {name:?} with {with:?}, and both may reject clients \
-             until then: {error}"
+            "the keyspace with ID {id} cannot finish replacing another one, and both may reject \
+             clients until then: {error}"
         );
         if self.problems.0.lock().insert(id, problem).is_none() {
             tracing::warn!(keyspace = name, with, %error, "replacement is stalled; will retry");
