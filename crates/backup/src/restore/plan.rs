@@ -134,7 +134,7 @@ pub async fn plan(
         is_salvage: moment.backup.summary.is_salvage,
         is_continued: unfinished.is_some(),
         keyspaces: Vec::new(),
-        users: users(catalog, moment, options, &survey.map).await?,
+        users: users(&backups, catalog, moment, options, &survey.map).await?,
         warnings: warnings(catalog, moment, options),
         restore: unfinished.unwrap_or(RestoreId { command, cut: select::cut_hash(moment), base }),
         options: options.clone(),
@@ -351,6 +351,7 @@ async fn highest_revision(
 }
 
 async fn users(
+    backups: &Backups,
     catalog: &Catalog,
     moment: Moment<'_>,
     options: &Options,
@@ -361,7 +362,11 @@ async fn users(
     Ok(match saved.filter(|saved| options.selection.is_none() && !saved.content.is_empty()) {
         None => Users::None,
         Some(_) if map.has_users => Users::Kept,
-        Some(saved) => Users::Imported { count: saved.users, is_enabled: saved.enabled },
+        // Users can exist while authentication is disabled.
+        Some(saved) => match backups.export_users(<_>::default()).await?.content.is_empty() {
+            true => Users::Imported { count: saved.users, is_enabled: saved.enabled },
+            false => Users::Kept,
+        },
     })
 }
 

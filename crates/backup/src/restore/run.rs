@@ -74,6 +74,8 @@ pub async fn run(
     observer: &dyn Observer,
 ) -> Result<Outcome, Failure> {
     let is_visible = plan.keyspaces.iter().any(|keyspace| keyspace.occupant == Occupant::Restored);
+    // A short outage of the cluster should not stop hours of work.
+    let client = &client.with_deadline(REQUEST_DEADLINE_MAX).expect("it is the limit");
     let backups = client.backups();
     let mut run = Run { client, backups: &backups, catalog, observer, is_visible };
     let error = match run.all(plan).await {
@@ -231,8 +233,7 @@ impl Run<'_> {
         if Some(found.id) != keyspace.id || !found.suspended {
             return Err(conflict(format!("keyspace {:?} has changed", found.name)));
         }
-        let client = self.client.with_deadline(REQUEST_DEADLINE_MAX)?;
-        Ok(client.cluster().drop_keyspace(&found.name).await?)
+        Ok(self.client.cluster().drop_keyspace(&found.name).await?)
     }
 
     async fn survey(&self) -> Result<Survey<'_>> {
