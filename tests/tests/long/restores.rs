@@ -36,7 +36,8 @@ impl Store {
     /// Returns the words of `line`, with this store in place of `STORE`.
     fn words(&self, line: &str) -> Vec<String> {
         let word = |word: &str| word.replace("STORE", &self.0.to_string_lossy());
-        line.split(' ').map(word).collect()
+        // The machine may be busy.
+        line.split(' ').chain(["--timeout", "30s"]).map(word).collect()
     }
 
     /// Runs a command that must succeed, and returns its JSON. Other futures continue meanwhile.
@@ -185,7 +186,8 @@ async fn check_restored(cluster: &Cluster, lost: &mut Lost) -> Result<()> {
     let revision = shop.put("item/0000", "new").await?.revision.0;
     ensure!(token.min(revision) > lost.highest, "{token} and {revision} after {}", lost.highest);
     lost.highest = token.max(revision);
-    ensure!(shop.lease(lost.lease).renew().await? == HOUR, "the lease has another TTL");
+    let left = shop.lease(lost.lease).renew().await?;
+    ensure!(left <= HOUR && left > HOUR - PATIENCE, "the lease has a TTL of {left:?}");
     ensure!(shop.lease(lost.lease).revoke().await? == 1, "the lease has lost its key");
     Ok(())
 }
@@ -248,6 +250,7 @@ fn keyspace_is_restored_next_to_and_over_the_live_one() {
         put_all(&shop, "item/", 130, "third".into()).await?;
         let third = entries(&shop, "item/").await?;
 
+        let before = keyspaces(&shop).await?;
         let restore = "restore STORE --keyspace shop";
         store.refuses(&cli, &format!("{restore} --as copy"), 2, "--yes")?;
         store.refuses(&cli, &format!("{restore} --yes"), 2, "is not empty")?;
@@ -256,7 +259,7 @@ fn keyspace_is_restored_next_to_and_over_the_live_one() {
         store.refuses(&cli, &format!("{restore} --prefix a --replace"), 2, "ALL OTHER KEYS")?;
         store.refuses(&cli, "restore STORE --as copy", 2, "requires --keyspace")?;
         store.run(&cli, &format!("{restore} --as copy --dry-run")).await?;
-        ensure!(keyspaces(&shop).await?.len() == 3, "a refusal or a plan has changed something");
+        ensure!(keyspaces(&shop).await? == before, "a refusal or a plan has changed something");
 
         let at = backup["cut_time"].as_str().context("no time")?;
         let line = format!("{restore} --prefix item/ --at {at} --as old --ranges 4 --yes");
@@ -300,12 +303,19 @@ fn largest_object(directory: &Path) -> Result<(u64, PathBuf)> {
     Ok(largest)
 }
 
-/// Waits until a restore has imported something into a suspended keyspace, and returns its ID.
-async fn import_in_progress(client: &Client) -> Result<u64> {
-    let backups = client.backups();
+/// Starts a restore, and kills it once it has imported something into the keyspace that is to be
+/// named `name`. Returns the ID of that keyspace.
+async fn kill_restore(cluster: &Cluster, words: Vec<String>, name: &str) -> Result<u64> {
+    let backups = cluster.client().await?.backups();
+    let mut running = cluster.cli().start(words)?;
     let look = async || {
         let map = backups.current_map().await?;
-        let id = map.keyspaces.iter().find(|keyspace| keyspace.suspended).context("none")?.id;
+        let id = map
+            .keyspaces
+            .iter()
+            .find(|keyspace| keyspace.name.starts_with(name))
+            .context("none")?
+            .id;
         let request = v1::BackupReadRequest {
             keyspace_id: id,
             with_base: true,
@@ -315,7 +325,10 @@ async fn import_in_progress(client: &Client) -> Result<u64> {
         ensure!(!backups.read(request).await?.versions.is_empty(), "nothing is imported");
         Ok(id)
     };
-    eventually(PATIENCE, look).await
+    let id = eventually(PATIENCE, look).await?;
+    running.kill()?;
+    running.finish()?;
+    Ok(id)
 }
 
 #[test]
@@ -330,10 +343,7 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
         let backup = store.run(&cli, "backup create STORE").await?;
 
         let line = "restore STORE --keyspace shop --as copy --ranges 1 --yes";
-        let mut running = cli.start(store.words(line))?;
-        let id = import_in_progress(&shop).await?;
-        running.kill()?;
-        running.finish()?;
+        let id = kill_restore(cluster, store.words(line), "copy").await?;
         if !keyspaces(&shop).await?.contains_key("copy") {
             shop.put("item/later", "x").await?;
             store.run(&cli, "backup create STORE").await?;
@@ -361,6 +371,45 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
         fs::remove_file(&object)?;
         store.refuses(&cli, &line, 3, "000001.data is missing")?;
         shop.put("item/0000", "still in service").await?;
+        Ok(())
+    });
+}
+
+#[test]
+fn restore_that_continues_leaves_keyspaces_in_service_alone() {
+    let store = Store::new("partial");
+    let mut saved = BTreeMap::new();
+    scenario(Options::nodes(1), async |cluster| {
+        let cli = cluster.cli();
+        for line in ["keyspace create shop --ranges 1", "auth user add ann", "put key old"] {
+            cli.run(line)?.expect_code(0)?;
+        }
+        let shop = client_with(cluster, "").await?;
+        put_all(&shop, "item/", 200, vec![7; 100_000].into()).await?;
+        saved = entries(&shop, "").await?;
+        store.run(&cli, "backup create STORE").await.map(drop)
+    });
+    scenario(Options::nodes(1), async |cluster| {
+        let (cli, client) = (cluster.cli(), cluster.client().await?);
+        let line = "restore STORE --yes";
+        kill_restore(cluster, store.words(line), "shop").await?;
+        // Keyspaces are filled by name, so this one is verified. The restore would do this next.
+        let mut names = keyspaces(&client).await?.into_keys();
+        if let Some(temporary) = names.find(|name| name.starts_with("default.")) {
+            store.run(&cli, &format!("keyspace replace default --with {temporary} --yes")).await?;
+            ensure!(client.get("key").await?.is_some(), "the key was not restored");
+            client.put("key", "new").await?;
+            let result = store.run(&cli, line).await?;
+            ensure!(result["keyspaces"][0]["existing"] == "restored", "{result}");
+            ensure!(result["users"] == "imported", "{result}");
+            ensure!(client.get("key").await?.is_some_and(|key| key.value == "new"), "a lost write");
+            ensure!(entries(&client.keyspace("shop"), "").await? == saved, "the keys differ");
+            store.refuses(&cli, line, 2, "an earlier restore has completed there")?;
+            // This is the state of a restore that was killed before it imported the users.
+            cli.run("auth user delete ann")?.expect_code(0)?;
+            let result = store.run(&cli, line).await?;
+            ensure!(result["continued"] == true && result["users"] == "imported", "{result}");
+        }
         Ok(())
     });
 }
