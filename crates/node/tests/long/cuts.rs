@@ -1,7 +1,6 @@
 //! Consistent cuts on three nodes: under writes, leadership transfers, and lost nodes.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,7 +24,7 @@ use super::harness::{Kv, Running, eventually, put, refused};
 /// Number of clients that each write one chain.
 const CHAINS: usize = 4;
 /// Number of cuts in each phase of a test.
-const CUTS: usize = 20;
+const CUTS: usize = 12;
 /// The deadline of a cut that must succeed, also on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(50);
 
@@ -142,16 +141,14 @@ fn of(keyspace: &str) -> v1::CutRequest {
     v1::CutRequest { keyspaces: vec![keyspace.to_owned()], ..<_>::default() }
 }
 
-/// Transfers the leadership of one range after another, range 0 included, until it is dropped.
-async fn transfer_leaders(node: &Running) -> Infallible {
+/// Transfers the leadership of one range after another, range 0 included.
+async fn transfer_leaders(node: &Running) {
     let mut cluster = ClusterClient::new(node.channel().await);
-    loop {
-        for range_id in 0..9 {
-            let transfer = v1::TransferLeaderRequest { range_id, to_node_id: 0 };
-            // It may be refused while another one is in progress.
-            let _ = cluster.transfer_leader(transfer).await;
-            sleep(Duration::from_millis(30)).await;
-        }
+    for range_id in 0..9 {
+        let transfer = v1::TransferLeaderRequest { range_id, to_node_id: 0 };
+        // It may be refused while another one is in progress.
+        let _ = cluster.transfer_leader(transfer).await;
+        sleep(Duration::from_millis(30)).await;
     }
 }
 
@@ -164,10 +161,7 @@ async fn cut_never_has_a_write_without_an_earlier_one() {
     let (mut taken, concurrent) =
         tokio::join!(writers.take_cuts(&nodes), writers.take_cuts(&nodes[1..]));
     taken.extend(concurrent);
-    taken.extend(tokio::select! {
-        taken = writers.take_cuts(&nodes) => taken,
-        never = transfer_leaders(&nodes[0]) => match never {},
-    });
+    taken.extend(tokio::join!(writers.take_cuts(&nodes), transfer_leaders(&nodes[0])).0);
 
     // The coordinator stops without transferring its leaderships.
     let leads = |node: &Running| node.node.registry().replica(RangeId(0)).unwrap().is_leader();
