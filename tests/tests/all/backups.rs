@@ -131,6 +131,9 @@ async fn standby_continues_a_schedule(cli: &Cli, path: &Path) -> Result<()> {
         .await
     };
     let stop = |running: Running| -> Result<String> {
+        // `timeout` sends its signal twice.
+        running.terminate()?;
+        std::thread::sleep(Duration::from_millis(5));
         running.terminate()?;
         Ok(running.finish()?.expect_code(0)?.text())
     };

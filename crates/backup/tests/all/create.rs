@@ -189,13 +189,13 @@ async fn backup_stops_when_it_loses_its_claim_or_is_interrupted() {
     assert!(world.with(|state| state.marked_cuts().is_empty()));
 
     let until = world.job.clock.wall() + HOUR;
-    let mut reads = 0;
+    let mut reads = 0_u32;
     world.with(|state| {
         state.before_read = Some(Box::new(move |state, request| {
             let schedule = state.schedules.values_mut().next().unwrap();
             schedule.runner = Some(("other".into(), "another process".into(), until));
             reads += u32::from(request.keyspace_id == 2);
-            match request.keyspace_id == 1 || reads % 2 == 0 {
+            match request.keyspace_id == 1 || reads.is_multiple_of(2) {
                 true => Ok(()),
                 false => Err(ClientError::Unavailable("slow".into())),
             }

@@ -21,6 +21,10 @@ use crate::exit::{self, Exit, refused};
 use crate::lock::{Signals, ended_by};
 use crate::{output, session};
 
+/// The time in which further signals count as the first one. `timeout` and some service managers
+/// signal both the process and its group.
+const SAME_SIGNAL_WITHIN: Duration = Duration::from_secs(1);
+
 /// Shows one backup on standard error, and collects its warnings.
 struct Display {
     bar: ProgressBar,
@@ -141,6 +145,12 @@ impl Interrupt {
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
             sender.send_replace(Some(ended_by(signals.next().await)));
+            let repeats = async {
+                loop {
+                    signals.next().await;
+                }
+            };
+            let _: Result<(), _> = tokio::time::timeout(SAME_SIGNAL_WITHIN, repeats).await;
             std::process::exit(ended_by(signals.next().await).code().into());
         });
         Ok(Self(receiver))
