@@ -41,6 +41,9 @@ const PATIENCE_PER_MIB: Duration = Duration::from_millis(500);
 /// The same if half of the call's time is left for further attempts. A link of 8 Mbit/s between
 /// nodes takes more than a second for a MiB, and as long again for a value that is sent again.
 const PATIENCE_PER_MIB_MAX: Duration = Duration::from_millis(1_500);
+/// Pause after a node has waited in vain for a suspended range. It also keeps the last attempt from
+/// beginning so late that it times out, which would make the outcome unknown.
+const SUSPENDED_PAUSE: Duration = Duration::from_millis(200);
 /// Bound on the attempts of a call. Even with the shortest pauses, a minute does not reach it.
 pub(crate) const ATTEMPTS_MAX: u32 = 1_000;
 
@@ -229,6 +232,7 @@ impl Attempts {
         self.count_late([info].into_iter());
         match Verdict::of(info, range.is_some()) {
             Verdict::Again if news => Next::Again(Duration::ZERO),
+            Verdict::Again if info.suspended => self.retry(SUSPENDED_PAUSE),
             Verdict::Again => self.retry(Duration::from_millis(info.retry_after_ms)),
             Verdict::Unknown => self.unknown(error),
             Verdict::Refused { by_outcome } => self.refused(error, by_outcome),

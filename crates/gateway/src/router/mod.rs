@@ -218,7 +218,8 @@ impl Router {
         assert!(!error.is_unknown(), "an operation that may have happened is retried: {error}");
         self.topology.local.admit()?;
         if error == ApiError::Suspended {
-            if !backoff.is_within(SUSPENDED_WAIT) {
+            // A refusal that reached the caller late would leave the outcome unknown to it.
+            if !backoff.is_within(SUSPENDED_WAIT.min(call.deadline.remaining() / 2)) {
                 return Err(error);
             }
             Box::pin(self.refresher.refresh(call)).await;

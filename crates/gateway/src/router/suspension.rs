@@ -8,8 +8,8 @@ use holdfast_runtime::Deadline;
 
 use crate::api::{Call, ClusterAdmin};
 
-/// Time for which a request is repeated while its range is suspended. A replacement takes less, so
-/// that it only delays requests; a restore takes much longer than any client would wait.
+/// Longest time for which a request is repeated while its range is suspended. A replacement takes
+/// less, so that it only delays requests; a restore takes much longer than any client would wait.
 pub(super) const SUSPENDED_WAIT: Duration = Duration::from_secs(2);
 /// Minimum time between two refreshes of the map, and the time limit of each.
 const REFRESH_EVERY: Duration = Duration::from_millis(250);
@@ -36,7 +36,8 @@ impl MapRefresher {
             }
             *next = Some(due);
         }
-        let call = Call { deadline: call.deadline.min(due), ..call.clone() };
+        let deadline = due.min(Deadline::after(call.deadline.remaining() / 4));
+        let call = Call { deadline, ..call.clone() };
         // If range 0 is unavailable, the request continues with the map that this node has.
         let _ = self.cluster.catch_up(&call).await;
     }
