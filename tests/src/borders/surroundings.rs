@@ -133,6 +133,10 @@ impl Surroundings {
             // It names its range already.
             ("holdfast.v1.SessionOpenRequest", "key") => None,
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
+            ("holdfast.v1.ReplaceKeyspaceRequest", "name") => text(&self.keyspace),
+            // It does not exist: a replacement would take the keys away from the other requests.
+            ("holdfast.v1.ReplaceKeyspaceRequest", "with") => text("team-restored"),
+            ("holdfast.v1.ReplaceKeyspaceRequest", "with_id") => Some(Value::U64(1_000)),
             ("holdfast.v1.ImportRequest", "cursor") => bytes(&[u8::MAX]),
             ("holdfast.v1.KeyVersion", "revision" | "create_revision" | "version")
             | ("holdfast.v1.SavedLease", "id" | "ttl_ms") => Some(Value::U64(60_000)),

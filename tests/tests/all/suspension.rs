@@ -1,11 +1,10 @@
 //! A suspended range as the clients of every API see it, and its revisions after an advance.
 
 use std::sync::mpsc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_client::{Client, Error, KeyspaceKind, KeyspaceOptions};
-use holdfast_tests::{Rpc, http_get, shared};
+use holdfast_tests::{Rpc, http_get, refusal, shared};
 use holdfast_wire::etcd::etcdserverpb::kv_client::KvClient;
 use holdfast_wire::etcd::etcdserverpb::{RangeRequest, RangeResponse};
 use holdfast_wire::v1;
@@ -50,13 +49,14 @@ fn every_api_reports_a_suspension_and_works_at_the_floor_afterwards() {
         let (backups, rpc, http) = (client.backups(), cluster.rpc(2).await?, &cluster.node(3).http);
         backups.suspend(v1::FillRequest { range_id }).await?;
 
-        let hasty = client.with_deadline(Duration::from_secs(2))?;
-        let (put, etcd) = tokio::join!(hasty.put("k", "lost").into_future(), etcd_get(&rpc));
-        let error = put.err().context("the put was accepted")?;
-        ensure!(error.to_string().contains("suspended"), "{error}");
+        let put = v1::PutRequest { keyspace: KEYSPACE.into(), key: "k".into(), ..<_>::default() };
+        let mut kv = rpc.kv();
+        let (put, etcd) = tokio::join!(kv.put(put), etcd_get(&rpc));
+        let (code, info) = refusal(put)?;
+        ensure!(code == Code::Unavailable && info.suspended && info.retryable, "{info:?}");
         let status = etcd?.err().context("the range was read")?;
         ensure!(status.code() == Code::Unavailable && status.message().contains("suspended"));
-        let path = format!("/v1/keys/k?keyspace={KEYSPACE}&timeout=500ms");
+        let path = format!("/v1/keys/k?keyspace={KEYSPACE}&timeout=2s");
         let rest = http_get(http, &path)?;
         ensure!(rest.status == 503 && rest.body.contains("suspended"), "{rest:?}");
 
