@@ -81,6 +81,9 @@ pub struct Counts {
     pub kept: u64,
     /// Keys whose TTL or lease has ended.
     pub left_out: u64,
+    /// Whether a write had an unknown outcome. Its key may have been put back without being
+    /// counted, or be counted as kept.
+    pub is_uncertain: bool,
 }
 
 /// The keys under one prefix of one keyspace.
@@ -174,11 +177,19 @@ impl<'a> Undelete<'a> {
     /// Only some of the keys were put back; see [`Undelete::counts`].
     pub async fn restore(&self, survey: &Survey) -> Result<Counts> {
         self.check_name().await?;
+        let failure = Mutex::new(None);
         let mut parts = Vec::new();
         for part in &survey.parts {
-            parts.push(self.restore_part(part));
+            // After a failure, the ranges in progress finish, so that their writes are counted.
+            parts.push(async {
+                let has_failed = failure.lock().is_some();
+                if !has_failed && let Err(error) = self.restore_part(part).await {
+                    failure.lock().get_or_insert(error);
+                }
+            });
         }
-        stream::iter(parts).buffer_unordered(RANGES_AT_ONCE).try_collect::<()>().await?;
+        stream::iter(parts).buffer_unordered(RANGES_AT_ONCE).collect::<()>().await;
+        failure.into_inner().map_or(Ok(()), Err)?;
         self.check_name().await?;
         Ok(self.counts())
     }
@@ -283,14 +294,16 @@ impl<'a> Undelete<'a> {
     /// Counts the deleted keys of `part`. Returns it with its revisions, unless it has no such key.
     async fn survey_part(&self, part: Part, found: &Mutex<Found>) -> Result<Option<Part>> {
         let mut pages = Pages::new(&self.client, &part);
-        let mut has_keys = false;
+        let mut first = None;
         while let Some(deleted) = pages.next().await? {
-            has_keys |= !deleted.is_empty();
+            first = deleted.iter().map(|key| key.revision).chain(first).min();
             let mut found = found.lock();
             deleted.iter().for_each(|key| found.add(part.range, key));
         }
-        let request = BackupReadRequest { cursor: Bytes::new(), ..pages.request };
-        Ok(has_keys.then_some(Part { request, ..part }))
+        // The survey may begin where the history is about to end. The second pass needs less.
+        let since = first.map(|first| first - 1);
+        let request = BackupReadRequest { since, cursor: Bytes::new(), ..pages.request };
+        Ok(first.map(|_| Part { request, ..part }))
     }
 
     async fn restore_part(&self, part: &Part) -> Result<()> {
@@ -362,6 +375,7 @@ impl<'a> Undelete<'a> {
                 Ok(_) => counts.kept += 1,
                 Err(holdfast_client::Error::LeaseNotFound(_)) => counts.left_out += 1,
                 Err(error) => {
+                    counts.is_uncertain |= error.is_unknown();
                     failed.push(candidate);
                     gravest = gravest.into_iter().chain([error]).max_by_key(gravity);
                 }

@@ -163,8 +163,7 @@ fn unreadable(keyspace: &KeyspaceDescriptor, target: &Target, error: Error) -> a
 
 /// Explains a failure after the writes have begun.
 fn partial(error: Error, counts: Counts) -> anyhow::Error {
-    let is_unknown = matches!(&error, Error::Cluster(error) if error.is_unknown());
-    if counts.restored == 0 && !is_unknown {
+    if counts.restored == 0 && !counts.is_uncertain {
         return failure(error);
     }
     let remedy = match error {
@@ -306,21 +305,27 @@ fn history_plan(keyspace: &KeyspaceDescriptor, target: &Target, survey: &Survey)
     if matches!(target.selection, Selection::After(_)) {
         text += "It was interrupted, so the list has all deletions under the prefix since then.\n";
     }
-    text += &format!("Put back {} keys {}.\n{EFFECT}", survey.keys, subject(keyspace, target));
+    text +=
+        &format!("Put back {} {}.\n{EFFECT}", keys_text(survey.keys), subject(keyspace, target));
     let document = json!({"keyspace": keyspace.name, "keys": survey.keys, "deletions": deletions});
     Plan { text, document }
 }
 
 fn backup_plan(keyspace: &KeyspaceDescriptor, target: &Target, from: &Snapshot, keys: u64) -> Plan {
     let text = format!(
-        "Put back up to {keys} keys {}, as they were {} ago.\n\
+        "Put back up to {} {}, as they were {} ago.\n\
          Later writes are not in that backup, and keys that were deleted on purpose since then \
          come back too.\n{EFFECT}",
+        keys_text(keys),
         subject(keyspace, target),
         age_text(from.wall_ms())
     );
     let document = json!({"keyspace": keyspace.name, "keys": keys, "cut_wall_ms": from.wall_ms()});
     Plan { text, document }
+}
+
+fn keys_text(keys: u64) -> String {
+    if keys == 1 { "1 key".into() } else { format!("{keys} keys") }
 }
 
 fn age_text(wall_ms: u64) -> String {
@@ -343,13 +348,13 @@ fn show(bar: &ProgressBar, keys: u64, is_wanted: bool) {
     }
 }
 
-fn counts_text(Counts { restored, kept, left_out }: Counts) -> String {
+fn counts_text(Counts { restored, kept, left_out, .. }: Counts) -> String {
     format!(
         "restored {restored}, kept {kept} (newer value), left out {left_out} (TTL or lease ended)"
     )
 }
 
 fn result_json(keyspace: &KeyspaceDescriptor, counts: Counts) -> Value {
-    let Counts { restored, kept, left_out } = counts;
+    let Counts { restored, kept, left_out, .. } = counts;
     json!({"keyspace": keyspace.name, "restored": restored, "kept": kept, "left_out": left_out})
 }

@@ -1,7 +1,7 @@
 //! `holdfast keyspace replace`: its plan, and the request.
 
 use anyhow::Result;
-use holdfast_model::{ClusterMap, KeyspaceDescriptor};
+use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceDescriptor};
 use holdfast_wire::v1::ReplaceKeyspaceRequest;
 use serde_json::json;
 
@@ -70,6 +70,12 @@ fn check(
     match replaced {
         Some(replaced) if replaced.id == successor.id => {
             Err(refused(format!("keyspace {name:?} cannot be replaced with itself")))
+        }
+        _ if [DEFAULT_KEYSPACE, ETCD_KEYSPACE].contains(&successor.name.as_str()) => {
+            Err(refused(format!(
+                "keyspace {:?} is built in and cannot take the place of another keyspace",
+                successor.name
+            )))
         }
         Some(replaced) if replaced.kind != successor.kind => Err(refused(format!(
             "keyspace {name:?} is of kind {}, but {:?} is of kind {}; the kinds must be equal",
