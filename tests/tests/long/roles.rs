@@ -79,7 +79,9 @@ fn request(method: &MethodDescriptor, around: &Surroundings, caller: u8) -> Dyna
             ("ID", Value::I64(around.lease.cast_signed())),
         ],
         "LeaseTimeToLiveRequest" => vec![("keys", Value::Bool(true))],
-        "DropKeyspaceRequest" => vec![("name", Value::String(around.keyspace.clone()))],
+        "DropKeyspaceRequest" | "ReplaceKeyspaceRequest" => {
+            vec![("name", Value::String(around.keyspace.clone()))]
+        }
         // As etcd does, the server looks at the addresses first.
         "MemberAddRequest" => {
             let url = Value::String("http://new:2380".to_owned());
