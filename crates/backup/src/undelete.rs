@@ -72,7 +72,7 @@ pub struct Survey {
     parts: Vec<Part>,
 }
 
-/// What has become of the keys.
+/// The numbers of keys, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Keys that were put back.

@@ -50,7 +50,7 @@ impl ReplacementProblems {
     }
 }
 
-/// How far range 0 is with a request.
+/// The state of a request in range 0.
 #[derive(Debug, PartialEq)]
 enum Progress<'a> {
     /// It has not begun, or was canceled.
