@@ -47,6 +47,9 @@ pub(crate) struct BackupState {
     /// A revision at which the range was known never to have stored a deletion.
     #[prost(uint64, tag = "6")]
     pub undeleted_revision: u64,
+    /// Whether auth records have been imported since the range was suspended.
+    #[prost(bool, tag = "7")]
+    pub has_imported_users: bool,
 }
 
 impl BackupState {

@@ -2,7 +2,8 @@
 //!
 //! The rules of the cluster decide, even in an etcd keyspace with users of its own. If the cluster
 //! has no users, they would allow anyone, so such a keyspace then requires its own administrator.
-//! That does not apply during an import, or the users that it brings would lock out its author.
+//! That does not apply to users that an unfinished import has brought, or they would lock out its
+//! author.
 
 use holdfast_access::Interval;
 use holdfast_kv as kv;
@@ -86,7 +87,7 @@ impl Authorizer {
         }
         let reader = replica.reader();
         let has_users = reader.auth().map_err(engine_error)?.is_enabled();
-        if !has_users || reader.is_importing() || who.is_always_administrator() {
+        if !has_users || reader.has_imported_users() || who.is_always_administrator() {
             return Ok(());
         }
         self.allow_role(replica, who, RequiredRole::Administrator).map_err(|error| {

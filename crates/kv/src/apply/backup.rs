@@ -113,6 +113,7 @@ impl Applier<'_> {
             let backup = self.backup_mut();
             backup.is_suspended = false;
             backup.cursor = Bytes::new();
+            backup.has_imported_users = false;
             backup.resumed_at_ms = clock_ms;
             // Anything may have become due meanwhile, so the leader has to look.
             self.work.earliest_due_ms = self.work.earliest_due_ms.min(clock_ms);

@@ -56,6 +56,7 @@ impl Applier<'_> {
         let backup = self.backup_mut();
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
+        backup.has_imported_users |= !import.auth.is_empty();
         // No range reaches the highest revision, whereas an import may leave it at revision 1.
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };

@@ -115,9 +115,9 @@ impl Reader {
         self.shared.is_suspended.load(Ordering::Acquire)
     }
 
-    /// Whether records have been imported since the range was suspended.
-    pub fn is_importing(&self) -> bool {
-        !self.shared.published.load().backup.cursor.is_empty()
+    /// Whether users have been imported since the range was suspended.
+    pub fn has_imported_users(&self) -> bool {
+        self.shared.published.load().backup.has_imported_users
     }
 
     /// Returns the kept marks, the oldest first. Those below [`Reader::compacted`] hold disk space.

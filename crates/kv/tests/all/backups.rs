@@ -338,6 +338,28 @@ fn users_are_restored_without_their_token_key_and_never_over_enabled_ones() {
 }
 
 #[test]
+fn only_users_that_came_with_the_current_import_count_as_imported() {
+    let mut replaced = World::new();
+    crate::formats::add_users(&mut replaced);
+    let auth = read(&replaced.reader(), request(BackupPart::Auth, Span::ALL)).auth;
+    // A restore notes its completion in the cursor of the keyspace that it has replaced.
+    let note = || Import { cursor: "1".into(), ..Import::default() };
+    replaced.one(Suspend { order: 0 });
+    replaced.one(note());
+    assert!(!replaced.reader().has_imported_users());
+
+    let mut world = World::new();
+    world.one(Suspend { order: 0 });
+    world.one(Import { auth, token_key: vec![9; AUTH_TOKEN_KEY_BYTES].into(), ..note() });
+    world.one(Import { after: "1".into(), cursor: "2".into(), ..note() });
+    assert!(world.reader().has_imported_users());
+    world.one(holdfast_kv::command::Resume { order: 0 });
+    world.one(Suspend { order: 0 });
+    world.one(note());
+    assert!(!world.reader().has_imported_users());
+}
+
+#[test]
 fn an_import_that_breaks_a_limit_is_neither_proposed_nor_applied() {
     let fine = KeyVersion {
         key: "k".into(),
