@@ -137,10 +137,13 @@ fn settings(records: &Records, record: &KeyspaceRecord) -> v1::Keyspace {
     let nodes = records.nodes.values().map(|node| convert::node_state(&node.value));
     let nodes = nodes.filter(|state| *state != NodeState::Removed).count();
     let requested = records.replicas_wanted(record);
+    let keyspace = record.keyspace.clone().unwrap_or_default();
     v1::Keyspace {
         replication_factor: requested.min(u32::try_from(nodes).unwrap_or(u32::MAX)).max(1),
         replication_factor_requested: requested,
-        ..record.keyspace.clone().unwrap_or_default()
+        // A keyspace in service that is taking another name has acknowledged writes.
+        suspended: record.replacement.as_ref().map_or(keyspace.suspended, |of| of.was_suspended),
+        ..keyspace
     }
 }
 
@@ -159,7 +162,7 @@ fn cover_ring(spans: &[v1::CutSpan]) -> bool {
 #[cfg(test)]
 mod tests {
     use holdfast_model::RangeId;
-    use holdfast_wire::system::v1::RangeRecord;
+    use holdfast_wire::system::v1::{KeyspaceReplacement, RangeRecord};
 
     use super::*;
     use crate::system_range::layout::Versioned;
@@ -227,6 +230,19 @@ mod tests {
         let error = scope(&["shop"]).unwrap().spans(&suspended(10)).unwrap_err().to_string();
         assert!(error.contains("range 10 of keyspace \"shop\": it is suspended"), "{error}");
         assert!(scope(&["old"]).unwrap().spans(&suspended(40)).is_ok());
+    }
+
+    #[test]
+    fn keyspace_in_service_is_not_left_out_while_it_takes_another_name() {
+        for was_suspended in [false, true] {
+            let mut records = records();
+            let successor = &mut records.keyspaces.get_mut("old").unwrap().value;
+            successor.replacement = Some(KeyspaceReplacement { was_suspended, ..<_>::default() });
+            let scope = Scope::of(&records, &[]).unwrap();
+            assert_eq!(scope.range_ids().contains(&40), !was_suspended);
+            let suspended = CutRange { suspended: true, ..marked(40, 0, 0) };
+            assert_eq!(scope.check_service(&suspended).is_ok(), was_suspended);
+        }
     }
 
     #[test]
