@@ -13,7 +13,7 @@ use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::pace::{Hold, backoff, micros, step_timeout};
+use super::pace::{Hold, backoff, cut_time_ms, micros, step_timeout};
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
@@ -140,7 +140,7 @@ impl Coordinator {
             Scope::of(&*self.records_at(system, Revision(point.revision), job).await?, names)?;
         let spans = scope.spans(&marks.ranges)?;
         carried.hold.note_valid();
-        carried.wall_ms = carried.wall_ms.max(marks.wall_ms);
+        carried.wall_ms = cut_time_ms(carried.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
             cluster_id: self.own.cluster().to_bytes().to_vec().into(),
             id: marks.id,

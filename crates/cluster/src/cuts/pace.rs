@@ -18,6 +18,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// Longest time that is reserved for a response to travel back.
 const RESPONSE_MAX: Duration = Duration::from_millis(250);
+/// Largest step back of the wall clock that the times of cuts do not follow.
+const STEP_BACK_MS_MAX: u64 = 60_000;
 
 /// The time after which gates open by themselves. It carries over from one cut to the next.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,6 +61,12 @@ pub(super) fn before(deadline: Deadline) -> Deadline {
     Deadline::after(remaining.saturating_sub((remaining / 10).min(RESPONSE_MAX)))
 }
 
+/// Returns the time of a cut at `wall_ms` that follows one at `last_ms`. It goes back only if the
+/// clock was far ahead: all later cuts would otherwise repeat that wrong time.
+pub(super) fn cut_time_ms(last_ms: u64, wall_ms: u64) -> u64 {
+    if last_ms.saturating_sub(wall_ms) > STEP_BACK_MS_MAX { wall_ms } else { last_ms.max(wall_ms) }
+}
+
 /// Returns a duration in microseconds.
 pub(super) fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
@@ -95,6 +103,12 @@ mod tests {
         assert_eq!(hold.for_attempt(ms(1)), ms(140));
         (0..20).for_each(|_| hold.note_valid());
         assert_eq!(hold.for_attempt(ms(1)), HOLD_MIN);
+    }
+
+    #[test]
+    fn time_of_cuts_ignores_a_small_step_back_but_follows_a_corrected_clock() {
+        let times = [9_000_001, 8_999_000, 1_000].map(|wall_ms| cut_time_ms(9_000_000, wall_ms));
+        assert_eq!(times, [9_000_001, 9_000_000, 1_000]);
     }
 
     #[test]
