@@ -97,14 +97,17 @@ impl Commands<'_> {
     }
 }
 
-/// Checks that every range of a keyspace commits commands, without interrupting its clients.
+/// Checks that every range of a keyspace commits commands, without interrupting its clients, and
+/// that there is a floor above its revisions.
 pub(super) async fn probe(
     store: &SystemStore,
     records: &Records,
     keyspace: &KeyspaceRecord,
 ) -> Result<(), ApiError> {
     let commands = Commands { store, records, order: PROBE_ORDER };
-    commands.send(keyspace, Advance { floor: 0, order: PROBE_ORDER }.into(), None).await.map(drop)
+    let unchanged = Advance { floor: 0, order: PROBE_ORDER };
+    let summary = commands.send(keyspace, unchanged.into(), None).await?;
+    store.floor(summary.revision + 1).map(drop)
 }
 
 /// Returns whether a keyspace is empty now, without interrupting its clients.

@@ -241,7 +241,9 @@ impl Kv for RangeZero {
     }
 
     fn floor(&self, above: u64) -> Result<u64, ApiError> {
-        Ok(above + 1)
+        let limit = (1 << 53) - 2;
+        let too_large = || ApiError::TooLarge { what: "revision".into(), limit, given: above };
+        (above <= limit).then(|| above + 1).ok_or_else(too_large)
     }
 
     never_called! {

@@ -172,6 +172,25 @@ async fn keyspace_that_is_not_empty_keeps_its_name_and_serves() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revision_without_a_floor_above_it_leaves_no_keyspace_suspended() {
+    for keyspace in [SHOP, COPY] {
+        let world = World::new(true).await;
+        let set_revision = |to| world.change(ranges(keyspace)[1], |state| state.revision = to);
+        set_revision((1 << 53) - 1);
+        let refusal = world.request(COPY, false).await.unwrap_err();
+        assert!(matches!(refusal, ApiError::TooLarge { .. }), "{refusal}");
+
+        // The range is advanced after the request has checked it.
+        set_revision(USED);
+        assert!(world.request(COPY, false).await.unwrap_err().is_unknown(), "nobody leads yet");
+        set_revision((1 << 53) - 1);
+        world.lead().await.unwrap();
+        assert_eq!((world.serves(SHOP), world.serves(COPY)), ([true; 2], [false; 2]));
+        assert_eq!(world.named(), SHOP);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unavailable_successor_interrupts_no_client_and_is_reported() {
     let world = World::new(true).await;
     let set_unavailable = |is| world.change(ranges(COPY)[0], |state| state.is_unavailable = is);

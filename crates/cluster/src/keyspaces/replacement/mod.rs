@@ -7,8 +7,8 @@
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
 //! 2. **Resume** the successor's ranges, and swap the names in one transaction.
 //!
-//! If the replaced keyspace must be empty and is not, **Cancel** takes the place of step 2. It
-//! resumes the ranges that served before.
+//! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
+//! **Cancel** takes the place of step 2. It resumes the ranges that served before.
 //!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.

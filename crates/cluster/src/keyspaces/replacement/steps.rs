@@ -122,7 +122,11 @@ impl<'a> Running<'a> {
             above = above.max(suspended.revision);
         }
         // A watch that has seen everything continues at the next revision, which must be compacted.
-        let floor = commands.store.floor((above + 1).max(self.plan.above))?;
+        let floor = match commands.store.floor((above + 1).max(self.plan.above)) {
+            // Revisions only grow, so no later attempt could succeed.
+            Err(ApiError::TooLarge { .. }) => return Ok(Step::Cancel),
+            floor => floor?,
+        };
         commands.advance(&self.successor.value, floor).await?;
         Ok(Step::Resume)
     }
