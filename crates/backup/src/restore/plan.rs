@@ -13,8 +13,8 @@ use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 use super::cursor::RestoreId;
 use super::survey::{Survey, Temporary};
 use super::{Options, Point, select};
-use crate::catalog::{Catalog, Moment};
-use crate::format::{KeyspaceSummary, format_time};
+use crate::catalog::{Catalog, Layer, Moment};
+use crate::format::{KeyspaceSummary, Run, format_time};
 use crate::merge::stored_bytes;
 use crate::store::StoreError;
 use crate::{Error, Result, Snapshot};
@@ -60,13 +60,15 @@ pub struct KeyspacePlan {
     pub replicas: u32,
     /// The number of replicas that it gets once there are enough nodes.
     pub replicas_requested: u32,
-    /// The compressed size of its last full backup, whatever the prefix.
+    /// The compressed size of the backups that it is merged from, whatever the prefix.
     pub bytes: u64,
     /// The spans that a salvage found on no node. Their keys are lost.
     pub missing_spans: Vec<Span>,
     /// The keyspace that has its name now.
     pub occupant: Occupant,
     pub(super) occupant_id: Option<u64>,
+    /// A low estimate of the size of one replica of all its ranges.
+    bytes_min: u64,
     /// The ID of the keyspace that is filled, once it is known.
     pub(super) id: Option<u64>,
     /// The highest revision that the store knows of.
@@ -185,7 +187,7 @@ impl Plan {
                  keyspace alter {name} --replication-factor 3`"
             ));
         }
-        let base = snapshot.layers().iter().take(1).flat_map(|layer| &layer.spans);
+        let (bytes, bytes_min) = sizes(snapshot);
         Ok(KeyspacePlan {
             prefix: select::prefix(moment, &self.options),
             temporary: self.restore.temporary_name(&name),
@@ -193,7 +195,8 @@ impl Plan {
             ranges,
             replicas: replicas_requested.min(nodes as u32),
             replicas_requested,
-            bytes: base.map(|span| stored_bytes(&span.versions)).sum(),
+            bytes,
+            bytes_min,
             missing_spans: snapshot.missing_spans(),
             occupant: Occupant::None,
             occupant_id: None,
@@ -257,11 +260,11 @@ impl Plan {
         Ok(())
     }
 
-    /// Refuses a restore that cannot fit. Sizes in a store are lower bounds on those in a range.
+    /// Refuses a restore that cannot fit.
     fn check_disk_space(&mut self, free_bytes: &[Option<u64>]) -> Result<()> {
         let new = || self.keyspaces.iter().filter(|keyspace| keyspace.id.is_none());
-        let copy: u64 = new().map(|keyspace| keyspace.bytes).sum();
-        let needed: u64 = new().map(|k| k.bytes.saturating_mul(k.replicas.into())).sum();
+        let copy: u64 = new().map(|keyspace| keyspace.bytes_min).sum();
+        let needed: u64 = new().map(|k| k.bytes_min.saturating_mul(k.replicas.into())).sum();
         // A node holds at most one replica of each range.
         let usable: u64 = free_bytes.iter().map(|free| free.unwrap_or(copy).min(copy)).sum();
         if usable >= needed {
@@ -278,6 +281,19 @@ impl Plan {
         self.warnings.push(format!("if most keys have the prefix, {text}"));
         Ok(())
     }
+}
+
+/// Returns the stored size of all layers, and that of the keys of the base that must be left: each
+/// later version deletes at most one.
+fn sizes(snapshot: &Snapshot) -> (u64, u64) {
+    let total = |layers: &[Layer], of: fn(&Run) -> u64| -> u64 {
+        layers.iter().flat_map(|layer| &layer.spans).map(|span| of(&span.versions)).sum()
+    };
+    let (base, increments) = snapshot.layers().split_at(1);
+    let keys = total(base, |run| run.records);
+    let left = keys.saturating_sub(total(increments, |run| run.records));
+    let bytes_min = u128::from(total(base, stored_bytes)) * u128::from(left);
+    (total(snapshot.layers(), stored_bytes), (bytes_min / u128::from(keys.max(1))) as u64)
 }
 
 /// Opens the keys that a plan restores into one keyspace.
