@@ -76,6 +76,11 @@ fn main() -> ExitCode {
         // Programs that set the variable for other commands read the text of this one.
         cli.output = Output::Table;
     }
+    #[cfg(target_os = "linux")]
+    if matches!(cli.command, Command::Backup(_) | Command::Restore(_)) {
+        // With huge pages, the merge of a long chain takes 60 MiB more. A failure costs only that.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime.context("cannot start the async runtime") {
         Ok(runtime) => runtime,
