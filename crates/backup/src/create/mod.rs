@@ -129,6 +129,11 @@ impl Job {
     }
 
     fn check_scope(&self, map: &MapResponse) -> Result<String> {
+        if map.partial && self.scope.keyspaces.is_empty() {
+            let text = "a backup of the whole cluster requires the permission `backup` on `*`; \
+                        back up a single keyspace with --keyspace";
+            return Err(holdfast_client::Error::PermissionDenied(text.to_owned()).into());
+        }
         for name in &self.scope.keyspaces {
             if name == SYSTEM_KEYSPACE {
                 return Err(Error::Invalid(format!(

@@ -51,10 +51,6 @@ impl Job {
     async fn survey(&self) -> Result<Survey> {
         let map = self.source.map().await?;
         let cluster = self.check_scope(&map)?;
-        if map.partial && self.scope.keyspaces.is_empty() {
-            let text = "a salvage of all keyspaces requires the permission `backup` for all";
-            return Err(holdfast_client::Error::PermissionDenied(text.to_owned()).into());
-        }
         let mut requests = Vec::new();
         for node in &map.nodes {
             requests.push(self.source.status(NodeId(node.id)));
