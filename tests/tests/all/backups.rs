@@ -46,7 +46,9 @@ fn backups_are_created_on_demand_on_a_schedule_and_without_a_quorum() {
         cluster.node_mut(2).kill()?;
         cluster.node_mut(3).kill()?;
         let store = directory.join("salvage").display().to_string();
-        let salvage = backup(&cluster.cli_at(1), &format!("create {store} --salvage"), 0)?;
+        // It waits for the lost nodes until its time limit, so that remains the default.
+        let salvage = cluster.cli_at(1).run(&format!("-o json backup create {store} --salvage"))?;
+        let salvage: Value = serde_json::from_slice(&salvage.expect_code(0)?.stdout)?;
         ensure!(salvage["kind"] == "salvage" && salvage["missing_ranges"] == 0, "{salvage}");
         ensure!(keys(&cli, &store)? == 40);
         Ok(())
