@@ -119,7 +119,8 @@ impl ClusterAdmin for Admin {
         call: &'a Call,
         request: v1::ClaimScheduleRequest,
     ) -> Reply<'a, v1::ClaimScheduleResponse> {
-        Box::pin(async move { self.0.backups.claim(&request, call.deadline).await })
+        let user = (!call.identity.is_system()).then(|| call.identity.name());
+        Box::pin(async move { self.0.backups.claim(&request, user, call.deadline).await })
     }
 
     fn list_schedules<'a>(

@@ -24,7 +24,7 @@ use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 use prost::Message;
 
-use self::schedule::{describe, millis, updated};
+use self::schedule::{describe, millis, owned, updated};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::system_range::layout::{Records, Versioned, backup_key, backup_runner_key};
@@ -82,14 +82,16 @@ impl BackupSchedules {
         Ok(describe_all(&*self.current_records(deadline).await?, self.clock.wall()))
     }
 
-    /// Acquires, renews or releases the right to run a schedule, and records a success.
+    /// Acquires, renews or releases the right to run a schedule, and records a success. A `user`
+    /// is limited to its own schedules.
     pub(crate) async fn claim(
         &self,
         request: &v1::ClaimScheduleRequest,
+        user: Option<&str>,
         deadline: Deadline,
     ) -> Result<v1::ClaimScheduleResponse, ApiError> {
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(response) = self.try_claim(request, deadline).await? {
+            if let Some(response) = self.try_claim(request, user, deadline).await? {
                 return Ok(response);
             }
             sleep(POLL).await;
@@ -126,6 +128,7 @@ impl BackupSchedules {
     async fn try_claim(
         &self,
         request: &v1::ClaimScheduleRequest,
+        user: Option<&str>,
         deadline: Deadline,
     ) -> Result<Option<v1::ClaimScheduleResponse>, ApiError> {
         let name = &request.name;
@@ -134,7 +137,7 @@ impl BackupSchedules {
             let schedule = Some(describe(name, schedule, runner, self.clock.wall()));
             Some(v1::ClaimScheduleResponse { granted, schedule })
         };
-        let old = stored.schedule.as_ref().map(|record| record.value.clone()).unwrap_or_default();
+        let old = owned(name, stored.schedule.as_ref().map(|record| &record.value), user)?;
         let old_runner = stored.runner.as_ref().map(|record| &record.value);
         if old_runner.is_some_and(|runner| runner.runner_id != request.runner_id) {
             return Ok(respond(false, &old, old_runner));

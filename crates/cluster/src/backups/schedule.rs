@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_gateway::api::ApiError;
 use holdfast_wire::system::v1::{BackupRunnerRecord, BackupScheduleRecord};
 use holdfast_wire::v1;
 
@@ -11,6 +12,22 @@ use crate::system_range::layout::Records;
 /// from the cut of the last backup, so the grace period must cover the time that a backup takes.
 const GRACE_MIN: Duration = Duration::from_secs(60);
 const GRACE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Returns the record of a schedule that `user` may claim, or a new one. Otherwise a user with one
+/// keyspace could record a false success for the backups of all.
+pub(super) fn owned(
+    name: &str,
+    stored: Option<&BackupScheduleRecord>,
+    user: Option<&str>,
+) -> Result<BackupScheduleRecord, ApiError> {
+    match stored {
+        None => Ok(BackupScheduleRecord { owner: user.unwrap_or("").into(), ..<_>::default() }),
+        Some(record) if user.is_none_or(|user| user == record.owner) => Ok(record.clone()),
+        Some(_) => Err(ApiError::FailedPrecondition(format!(
+            "backup schedule {name:?} belongs to another user; choose another name with --name"
+        ))),
+    }
+}
 
 /// Returns the record after a granted claim at wall time `now`.
 pub(super) fn updated(
@@ -100,6 +117,15 @@ mod tests {
     /// Returns the first minute at which the schedule is late.
     fn late_from(record: &BackupScheduleRecord) -> Option<u64> {
         (0..10_000).find(|minute| describe("a", record, None, minutes(*minute)).late)
+    }
+
+    #[test]
+    fn user_with_some_keyspaces_claims_only_its_own_schedules() {
+        let of_shop = owned("a", None, Some("shop")).unwrap();
+        let of_cluster = owned("a", None, None).unwrap();
+        let may = |record, user| owned("a", Some(record), user).is_ok();
+        assert!(may(&of_shop, Some("shop")) && may(&of_shop, None) && may(&of_cluster, None));
+        assert!(!may(&of_shop, Some("blog")) && !may(&of_cluster, Some("shop")));
     }
 
     #[test]

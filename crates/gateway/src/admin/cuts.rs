@@ -6,7 +6,7 @@ use holdfast_wire::v1;
 use super::AdminService;
 use super::validation::own_keyspace;
 use crate::api::{ApiError, Call};
-use crate::auth::{Access, Keys, Verb};
+use crate::auth::{Access, Identity, Keys, Verb};
 use crate::limits::at_most;
 
 /// Maximum number of keyspaces that a request can name.
@@ -62,7 +62,13 @@ impl AdminService {
         let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
         claim(&request, now_ms)?;
         self.topology.require_backups("a backup schedule")?;
-        self.cluster.claim_schedule(call, request).await
+        // Any other user is limited to its own schedules.
+        let all = Access::In { keyspace: "*", verb: Verb::Backup, keys: Keys::None };
+        let identity = match self.authorizer.permit(&call.identity, all) {
+            Ok(_) => Identity::system(),
+            Err(_) => call.identity.clone(),
+        };
+        self.cluster.claim_schedule(&Call { identity, ..call.clone() }, request).await
     }
 
     /// Serves [`crate::api::Gateway::list_schedules`].

@@ -48,6 +48,7 @@ pub trait ClusterAdmin: Send + Sync + 'static {
     ) -> Reply<'a, v1::ReleaseMarksResponse>;
 
     /// Acquires, renews or releases the right to run a backup schedule, and records a success.
+    /// Only the system may claim a schedule that it has not created.
     fn claim_schedule<'a>(
         &'a self,
         call: &'a Call,

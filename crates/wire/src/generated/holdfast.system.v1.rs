@@ -364,6 +364,9 @@ pub struct BackupScheduleRecord {
     /// Absent before the first success.
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<super::super::v1::BackupSuccess>,
+    /// The user who created it, unless that user may back up all keyspaces.
+    #[prost(string, tag = "4")]
+    pub owner: ::prost::alloc::string::String,
 }
 /// `sys/backup-runners/<name>`: the process that runs a schedule. The key is attached to a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
