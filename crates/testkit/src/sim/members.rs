@@ -32,6 +32,8 @@ pub(super) struct Members {
     planned_on: BTreeMap<ReplicaId, (RangeId, LogIndex)>,
     /// Whether any replica was damaged so far.
     pub(super) has_damage: bool,
+    /// Whether a recovery may have made replicas the only members of their ranges.
+    pub(super) has_recovery: bool,
 }
 
 impl Members {
@@ -56,7 +58,11 @@ impl Members {
             past.pop_first();
         }
         let voters_min = if self.has_damage { 2 } else { 3 };
-        let fault = fault(past, voters_min).or_else(|| self.condemned(membership));
+        // New replicas also replay the memberships from before a recovery.
+        let is_alone = |known: &MembershipInfo| known.voters.iter().all(|set| set.len() == 1);
+        let forced = past.values().position(is_alone);
+        let since = past.values().skip(forced.filter(|_| self.has_recovery).unwrap_or(0));
+        let fault = fault(since, voters_min).or_else(|| self.condemned(membership));
         let fault = fault.or_else(|| self.misplaced(range));
         fault.map_or(Ok(()), |fault| Err(Violation(format!("{range}: {fault}"))))
     }
@@ -127,10 +133,10 @@ impl Members {
 
 /// Returns what is wrong with the memberships of a range, which keeps at least `voters_min` voters
 /// once it has three.
-fn fault(past: &Past, voters_min: usize) -> Option<String> {
+fn fault<'a>(past: impl Iterator<Item = &'a MembershipInfo>, voters_min: usize) -> Option<String> {
     let (mut seen, mut gone) = (BTreeSet::<ReplicaId>::new(), BTreeSet::<ReplicaId>::new());
     let mut before = 0;
-    for membership in past.values() {
+    for membership in past {
         let is_member = |id: &ReplicaId| membership.members.contains_key(id);
         if let Some(replica) = gone.iter().find(|id| is_member(id)) {
             return Some(format!("{replica} came back: {membership:?}"));

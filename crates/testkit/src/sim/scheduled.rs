@@ -1,5 +1,7 @@
 //! Handwritten schedules, for cases that a random run would reach once in thousands.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use super::cluster::{Cluster, Violation};
 use super::options::Options;
 use super::panics::Panics;
@@ -23,10 +25,13 @@ pub fn scheduled(
     let outcome = on_thread(move || {
         let process = Seeded::new(seed);
         let panics = Panics::on_this_thread();
-        let outcome = trace.listen(options.is_deep, || {
+        let run = || {
             let mut cluster = Cluster::new(seed, &options, trace.clone(), process);
             schedule(&mut cluster).and(cluster.end())
-        });
+        };
+        // The message of a panic in the schedule itself would be lost with the thread.
+        let outcome = trace.listen(options.is_deep, || catch_unwind(AssertUnwindSafe(run)));
+        let outcome = outcome.unwrap_or_else(|_| Err(Violation("the schedule panicked".into())));
         let panic = panics.first().map(|panic| Violation(format!("panic: {panic}")));
         panic.map_or(outcome, Err)
     });

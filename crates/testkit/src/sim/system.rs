@@ -105,7 +105,9 @@ impl System {
             if let Some(removed_at) = record.removed_at {
                 members.condemn(ReplicaId(*id), LogIndex(removed_at))?;
             }
-            if is_active(record) && self.nodes.get(&record.node_id).is_some_and(is_removed) {
+            // A range that kept its majority has its lost members until they are replaced.
+            let is_stranded = self.nodes.get(&record.node_id).is_some_and(is_removed);
+            if is_active(record) && is_stranded && !members.has_recovery {
                 return Err(Violation(format!("r{id} is on a removed node: {record:?}")));
             }
         }

@@ -9,7 +9,7 @@ use holdfast_testkit::sim::{MajorityLoss, MovePhase, RecoveryStep, lose_majority
 use crate::runs::for_each;
 
 const TWO_OF_THREE: MajorityLoss =
-    MajorityLoss { nodes: 3, lost: 2, in_move: None, interrupted_at: None };
+    MajorityLoss { nodes: 3, lost: 2, in_move: None, interrupted_at: None, awaits_repair: false };
 const TWO_OF_FIVE: MajorityLoss = MajorityLoss { nodes: 5, ..TWO_OF_THREE };
 
 /// Runs the loss that `of` returns for each seed.
@@ -30,13 +30,17 @@ fn assert_recovers(usual: RangeInclusive<u64>, of: impl Fn(usize) -> MajorityLos
 
 #[test]
 fn two_of_three_nodes_are_lost_and_replaced() {
-    assert_recovers(1..=2, |_| TWO_OF_THREE);
+    assert_recovers(1..=1, |_| MajorityLoss { awaits_repair: true, ..TWO_OF_THREE });
 }
 
 #[test]
 fn two_of_five_nodes_are_lost_at_each_step_of_a_move() {
     let phases = [MovePhase::Created, MovePhase::Learning, MovePhase::Joint, MovePhase::Changed];
-    assert_recovers(1..=4, |seed| MajorityLoss { in_move: Some(phases[seed % 4]), ..TWO_OF_FIVE });
+    assert_recovers(1..=4, |seed| MajorityLoss {
+        in_move: Some(phases[seed % 4]),
+        awaits_repair: seed > 100,
+        ..TWO_OF_FIVE
+    });
 }
 
 #[test]

@@ -23,7 +23,7 @@ const WRITERS: usize = 3;
 /// Deadline of a request.
 const REQUEST_MAX: Duration = Duration::from_secs(2);
 /// Pause between two requests, while the results matter most.
-const PAUSE: Duration = Duration::from_millis(30);
+const PAUSE: Duration = Duration::from_millis(60);
 
 /// The responses that the clients have received.
 #[derive(Clone, Debug, Default)]

@@ -118,13 +118,13 @@ fn keys_of(hosted: &Hosted) -> Result<BTreeSet<String>, Violation> {
     Ok(keys)
 }
 
-/// Returns the revision of `key` in a replica of `range`; all replicas are equal by now.
+/// Returns the revision of `key` in the replica of `range` that has applied most.
 fn revision_of(
     cluster: &Cluster,
     range: RangeId,
     key: &str,
 ) -> Result<Option<Revision>, Violation> {
-    let hosted = replicas(cluster, range).next();
+    let hosted = replicas(cluster, range).max_by_key(|h| h.replica.reader().point().index);
     let hosted = hosted.ok_or_else(|| Violation(format!("{range} has no replica")))?;
     let found = hosted.replica.reader().get(&Bytes::copy_from_slice(key.as_bytes()), At::Current);
     let found = found.map_err(|error| Violation(format!("{range} cannot be read: {error}")))?;

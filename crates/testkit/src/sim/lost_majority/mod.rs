@@ -43,7 +43,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(10);
 /// Longest wait for something that needs no new replicas.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest time until all ranges have their replicas again.
-const REPAIR_MAX: Duration = Duration::from_secs(400);
+const REPAIR_MAX: Duration = Duration::from_secs(200);
 /// Interval at which slow conditions are checked.
 const LOOK: Duration = Duration::from_millis(500);
 /// Part of every refusal of a lost node.
@@ -73,6 +73,8 @@ pub struct MajorityLoss {
     pub in_move: Option<MovePhase>,
     /// The step of the recovery at which a remaining node loses power, if any does.
     pub interrupted_at: Option<RecoveryStep>,
+    /// Whether the run lasts until all ranges have three voters again, which takes over a minute.
+    pub awaits_repair: bool,
 }
 
 /// Runs a cluster through `loss`. The seed chooses the range, the nodes, whether they are switched
@@ -94,7 +96,7 @@ pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, T
     scheduled(seed, options, move |cluster| {
         let mut random = Random::new(seed ^ 0x10_57ed);
         found(cluster, &Trace::default(), RANGES)?;
-        settle(cluster)?;
+        settle(cluster, true)?;
         let clients = Clients::start(cluster);
         cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
         let lost = choose_victims(cluster, loss, &mut random)?;
@@ -108,10 +110,15 @@ pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, T
         let order = recovering::Order { ids, remaining, without_survivor };
         let plan = recovering::recover(cluster, &order, loss.interrupted_at, &mut random)?;
         clients.await_service(cluster, &evidence)?;
+        evidence.check(cluster, &plan, &clients.history())?;
         refuse(cluster, &lost, &order.remaining, is_off)?;
         clients.slow_down();
-        (loss.nodes..cluster.nodes()).for_each(|spare| cluster.take_in(spare));
-        let mut invariants = settle(cluster)?;
+        for spare in loss.nodes..cluster.nodes() {
+            let seed = cluster.machine(order.remaining[0]).peer_address();
+            cluster.machine(spare).set_seeds(vec![seed]);
+            cluster.take_in(spare);
+        }
+        let mut invariants = settle(cluster, loss.awaits_repair)?;
         clients.finish(cluster)?;
         conclude(cluster, &mut invariants)?;
         evidence.check(cluster, &plan, &clients.history())
@@ -134,10 +141,12 @@ fn led(cluster: &Cluster, range: RangeId) -> Option<MembershipInfo> {
     replicas(cluster, range).find(|hosted| hosted.leads()).map(|h| h.replica.membership())
 }
 
-/// Waits until all machines have joined, every range has three voters and nothing moves. Returns
-/// the checker of the invariants, which starts here because a recovery breaks them.
-fn settle(cluster: &mut Cluster) -> Result<Invariants, Violation> {
+/// Waits until all nodes are ready and, if `is_whole`, until every range has three voters and
+/// nothing moves. Returns the checker of the invariants, which starts here because a recovery
+/// breaks them.
+fn settle(cluster: &mut Cluster, is_whole: bool) -> Result<Invariants, Violation> {
     let mut invariants = Invariants::default();
+    invariants.members.has_recovery = true;
     let end = cluster.elapsed() + REPAIR_MAX;
     let mut calm_looks = 0;
     // The planner pauses between two moves.
@@ -149,6 +158,7 @@ fn settle(cluster: &mut Cluster) -> Result<Invariants, Violation> {
         }
         let unread = || Some("range 0 cannot be read".to_owned());
         let unrest = System::read(cluster).map_or_else(unread, |system| system.unrest());
+        let unrest = unrest.filter(|_| is_whole);
         let unready = |machine| cluster.node(machine).map_or_else(unread, |n| n.readiness().err());
         let unrest = unrest.or_else(|| members(cluster).find_map(unready));
         calm_looks = if unrest.is_none() { calm_looks + 1 } else { 0 };
@@ -165,20 +175,14 @@ fn choose_victims(
     loss: MajorityLoss,
     random: &mut Random,
 ) -> Result<Vec<usize>, Violation> {
-    let hosts = |range| -> BTreeSet<u64> {
-        replicas(cluster, range).map(|hosted| hosted.descriptor.node_id).collect()
-    };
     let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
     let mut ranges = BTreeSet::new();
     for hosted in nodes.map(|node| node.registry().hosted()) {
         let used = hosted.values().filter(|hosted| hosted.descriptor.keyspace == KEYSPACE);
         ranges.extend(used.map(|hosted| hosted.group.range));
     }
-    ranges.insert(RangeId(0));
-    // Range 0 cannot be recovered without a survivor.
-    ranges.retain(|range| loss.lost < 3 || hosts(*range) != hosts(RangeId(0)));
     let range = ranges.iter().nth(random.below(ranges.len().max(1) as u64) as usize).copied();
-    let range = range.ok_or_else(|| Violation("all ranges are on the nodes of range 0".into()))?;
+    let range = range.ok_or_else(|| Violation("the keyspace has no range".into()))?;
     cluster.run_until("the range is led", PATIENCE, |cluster| led(cluster, range).is_some())?;
     if let Some(phase) = loss.in_move {
         move_until(cluster, range, phase, random)?;

@@ -9,7 +9,7 @@ use holdfast_model::NodeId;
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
-use super::LOOK;
+use super::{LOOK, PATIENCE};
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::machine::MachineState;
 
@@ -111,7 +111,7 @@ fn operate(cluster: &mut Cluster, order: &Order, coordinator: usize) -> Arc<Mute
     let lost: Vec<NodeId> = order.ids.iter().copied().map(NodeId).collect();
     let without_survivor = order.without_survivor;
     let address = addresses[coordinator].clone();
-    cluster.run_client("operator", RECOVERY_MAX, move |_| async move {
+    cluster.run_client("operator", PATIENCE, move |_| async move {
         while !shared.lock().is_done {
             let client = Client::builder([address.clone()]).environment(environment.clone());
             let recovery = client.build().expect("these options are valid").recovery();
