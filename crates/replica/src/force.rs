@@ -47,14 +47,17 @@ pub fn highest_term(journal: &Journal, group: GroupId) -> u64 {
 
 impl Replica {
     /// Returns the time since the last message of a leader or, on the leader, since a quorum last
-    /// responded; `None` if neither has happened since the replica was opened.
+    /// responded; `None` if neither has happened since the replica was opened. Messages do not
+    /// count while the log lacks entries that they reported as committed.
     pub fn heard_ago(&self) -> Option<Duration> {
         let inner = &self.inner;
         if self.is_leader() && inner.is_only_voter() {
             return Some(Duration::ZERO);
         }
         let has_heard = inner.heard_at_nanos.load(Ordering::Acquire) != 0;
-        let as_follower = has_heard.then(|| inner.unheard_for());
+        let end = inner.journal.log_state(inner.group).last.map_or(0, |last| last.index);
+        let is_level = end >= inner.heard_commit.load(Ordering::Relaxed);
+        let as_follower = (has_heard && is_level).then(|| inner.unheard_for());
         as_follower.into_iter().chain(inner.network.answers.last_ago()).min()
     }
 

@@ -22,7 +22,7 @@ use crate::error::{Error, ReadError, Result};
 use crate::promises::{self, Promise};
 use crate::raft::late_commits::LateCommits;
 use crate::raft::snapshot::Incoming;
-use crate::raft::types::{AppendEntries, Fatal, Snapshot, Vote, VoteResponse};
+use crate::raft::types::{AppendEntries, Fatal, Snapshot, VoteResponse};
 use crate::raft::{convert, runtime, snapshot};
 use crate::replica::{Inner, Replica};
 
@@ -83,7 +83,7 @@ impl Replica {
             self.inner.check_ready()?;
             let clock_ms = request.clock_ms;
             let request = convert::append_from_wire(request)?;
-            self.inner.heard_from(&request.vote, clock_ms);
+            self.inner.heard_from(&request, clock_ms);
             let inner = &self.inner;
             let appended =
                 runtime::scope(inner.context.clone(), inner.raft.append_entries(request));
@@ -275,7 +275,7 @@ fn requests_of(
         let clock_ms = request.clock_ms;
         match convert::append_from_wire(*request) {
             Ok(mut request) => {
-                inner.heard_from(&request.vote, clock_ms);
+                inner.heard_from(&request, clock_ms);
                 late.hold_back(&mut request, inner.is_watched(), inner.clock.monotonic());
                 Some((request, (inner, requests, entered, late)))
             }
@@ -455,11 +455,13 @@ impl Inner {
         if self.health.is_good() { Ok(()) } else { Err(ReadError::Stopped) }
     }
 
-    /// Records a message of the leader with `vote` and its range time, unless that leader is
+    /// Records a message of a leader and its range time, unless that leader is
     /// known to be deposed: its messages renew no lease, and must not keep a follower from
     /// looking for the current leader.
-    fn heard_from(&self, vote: &Vote, clock_ms: u64) {
-        let (term, leader) = (vote.leader_id.term, vote.leader_id.node_id);
+    fn heard_from(&self, request: &AppendEntries, clock_ms: u64) {
+        let (term, leader) = (request.vote.leader_id.term, request.vote.leader_id.node_id);
+        let committed = request.leader_commit.map_or(0, |id| id.index);
+        self.heard_commit.fetch_max(committed, Ordering::Relaxed);
         let is_current = term >= self.leadership.info().term.0
             && self.leadership.note_leader(Term(term), leader);
         if is_current || defect!(DEPOSED_LEADER_HEARD) {

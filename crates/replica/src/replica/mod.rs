@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     pub(crate) renewals: Renewals,
     /// Time of the leader's last message, monotonic nanoseconds.
     pub(crate) heard_at_nanos: AtomicU64,
+    /// The highest index that a leader has reported as committed. The log may end before it.
+    pub(crate) heard_commit: AtomicU64,
     /// Time at which the replica was opened, monotonic.
     pub(crate) opened_at: Duration,
     pub(crate) boot_delay_over: AtomicBool,

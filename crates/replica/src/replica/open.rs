@@ -174,6 +174,7 @@ async fn open_here(
         follower_reads: FollowerReads::default(),
         renewals,
         heard_at_nanos: AtomicU64::new(0),
+        heard_commit: AtomicU64::new(0),
         boot_delay_over: AtomicBool::new(false),
         may_have_granted_lease,
         lost: Mutex::default(),

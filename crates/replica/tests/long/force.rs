@@ -166,3 +166,19 @@ async fn range_time_does_not_go_back_and_a_restart_is_not_mistaken_for_a_leader(
     let after = cluster.put("k", "v").await.point.clock_ms;
     assert!((before + 50_000..before + 62_000).contains(&after), "{before} became {after}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_do_not_make_a_lagging_follower_look_current() {
+    let cluster = Cluster::start(3).await;
+    cluster.put("k", "v").await;
+    cluster.settle().await;
+    let follower = cluster.follower().await;
+    cluster.net.slow_entries.lock().insert(follower.id(), Duration::from_secs(60));
+    cluster.put("missed", "v").await;
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(follower.peek("missed"), None);
+    assert_eq!(follower.replica.heard_ago(), None);
+    cluster.net.slow_entries.lock().clear();
+    sleep(Duration::from_secs(200)).await;
+    assert!(follower.peek("missed").is_some() && follower.replica.heard_ago().is_some());
+}
