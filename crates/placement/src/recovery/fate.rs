@@ -165,7 +165,10 @@ impl RangeRemains {
             set.len() - self.count(set, |r| r.condition == Condition::Sound) < majority(set.len())
         };
         let mut sets = survivor.membership.voters.iter().chain(&survivor.committed.voters);
-        !self.was_forced_elsewhere && sets.all(meets_every_majority)
+        // A survivor commits alone once it is forced, and may have become corrupt since.
+        let term = |remnant: &Remnant| remnant.last.map(|last| last.term);
+        let was_forced = self.is_held && self.replicas.iter().any(|r| term(r) > term(survivor));
+        !self.was_forced_elsewhere && !was_forced && sets.all(meets_every_majority)
     }
 
     fn count(&self, set: &BTreeSet<ReplicaId>, counts: impl Fn(&Remnant) -> bool) -> usize {

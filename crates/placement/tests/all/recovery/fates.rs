@@ -72,3 +72,13 @@ fn range_needs_recovery_if_no_voter_of_its_quorum_can_be_elected() {
     learner.membership.members.insert(ReplicaId(4), NodeId(4));
     assert_eq!(range.fate(), force(3, 7, true));
 }
+
+#[test]
+fn writes_of_a_forced_survivor_that_became_corrupt_count_as_lost() {
+    use Condition::{Retired, Sound};
+    let mut range = remains(4, &[(Retired, 9), (Sound, 7), (Sound, 7)]);
+    range.is_held = true;
+    assert_eq!(range.fate(), force(2, 7, true));
+    range.replicas[0].last = Some(EntryId { term: 1_001, leader: 1, index: 20 });
+    assert_eq!(range.fate(), force(2, 7, false));
+}
