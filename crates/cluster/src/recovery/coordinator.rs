@@ -296,11 +296,15 @@ impl Run<'_> {
 
     /// Keeps the last state of each range from before it was forced or created.
     fn note(&mut self, now: &v1::RecoveryPlan) {
-        use v1::RecoveryAction::{Force, Recreate};
+        use v1::RecoveryAction::{Fill, Force, Recreate};
         for range in &now.ranges {
-            if matches!(range.action(), Force | Recreate)
-                || !self.done.contains_key(&range.range_id)
-            {
+            let known = self.done.get(&range.range_id).map(v1::RangeRecovery::action);
+            let replaces = match range.action() {
+                Force | Recreate => true,
+                Fill => known != Some(Recreate),
+                _ => known.is_none(),
+            };
+            if replaces {
                 self.done.insert(range.range_id, range.clone());
             }
         }
@@ -433,6 +437,12 @@ impl Run<'_> {
             let is_filled = self.without_survivor == v1::WithoutSurvivor::Suspended;
             if is_filled && !listed.keyspace.suspended {
                 transaction.steps.push(put_step(layout::unfilled_key(id), Vec::new()));
+            } else if is_filled {
+                self.warnings.insert(format!(
+                    "keyspace {:?} is suspended, so its lost ranges are empty and were not \
+                     restored; restore the whole keyspace instead",
+                    listed.keyspace.name
+                ));
             }
             let replicas = vec![v1::Replica { id: next, node_id: node.0, voter: true }];
             next += 1;

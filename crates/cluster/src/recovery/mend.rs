@@ -384,6 +384,15 @@ pub(super) fn remaining_problems(
         else {
             continue;
         };
+        let newer = surveys.best_map().filter(|map| map.revision >= known.revision);
+        let mut mapped = newer.into_iter().flat_map(|map| &map.keyspaces);
+        if let Some(later) = mapped.find(|one| one.id == keyspace.id && one.name != *name) {
+            problems.push(format!(
+                "keyspace {:?} has its earlier name {name:?} again, because a replacement was \
+                 lost; see `holdfast keyspace list`, and repeat `holdfast keyspace replace`",
+                later.name
+            ));
+        }
         let ranges = inventory.kept.get(&keyspace.id).into_iter().flat_map(|one| one.ranges.keys());
         let is_stuck = |id: &RangeId| {
             let newest =

@@ -1,6 +1,6 @@
 //! The plan of a recovery as operators see it, and its comparison with a confirmed one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, ReplicaId};
 use holdfast_placement::recovery::{EntryId, Fate, Survivor};
@@ -22,11 +22,12 @@ pub(super) fn plan(
     for (listed, range, remains) in inventory.ranges() {
         let id = RangeId(range.id);
         let (action, survivor, lossless) = match remains.fate() {
+            Fate::NoSurvivor => (RecoveryAction::Recreate, None, false),
+            // It may have to be forced as well, but its survivor does not have the data.
+            _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
             Fate::Force { survivor, is_lossless } => {
                 (RecoveryAction::Force, Some(survivor), is_lossless)
             }
-            Fate::NoSurvivor => (RecoveryAction::Recreate, None, false),
-            _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
             Fate::Forced(survivor) => (RecoveryAction::Finish, Some(survivor), false),
             Fate::Healthy | Fate::Undecided(_) => continue,
         };
@@ -60,14 +61,22 @@ pub(super) fn plan(
     }
 }
 
-/// Returns the ranges that were created to be filled, and that no replica has seen resume.
+/// Returns the ranges that were created to be filled, and that no replica has seen resume. Those
+/// of a keyspace that was replaced meanwhile must stay suspended, and are left out.
 pub(super) fn unfilled(records: &Records, surveys: &Surveys) -> Vec<RangeId> {
     let replicas = surveys.by_range();
     let is_waiting = |id: &RangeId| {
         let newest = replicas.get(id).into_iter().flatten().max_by_key(|(_, r)| r.applied_index);
         newest.is_none_or(|(_, replica)| replica.suspended)
     };
-    records.unfilled.iter().copied().filter(is_waiting).collect()
+    let keyspaces = records.keyspaces.values().filter_map(|known| known.value.keyspace.as_ref());
+    let suspended: BTreeSet<u64> =
+        keyspaces.filter(|keyspace| keyspace.suspended).map(|keyspace| keyspace.id).collect();
+    let may_serve = |id: &RangeId| {
+        let range = records.ranges.get(id).and_then(|known| known.value.range.as_ref());
+        range.is_none_or(|range| !suspended.contains(&range.keyspace_id))
+    };
+    records.unfilled.iter().copied().filter(is_waiting).filter(may_serve).collect()
 }
 
 fn described(surveys: &Surveys, survivor: Survivor) -> v1::Survivor {
@@ -106,7 +115,7 @@ fn fate(range: &v1::RangeRecovery) -> Fate {
         (RecoveryAction::Force, Some(survivor)) => {
             Fate::Force { survivor, is_lossless: range.lossless }
         }
-        (RecoveryAction::Recreate, _) => Fate::NoSurvivor,
+        (RecoveryAction::Recreate | RecoveryAction::Fill, _) => Fate::NoSurvivor,
         // Nothing more is given up.
         _ => Fate::Healthy,
     }

@@ -15,7 +15,7 @@ use holdfast_wire::v1::{self, RecoveryAction};
 use prost::Message;
 
 use super::inventory::Inventory;
-use super::mend::{Mending, last_transaction};
+use super::mend::{Mending, last_transaction, remaining_problems};
 use super::plan::{check_survivors, is_worse, plan};
 use super::surveys::Surveys;
 use crate::system_range::layout::{self, Records, system_keyspace};
@@ -274,4 +274,53 @@ fn forced_system_range_skips_used_ids_and_invalidates_tokens() {
     assert!(next.next_range_id > 31 && next.next_replica_id > 91 && next.next_keyspace_id > 6);
     let auth = &scene.records.auth.as_ref().unwrap().value;
     assert!(auth.token_key == key() && auth.revision > 6 && auth.tokens_from == auth.revision);
+}
+
+/// Returns a scene in which range 1000 waits for its backup, and has lost its majority again.
+fn with_unfilled_range(is_keyspace_suspended: bool) -> Scene {
+    let mut scene = Scene::new();
+    let suspend = |record: &mut KeyspaceRecord| {
+        record.keyspace.as_mut().unwrap().suspended = is_keyspace_suspended;
+    };
+    scene.record(1, "shop", 1, suspend);
+    scene.host(1, "shop", 1, |_| true);
+    scene.copy_map();
+    scene.node.replicas[1].suspended = true;
+    scene.records.unfilled.insert(RangeId(1_000));
+    scene
+}
+
+#[test]
+fn range_that_waits_for_its_backup_is_never_presented_as_kept() {
+    let mut scene = with_unfilled_range(false);
+    let current = scene.plan().unwrap();
+    assert_eq!(current.ranges[1].action(), RecoveryAction::Fill);
+    assert!(!is_worse(&current, &current));
+    // A node that has just started does not know the marker yet.
+    scene.records.unfilled.clear();
+    assert!(is_worse(&current, &scene.plan().unwrap()));
+}
+
+#[test]
+fn old_marker_does_not_put_a_replaced_keyspace_back_into_service() {
+    let mut scene = with_unfilled_range(true);
+    scene.recover();
+    assert_eq!(scene.plan().unwrap().ranges[1].action(), RecoveryAction::Finish);
+    assert!(scene.records.unfilled.is_empty());
+}
+
+#[test]
+fn forgotten_swap_of_names_is_reported() {
+    let mut scene = Scene::new();
+    scene.record(1, "copy", 1, |_| {});
+    scene.host(1, "copy", 1, |_| true);
+    scene.copy_map();
+    let map = scene.node.map.as_mut().unwrap();
+    map.revision += 5;
+    map.keyspaces.iter_mut().find(|keyspace| keyspace.id == 1).unwrap().name = "shop".into();
+    scene.recover();
+    let surveys = scene.surveys();
+    let inventory = Inventory::of(&scene.records, &surveys).unwrap();
+    let problems = remaining_problems(&scene.records, &surveys, &inventory).join("\n");
+    assert!(problems.contains("\"shop\" has its earlier name \"copy\""), "{problems}");
 }
