@@ -234,7 +234,9 @@ impl Chain {
 
     /// Writes the cuts from the index `first` on, as an increment of the cut `since` if it is set.
     async fn write(&self, since: Option<usize>, first: usize) -> Summary {
-        let id = backup_id(self.wall_ms, self.random.u64() as u32);
+        // As in a schedule, a second backup of a cut sorts after the first.
+        let is_second = since.is_none() && self.saved.is_some();
+        let id = backup_id(self.wall_ms + u64::from(is_second), self.random.u64() as u32);
         let writer = Writer::new(&self.archive, format!("{CLUSTER}/{id}"), self.random.clone());
         let writer = writer.with_object_bytes(1_500);
         let mut spans = Vec::new();

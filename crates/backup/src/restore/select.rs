@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Options, Point, Selection};
 use crate::catalog::{Catalog, Moment};
-use crate::format::format_time;
+use crate::format::{backup_time_ms, format_time};
 use crate::{Error, Result, Snapshot, When};
 
 /// Returns the cut for `options` if the wall time is `now`.
@@ -23,7 +23,10 @@ pub(super) async fn choose<'a>(
         (Point::Cut { backup, wall_ms }, _) => {
             let backup = catalog.backup(backup)?;
             let cut = backup.summary.cuts.iter().find(|cut| cut.wall_ms == *wall_ms);
-            let moment = cut.map(|cut| Moment { backup, cut });
+            // The time in an ID can be later than the backup's cut, so that IDs ascend.
+            let own =
+                (backup_time_ms(&backup.summary.id) == Some(*wall_ms)).then(|| backup.moment());
+            let moment = cut.map(|cut| Moment { backup, cut }).or(own);
             let usable = |moment: &Moment<'_>| selection.is_none() || has_part(moment, selection);
             return moment.filter(usable).ok_or_else(|| {
                 let (id, time) = (&backup.summary.id, format_time(*wall_ms));

@@ -263,6 +263,16 @@ async fn time_selects_the_last_cut_at_or_before_it() {
     assert!(unknown.unwrap_err().to_string().contains("no backup with keyspace \"other\""));
 }
 
+#[tokio::test]
+async fn id_selects_the_full_backup_that_shares_the_cut_of_an_increment() {
+    let chain = Chain::random(3).await;
+    let id = chain.back_up_again().await;
+    let catalog = chain.catalog().await;
+    let options = Options { point: id.parse().unwrap(), ..Options::default() };
+    let moment = select::choose(&catalog, &options, Duration::ZERO).await.unwrap();
+    assert!(moment.backup.summary.id == id && moment.is_backup());
+}
+
 /// Callers run these as tasks.
 #[allow(dead_code)]
 fn futures_are_send(client: &Client, catalog: &Catalog, plan: &mut Plan, clock: &dyn Clock) {
