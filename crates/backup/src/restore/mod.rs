@@ -30,6 +30,7 @@ use crate::format::backup_time_ms;
 pub use plan::{KeyspacePlan, Occupant, Plan, Users, plan};
 pub use range::{RangeSource, fill_range};
 pub use run::{Failure, Outcome, Restored, run};
+pub use survey::is_partial;
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,6 +4,7 @@
 //! that it has replaced, since the two swap their names. The second holds data that may exist
 //! nowhere else, so it must never be mistaken for the first.
 
+use holdfast_client::Backups;
 use holdfast_client::Error::{PermissionDenied, Unauthenticated};
 use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 
@@ -62,7 +63,9 @@ impl Survey<'_> {
             let is_unfinished = match self.temporary(restore, &keyspace.name).await? {
                 Temporary::Pending(_) => true,
                 Temporary::Absent | Temporary::Retired { is_complete: true } => false,
-                // The operator may have swapped the two back, or dropped the restored one.
+                // The operator has swapped the two back.
+                Temporary::Retired { .. } if keyspace.id > restore.base => false,
+                // The operator may have dropped the restored one.
                 Temporary::Retired { is_complete: false } => {
                     self.map.keyspaces.iter().any(|holder| {
                         holder.id > restore.base
@@ -80,17 +83,36 @@ impl Survey<'_> {
     /// Returns what has the temporary name `name`.
     pub async fn temporary(&self, restore: RestoreId, name: &str) -> Result<Temporary> {
         let Some(keyspace) = self.keyspace(name) else { return Ok(Temporary::Absent) };
-        let range = self.first_range(keyspace)?;
-        let state = range.probe(self.ranges).await?;
-        let is_own = match state.cursor.is_empty() {
-            // A replacement resumes the ranges, which clears their cursors, before it swaps names.
-            true => revision(&state) <= 1 || !state.suspended,
-            false => range.cursor(&state, restore).is_ok(),
+        // A keyspace that was in service can have ranges that were never written.
+        for range in Target::all(&self.map, keyspace.id) {
+            let state = range.probe(self.ranges).await?;
+            let is_own = match state.cursor.is_empty() {
+                // A replacement resumes the ranges, which clears their cursors, before the swap.
+                true => revision(&state) <= 1 || !state.suspended,
+                false => range.cursor(&state, restore).is_ok(),
+            };
+            if !is_own || keyspace.id <= restore.base {
+                let is_complete = state.cursor == restore.completion_mark();
+                return Ok(Temporary::Retired { is_complete });
+            }
+            if !state.cursor.is_empty() {
+                break;
+            }
+        }
+        Ok(Temporary::Pending(keyspace.id))
+    }
+
+    /// Returns whether a restore has created the keyspace `name`, and has not verified all of it.
+    pub async fn is_partial(&self, name: &str) -> Result<bool> {
+        let (Some(keyspace), Some(restore)) = (self.keyspace(name), RestoreId::of_name(name))
+        else {
+            return Ok(false);
         };
-        Ok(match is_own && keyspace.id > restore.base {
-            true => Temporary::Pending(keyspace.id),
-            false => Temporary::Retired { is_complete: state.cursor == restore.completion_mark() },
-        })
+        match self.temporary(restore, name).await {
+            Ok(Temporary::Pending(id)) => Ok(!self.is_verified(restore, id).await?),
+            Err(error) if !has_own_users(keyspace, &error) => Err(error),
+            _ => Ok(false),
+        }
     }
 
     /// Returns whether a restore after the time `cut_ms` has put `keyspace` into service. Its
@@ -130,7 +152,92 @@ impl Survey<'_> {
     }
 }
 
+/// Returns whether `name` is the temporary keyspace of a restore that has not filled and verified
+/// it yet, so that it must not be put into service.
+///
+/// # Errors
+/// A request to the cluster failed.
+pub async fn is_partial(backups: &Backups, name: &str) -> Result<bool> {
+    Survey { ranges: backups, map: backups.current_map().await? }.is_partial(name).await
+}
+
 fn has_own_users(keyspace: &Keyspace, error: &Error) -> bool {
     keyspace.kind() == KeyspaceKind::Etcd
         && matches!(error, Error::Cluster(PermissionDenied(_) | Unauthenticated(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::future::BoxFuture;
+    use holdfast_wire::v1::{
+        BackupReadRequest, BackupReadResponse, FillResponse, Header, ImportRequest, Range,
+    };
+
+    use super::*;
+
+    const RESTORE: RestoreId = RestoreId { command: 1, cut: 2, base: 3 };
+
+    /// The revisions and cursors of the two suspended ranges under the temporary name.
+    struct States([(u64, Bytes); 2]);
+
+    impl Ranges for States {
+        fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
+            let (revision, cursor) = self.0[request.range_id as usize].clone();
+            let header = Some(Header { revision, ..<_>::default() });
+            Box::pin(async { Ok(FillResponse { header, suspended: true, cursor, wall_ms: 0 }) })
+        }
+
+        fn read(&self, _: BackupReadRequest) -> BoxFuture<'_, Result<BackupReadResponse>> {
+            unreachable!()
+        }
+    }
+
+    impl States {
+        fn at(revisions: [u64; 2]) -> Self {
+            Self(revisions.map(|revision| (revision, Bytes::new())))
+        }
+
+        /// Returns a cluster in which keyspace 9 is called `shop`, and `id` has the temporary name.
+        fn survey(&self, id: u64) -> Survey<'_> {
+            let keyspaces = [(9, "shop".into()), (id, RESTORE.temporary_name("shop"))];
+            let keyspaces = keyspaces.map(|(id, name)| Keyspace { id, name, ..<_>::default() });
+            let range = |at| Range { id: at, keyspace_id: id, start: at << 63, ..<_>::default() };
+            let (keyspaces, ranges) = (keyspaces.into(), [0, 1].map(range).into());
+            Survey { ranges: self, map: MapResponse { keyspaces, ranges, ..<_>::default() } }
+        }
+    }
+
+    #[tokio::test]
+    async fn keyspace_is_partial_until_all_its_ranges_are_verified() {
+        let name = RESTORE.temporary_name("shop");
+        let at = |stage| (1, Cursor { stage, ..Cursor::empty(RESTORE) }.encode());
+        for (states, is_partial) in [
+            (States::at([1, 1]), true),
+            (States([Stage::Verified, Stage::Keys].map(at)), true),
+            (States([Stage::Verified; 2].map(at)), false),
+            (States::at([70, 70]), false),
+        ] {
+            assert_eq!(states.survey(4).is_partial(&name).await, Ok(is_partial));
+            assert_eq!(states.survey(4).is_partial("shop").await, Ok(false));
+        }
+    }
+
+    #[tokio::test]
+    async fn restore_that_was_undone_is_not_completed_by_a_later_one() {
+        let states = States::at([70, 70]);
+        assert_eq!(states.survey(3).unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
+        assert_eq!(states.survey(4).unfinished(RESTORE.command).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn replaced_keyspace_with_an_unused_first_range_is_not_taken_for_the_new_one() {
+        let name = RESTORE.temporary_name("shop");
+        for (revisions, expected) in
+            [([1, 1], Temporary::Pending(4)), ([1, 70], Temporary::Retired { is_complete: false })]
+        {
+            let states = States::at(revisions);
+            assert_eq!(states.survey(4).temporary(RESTORE, &name).await, Ok(expected));
+        }
+    }
 }
