@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::v1::{BackupSchedule, CutRequest};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::claim::{Claim, POLL_EVERY, until};
@@ -43,8 +44,19 @@ pub(super) struct Runner<'a> {
     pub needs_full: AtomicBool,
     /// Notified when a chain has begun.
     pub new_chain: Notify,
+    /// The last success of the schedule. Locked because the upkeep reads it.
+    pub last: Mutex<Option<LastSuccess>>,
     claim: Claim<'a>,
     recorded: Recorded,
+}
+
+/// A recorded backup, and a reading of the cluster's clock.
+#[derive(Clone)]
+pub(super) struct LastSuccess {
+    pub backup: String,
+    /// A wall time that the cluster had reached at `seen_at` on the monotonic clock.
+    pub cluster_ms: u64,
+    pub seen_at: Duration,
 }
 
 impl Timetable {
@@ -85,6 +97,7 @@ impl Job {
             timetable,
             needs_full: AtomicBool::new(false),
             new_chain: Notify::new(),
+            last: Mutex::default(),
             claim: Claim::new(self, Some(timetable.every)),
             recorded: Recorded::default(),
         };
@@ -139,6 +152,9 @@ impl Runner<'_> {
 
     /// Does the work of the schedule, and returns the reason why it has stopped.
     async fn lead(&self, cluster: &str, schedule: &BackupSchedule) -> Error {
+        if let Some(last) = &schedule.last {
+            self.note_success(&last.backup, last.cut_wall_ms.saturating_add(schedule.age_ms));
+        }
         // Only a backup has anything to clean up, so the other loops are just dropped.
         tokio::select! {
             biased;
@@ -194,11 +210,17 @@ impl Runner<'_> {
             created = self.job.back_up_again(&self.claim, &done.cut).await?;
             self.job.observer.event(Event::Created(Box::new(created.clone())));
         }
+        self.note_success(&created.summary.id, done.cut.wall_ms);
         if created.summary.is_full() {
             self.needs_full.store(false, Ordering::Relaxed);
             self.new_chain.notify_one();
         }
         Ok(())
+    }
+
+    fn note_success(&self, backup: &str, cluster_ms: u64) {
+        let seen_at = self.job.clock.monotonic();
+        *self.last.lock() = Some(LastSuccess { backup: backup.to_owned(), cluster_ms, seen_at });
     }
 
     async fn record_cuts<T>(&self, cluster: &str) -> T {

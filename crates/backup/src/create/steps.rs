@@ -107,7 +107,12 @@ impl Job {
             let manifest = self.archive.manifest(cluster, last).await?;
             let chain = Catalog::load_from(&self.archive, cluster, &manifest.summary.chain).await?;
             chain.lineage(last)?;
-            let damaged = self.archive.objects(&manifest)?.check_sizes().await?;
+            let mut damaged = self.archive.objects(&manifest)?.check_sizes().await?;
+            // Checking every increment would cost too much. The full backup has most objects.
+            if !manifest.summary.is_full() {
+                let full = self.archive.manifest(cluster, &manifest.summary.chain).await?;
+                damaged.extend(self.archive.objects(&full)?.check_sizes().await?);
+            }
             damaged.into_iter().next().map_or(Ok(manifest), Err)
         };
         match loaded.await {

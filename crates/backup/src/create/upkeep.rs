@@ -35,8 +35,12 @@ impl Runner<'_> {
     async fn verify_and_prune(&self, cluster: &str, checked: &mut String) -> Result<()> {
         let job = self.job;
         let mut catalog = Catalog::load(&job.archive, cluster).await?;
-        let is_own_full =
-            |one: &&Backup| one.summary.is_full() && one.summary.schedule == job.schedule;
+        let last = self.last.lock().clone();
+        let is_own_full = |one: &&Backup| {
+            // A backup from a time when the cluster's clock was ahead would stay the newest.
+            let is_past = last.as_ref().is_none_or(|last| one.summary.id <= last.backup);
+            is_past && one.summary.is_full() && one.summary.schedule == job.schedule
+        };
         let newest = catalog.backups().iter().rfind(is_own_full);
         if let Some(full) = newest.filter(|one| !one.is_verified && one.summary.id != *checked) {
             self.verify(&catalog, full).await?;
@@ -44,7 +48,13 @@ impl Runner<'_> {
             catalog = Catalog::load(&job.archive, cluster).await?;
         }
         let Some(keep) = self.timetable.keep else { return Ok(()) };
-        let plan = prune::plan(&catalog, keep, job.wall_ms(), Some(&job.schedule)).await?;
+        // One clock that is ahead must not shorten the retention period.
+        let cluster_ms = last.map_or(u64::MAX, |last| {
+            let passed = job.clock.monotonic().saturating_sub(last.seen_at);
+            last.cluster_ms.saturating_add(passed.as_millis() as u64)
+        });
+        let now_ms = job.wall_ms().min(cluster_ms);
+        let plan = prune::plan(&catalog, keep, now_ms, Some(&job.schedule)).await?;
         if !plan.is_empty() {
             prune::carry_out(&catalog, &plan).await?;
             job.observer.event(Event::Pruned(plan));

@@ -1,9 +1,12 @@
 //! Schedules as a service: recorded cuts, new chains, standbys and outages.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_backup::create::{Event, Job, Timetable};
+use holdfast_backup::format::{MANIFEST, backup_id};
 use holdfast_backup::store::Store;
+use holdfast_env::Clock;
 use tokio::time::sleep;
 
 use crate::world::{HOUR, World, failed};
@@ -119,4 +122,54 @@ async fn chain_that_fails_its_verification_is_not_continued() {
     let catalog = world.catalog().await;
     let states = catalog.backups().iter().map(|one| (one.summary.is_full(), one.is_verified));
     assert_eq!(states.collect::<Vec<_>>(), [(true, false), (true, true)]);
+}
+
+/// A clock whose wall time is a year ahead.
+#[derive(Debug)]
+struct Ahead(Arc<dyn Clock>);
+
+impl Clock for Ahead {
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic()
+    }
+
+    fn wall(&self) -> Duration {
+        self.0.wall() + 365 * 24 * HOUR
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn runner_whose_clock_is_ahead_keeps_the_retention_period() {
+    let world = World::new();
+    for _ in 0..3 {
+        world.try_create(true).await.unwrap();
+        sleep(HOUR).await;
+    }
+    let job = Job { clock: Arc::new(Ahead(world.job.clock.clone())), ..world.job.clone() };
+    job.run(Timetable { keep: Some(24 * HOUR), ..TIMETABLE }, work(&world, 70)).await.unwrap();
+    assert_eq!(world.catalog().await.chains().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_with_a_date_in_the_future_does_not_end_verification() {
+    let world = World::new();
+    let first = world.create().await;
+    let mut manifest = world.job.archive.manifest(&first.cluster, &first.id).await.unwrap();
+    let id = backup_id(first.wall_ms() + 86_400_000, 1);
+    (manifest.summary.id, manifest.summary.chain) = (id.clone(), id);
+    let name = format!("{}/{MANIFEST}", manifest.summary.directory());
+    world.store.put(&name, manifest.encode(None, &*world.job.entropy).unwrap()).await.unwrap();
+    world.job.archive.record_verified(&manifest.summary, 0).await.unwrap();
+    world.job.run(TIMETABLE, work(&world, 10)).await.unwrap();
+    assert!(world.catalog().await.backup(&first.id).unwrap().is_verified);
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_whose_full_backup_has_lost_an_object_is_not_continued() {
+    let world = World::new();
+    let full = world.create().await;
+    world.change(1);
+    assert!(!world.create().await.is_full());
+    world.store.delete(&format!("{}/000001.data", full.directory())).await.unwrap();
+    assert!(world.create().await.is_full());
 }
