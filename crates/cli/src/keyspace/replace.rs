@@ -1,12 +1,14 @@
 //! `holdfast keyspace replace`: its plan, and the request.
 
 use anyhow::Result;
+use holdfast_backup::restore::is_partial;
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceDescriptor};
 use holdfast_wire::v1::ReplaceKeyspaceRequest;
 use serde_json::json;
 
 use super::{CELLS, cells, kind_text};
 use crate::args::Cli;
+use crate::backup::store;
 use crate::cluster::{CREATE_LIMIT, keyspace_of, say};
 use crate::confirm::{Confirmation, Plan};
 use crate::exit::{Exit, failure, refused};
@@ -28,6 +30,12 @@ pub async fn run(cli: &Cli, name: &str, with: &str, confirmation: Confirmation) 
     let successor = keyspace_of(&map, with)?;
     let replaced = map.keyspace(name).ok();
     check(name, replaced, successor)?;
+    if is_partial(&client.backups(), with).await.map_err(store::failure)? {
+        return Err(refused(format!(
+            "keyspace {with:?} belongs to an unfinished restore, and may lack keys; run the same \
+             `holdfast restore` command again to complete it"
+        )));
+    }
     if !confirmation.ask(cli.output, &plan(name, replaced, successor))? {
         return Ok(Exit::Done);
     }
