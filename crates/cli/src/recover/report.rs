@@ -96,10 +96,11 @@ impl Report {
         }
     }
 
-    /// Whether the last backup was taken after the survivor of `range` last heard from a leader.
+    /// Whether the last backup may have writes that the survivor of `range` lacks.
     fn is_backup_newer(&self, range: &RangeRecovery) -> bool {
         let may_lose = range.action == RecoveryAction::Force && !range.is_lossless;
-        may_lose && self.kept_until_ms(range).is_some_and(|kept| Some(kept) < self.backup_ms)
+        // An unknown time may be earlier too.
+        may_lose && self.kept_until_ms(range) < self.backup_ms
     }
 
     fn consequences(&self) -> String {

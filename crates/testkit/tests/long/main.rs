@@ -1,5 +1,6 @@
 //! Tests for `make test-long`: long simulations, and histories that have to be downloaded.
 
+#[allow(clippy::unwrap_used)]
 mod backups;
 mod campaigns;
 mod halfway;
