@@ -111,7 +111,7 @@ pub async fn create_keyspace(
 async fn drop_keyspace(endpoints: &[String], name: &str) -> Result<()> {
     let first = endpoints.first().ok_or_else(|| anyhow!("no endpoint was given"))?;
     let mut client = admin::connect(first, CREATE_LIMIT).await?;
-    let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false };
+    let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false, id: 0 };
     client
         .drop_keyspace(admin::within(CREATE_LIMIT, request))
         .await

@@ -147,6 +147,12 @@ impl Backups {
         Ok(v1::CreateKeyspaceResponse { keyspace: Some(keyspace) })
     }
 
+    /// Drops a keyspace. With an ID in the request, it cannot drop one that has taken the name.
+    pub async fn drop_keyspace(&self, request: v1::DropKeyspaceRequest) -> Result<(), Error> {
+        let plan = self.plan(Target::Anyone, Prefer::Leader, Kind::Once);
+        self.call(&method::KEYSPACE_DROP, &request, plan).await.map(drop)
+    }
+
     /// Gives a keyspace the name of another one, and puts it into service.
     pub async fn replace_keyspace(
         &self,

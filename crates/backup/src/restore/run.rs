@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use holdfast_client::{Backups, Client, Error as ClusterError};
 use holdfast_model::limits::REQUEST_DEADLINE_MAX;
-use holdfast_wire::v1::{CreateKeyspaceRequest, ImportUsersRequest, ReplaceKeyspaceRequest};
+use holdfast_wire::v1::{
+    CreateKeyspaceRequest, DropKeyspaceRequest, ImportUsersRequest, ReplaceKeyspaceRequest,
+};
 
 use super::fill::{BATCH, Fill};
 use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
@@ -77,7 +79,7 @@ pub async fn run(
     // A short outage of the cluster should not stop hours of work.
     let client = &client.with_deadline(REQUEST_DEADLINE_MAX).expect("it is the limit");
     let backups = client.backups();
-    let mut run = Run { client, backups: &backups, catalog, observer, is_visible };
+    let mut run = Run { backups: &backups, catalog, observer, is_visible };
     let error = match run.all(plan).await {
         Ok(outcome) => return Ok(outcome),
         Err(error) => error,
@@ -94,7 +96,6 @@ pub async fn run(
 }
 
 struct Run<'a> {
-    client: &'a Client,
     backups: &'a Backups,
     catalog: &'a Catalog,
     observer: &'a dyn Observer,
@@ -233,7 +234,9 @@ impl Run<'_> {
         if Some(found.id) != keyspace.id || !found.suspended {
             return Err(conflict(format!("keyspace {:?} has changed", found.name)));
         }
-        Ok(self.client.cluster().drop_keyspace(&found.name).await?)
+        // Another process may swap the names meanwhile.
+        let request = DropKeyspaceRequest { name: found.name.clone(), id: found.id, force: false };
+        Ok(self.backups.drop_keyspace(request).await?)
     }
 
     async fn survey(&self) -> Result<Survey<'_>> {

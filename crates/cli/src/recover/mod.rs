@@ -95,10 +95,18 @@ impl Recovery<'_> {
             let cluster = archive.choose_cluster(Some(&id)).await.map_err(failure)?;
             self.catalog = Some(Catalog::load(&archive, &cluster).await.map_err(failure)?);
         }
-        for _ in 0..PLANS_MAX {
+        for asked in 0..PLANS_MAX {
             let report = self.report(plan).await?;
-            if !self.confirm(&report)? {
-                return Ok(Exit::Done);
+            match self.confirm(&report) {
+                Ok(true) => {}
+                Ok(false) => return Ok(Exit::Done),
+                Err(error) if asked == 0 => return Err(error),
+                Err(_) => {
+                    return Err(unfinished(
+                        "the new plan was not carried out, but the nodes may already refuse the \
+                         lost ones; repeat the command to finish the recovery",
+                    ));
+                }
             }
             match self.client.recovery().recover(&report.plan, self.unrecoverable()).await? {
                 RecoveryOutcome::Done { plan, warnings } => {

@@ -434,7 +434,7 @@ impl Cluster {
     /// * [`Error::Unknown`] if the drop may have started. It then continues in the background, and
     ///   calling this method again waits for it.
     pub async fn drop_keyspace(&self, name: &str) -> Result<(), Error> {
-        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false };
+        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: false, id: 0 };
         self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
     }
 
@@ -446,7 +446,7 @@ impl Cluster {
     /// # Errors
     /// See [`Cluster::drop_keyspace`].
     pub async fn force_drop_keyspace(&self, name: &str) -> Result<(), Error> {
-        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: true };
+        let request = v1::DropKeyspaceRequest { name: name.to_owned(), force: true, id: 0 };
         self.change(&method::KEYSPACE_DROP, &request, Kind::Once).await.map(|_| ())
     }
 

@@ -62,7 +62,7 @@ impl Keyspaces {
             ));
         }
         self.can_see_changes()?;
-        let id = self.mark_dropped(name, deadline).await?;
+        let id = self.mark_dropped(name, request.id, deadline).await?;
         let forced_from = Deadline::after(FORCE_AFTER.min(deadline.remaining() / 2));
         let is_known = || async {
             if request.force && forced_from.has_passed() {
@@ -77,7 +77,12 @@ impl Keyspaces {
 
     /// Decides that a keyspace is dropped, and returns its id. From then on its ranges get no more
     /// replicas.
-    async fn mark_dropped(&self, name: &str, deadline: Deadline) -> Result<u64, ApiError> {
+    async fn mark_dropped(
+        &self,
+        name: &str,
+        expected_id: u64,
+        deadline: Deadline,
+    ) -> Result<u64, ApiError> {
         let store = self.system_range.store()?;
         for _ in 0..ATTEMPTS_MAX {
             let (cluster, revision) = read_cluster(&store, deadline).await?;
@@ -86,6 +91,10 @@ impl Keyspaces {
             let entry = entry.ok_or_else(|| ApiError::UnknownKeyspace(name.into()))?;
             let known = decode::<KeyspaceRecord>(&entry.value)?;
             let id = id_of(&known);
+            if expected_id != 0 && expected_id != id {
+                let text = format!("keyspace {name:?} has the ID {id}, not {expected_id}");
+                return Err(ApiError::FailedPrecondition(text));
+            }
             if known.dropping {
                 return Ok(id);
             }

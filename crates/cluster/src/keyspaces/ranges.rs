@@ -48,13 +48,13 @@ impl Commands<'_> {
         self.send(keyspace, Resume { order: self.order }.into(), Some(false)).await.map(drop)
     }
 
-    /// Raises the revisions of a suspended keyspace to `floor`.
+    /// Raises the revisions of a keyspace to `floor`, if they are lower.
     pub(super) async fn advance(
         &self,
         keyspace: &KeyspaceRecord,
         floor: u64,
     ) -> Result<(), ApiError> {
-        self.send(keyspace, Advance { floor, order: self.order }.into(), Some(true)).await.map(drop)
+        self.send(keyspace, Advance { floor, order: self.order }.into(), None).await.map(drop)
     }
 
     /// Sends `operation` to every range, which must then be `suspended` or not.

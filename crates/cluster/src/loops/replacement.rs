@@ -121,10 +121,38 @@ async fn next_leader_finishes_a_replacement_wherever_the_last_one_stopped() {
         assert_eq!(world.request(COPY, false).await.as_deref(), Ok("copy"));
         assert_eq!((world.named(), world.problems.list()), (COPY, Vec::new()));
         if has_finished {
-            assert_eq!(writes, 10, "four commands to two ranges each, and two transactions");
+            assert_eq!(writes, 14, "six commands to two ranges each, and two transactions");
             return;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_that_a_recovery_has_resumed_is_suspended_again_before_the_swap() {
+    let world = World::new(true).await;
+    world.request(COPY, false).await.unwrap_err();
+    // Enough for the first step.
+    *world.range.writes_left.lock() = 7;
+    world.lead().await.unwrap_err();
+    let recovered = world.states(COPY)[0].revision + 1_000;
+    world
+        .change(ranges(SHOP)[1], |state| (state.is_suspended, state.revision) = (false, recovered));
+    *world.range.writes_left.lock() = usize::MAX;
+    world.lead().await.unwrap();
+    assert_eq!((world.named(), world.serves(SHOP)), (COPY, [false; 2]));
+    assert!(world.states(COPY).iter().all(|state| state.revision > recovered));
+}
+
+#[tokio::test(start_paused = true)]
+async fn drop_by_id_spares_the_keyspace_that_has_taken_the_name() {
+    let world = World::new(true).await;
+    world.request(COPY, false).await.unwrap_err();
+    world.lead().await.unwrap();
+    let request = v1::DropKeyspaceRequest { name: "copy".into(), force: false, id: COPY };
+    let deadline = Deadline::after(Duration::from_secs(1));
+    let refusal = world.system.keyspaces.drop_keyspace(&request, deadline).await.unwrap_err();
+    assert!(refusal.to_string().contains("has the ID 3, not 4"), "{refusal}");
+    assert!(!world.range.records().keyspaces["copy"].value.dropping);
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,7 +235,7 @@ async fn unavailable_successor_interrupts_no_client_and_is_reported() {
     assert_eq!(world.serves(SHOP), [true; 2]);
     assert!(world.problems.list().concat().contains("range 40 is unavailable"));
     for name in ["shop", "copy"] {
-        let request = v1::DropKeyspaceRequest { name: name.into(), force: true };
+        let request = v1::DropKeyspaceRequest { name: name.into(), force: true, id: 0 };
         let deadline = Deadline::after(Duration::from_secs(1));
         let refusal = world.system.keyspaces.drop_keyspace(&request, deadline).await.unwrap_err();
         assert!(refusal.to_string().contains("in progress"), "{refusal}");

@@ -35,7 +35,7 @@ async fn counters_of_engines_do_not_fall_when_a_keyspace_is_dropped() {
     eventually("its engine is flushed", is_flushed).await;
     let before = registry.engine_totals().stats.flushes;
     cluster
-        .drop_keyspace(patient(v1::DropKeyspaceRequest { name: name(), force: false }))
+        .drop_keyspace(patient(v1::DropKeyspaceRequest { name: name(), force: false, id: 0 }))
         .await
         .unwrap();
     eventually("its replica is gone", || async { engine().is_none() }).await;

@@ -233,7 +233,7 @@ async fn a_waiter_for_a_lock_is_told_that_its_keyspace_was_dropped() {
     })
     .await;
     cluster
-        .drop_keyspace(v1::DropKeyspaceRequest { name: "gone".into(), force: false })
+        .drop_keyspace(v1::DropKeyspaceRequest { name: "gone".into(), force: false, id: 0 })
         .await
         .unwrap();
     let info = holdfast_wire::error_info(&waiting.await.unwrap().unwrap_err()).unwrap();

@@ -193,7 +193,7 @@ async fn built_in_keyspaces_are_replaced_and_their_predecessors_dropped() {
     let above =
         v1::ReplaceKeyspaceRequest { above: 1 << 52, ..replacement("default", "n", native) };
     replace(&node, &anybody(), above).await.unwrap();
-    let request = v1::DropKeyspaceRequest { name: "n".into(), force: false };
+    let request = v1::DropKeyspaceRequest { name: "n".into(), force: false, id: 0 };
     gateway.drop_keyspace(&anybody(), request).await.unwrap();
     assert!(put(&node, &anybody(), "", "new").await.unwrap() > 1 << 52);
     put(&node, &anybody(), "etcd", "new").await.unwrap();

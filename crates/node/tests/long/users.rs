@@ -200,7 +200,7 @@ async fn a_keyspace_that_asks_for_users_is_altered_moved_and_dropped_by_its_admi
     let hash = v1::StateHashRequest { range_id };
     let move_it = v1::MoveReplicaRequest { range_id, from_node_id: 1, to_node_id: 2 };
     let check = v1::CheckRequest { range_id };
-    let drop_it = v1::DropKeyspaceRequest { name: name(), force: false };
+    let drop_it = v1::DropKeyspaceRequest { name: name(), force: false, id: 0 };
     for who in [&nobody, &anna] {
         let refusals = [
             gateway.alter_keyspace(who, alter.clone()).await.err(),
@@ -314,7 +314,7 @@ async fn a_node_that_has_not_heard_of_users_yet_lets_nobody_drop_their_keyspace(
         late.node.map().load().keyspace(KEYSPACE).is_ok()
     })
     .await;
-    let drop_it = v1::DropKeyspaceRequest { name: KEYSPACE.to_owned(), force: false };
+    let drop_it = v1::DropKeyspaceRequest { name: KEYSPACE.to_owned(), force: false, id: 0 };
     eventually("it can be asked", || async {
         let asked =
             late.node.gateway().require(&nobody, KEYSPACE, RequiredRole::Administrator).await;

@@ -16,7 +16,7 @@ async fn a_tag_of_a_dropped_keyspace_matches_nothing_in_its_successor() {
     running.create_lone("shop").await;
     let old = running.ask(PUT, "old").await.expect(200);
     let old_json = running.ask_with(GET, &[JSON], "").await.expect(200);
-    let request = DropKeyspaceRequest { name: "shop".to_owned(), force: false };
+    let request = DropKeyspaceRequest { name: "shop".to_owned(), force: false, id: 0 };
     running.gateway().drop_keyspace(&running.call(), request).await.unwrap();
     running.create_lone("shop").await;
     let new = running.ask(PUT, "new").await.expect(200);

@@ -320,7 +320,7 @@ pub struct ReplicaSurvey {
     #[prost(bool, tag = "13")]
     pub suspended: bool,
     /// The time since it last heard from a leader or, as the leader, from a majority. Absent if that
-    /// has not happened since it was opened.
+    /// has not happened since it was opened. If it lags, the age of its newest entry.
     #[prost(uint64, optional, tag = "14")]
     pub heard_ago_ms: ::core::option::Option<u64>,
     /// The wall time of the newest entry in its log that has one, estimated from range time;

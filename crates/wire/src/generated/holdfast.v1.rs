@@ -1553,7 +1553,7 @@ pub struct Survivor {
     #[prost(uint64, tag = "6")]
     pub revision: u64,
     /// The time at which it last heard from a leader, in milliseconds since the Unix epoch, or 0 if it
-    /// is not known.
+    /// is not known. If it was lagging then, the time of its newest log entry.
     #[prost(uint64, tag = "7")]
     pub kept_until_ms: u64,
 }
@@ -6163,6 +6163,10 @@ pub struct DropKeyspaceRequest {
     /// reconnect to the cluster.
     #[prost(bool, tag = "2")]
     pub force: bool,
+    /// If set, the request fails unless the keyspace has this ID. A replacement can give the name to
+    /// another keyspace. Version 0.1.0 ignores this field.
+    #[prost(uint64, tag = "3")]
+    pub id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DropKeyspaceResponse {}

@@ -59,8 +59,10 @@ impl KeyspaceReconciler {
         let Running { records, plan, successor, .. } = *running;
         let store = self.system_range.store()?;
         let commands = Commands { store: &store, records, order: successor.revision };
+        let swaps = plan.step() == Step::Resume && running.confirm_suspension(&commands).await?;
         let transaction = match plan.step() {
             Step::Suspend => running.with_step(running.suspend(&commands).await?),
+            Step::Resume if !swaps => running.with_step(Step::Suspend),
             Step::Resume => {
                 commands.resume(&successor.value).await?;
                 running.swap()
@@ -81,7 +83,7 @@ impl KeyspaceReconciler {
         let newest = self.system_range.load();
         let transaction = Transaction { cluster: Transaction::new(&newest).cluster, ..transaction };
         let committed = self.system_range.commit(&newest, transaction, deadline).await?;
-        if committed && plan.step() == Step::Resume {
+        if committed && swaps {
             tracing::info!(keyspace = plan.name, with = running.with, "replaced the keyspace");
             if let (true, Some(replaced)) = (defect!(SWAP_BEFORE_SUSPEND), running.replaced) {
                 self.suspend_late(&commands, &replaced.value).await?;
@@ -129,6 +131,17 @@ impl<'a> Running<'a> {
         };
         commands.advance(&self.successor.value, floor).await?;
         Ok(Step::Resume)
+    }
+
+    /// Suspends the replaced keyspace again, because a recovery after a lost majority may have
+    /// undone that and raised its revisions. Returns false if it must be empty and no longer is.
+    async fn confirm_suspension(&self, commands: &Commands<'_>) -> Result<bool, ApiError> {
+        let Some(replaced) = self.replaced.filter(|_| !defect!(SWAP_BEFORE_SUSPEND)) else {
+            return Ok(true);
+        };
+        let suspended = commands.suspend(&replaced.value).await?;
+        commands.advance(&self.successor.value, suspended.revision + 2).await?;
+        Ok(suspended.is_empty || !self.plan.only_if_empty)
     }
 
     /// Returns the transaction that records the next step.
