@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checker, Finding, Verdict};
+use super::{CUT_PROCESS, Checker, Finding, Verdict};
 use crate::history::{History, Record};
 
 /// The minimum evidence that a run must provide.
@@ -92,7 +92,9 @@ fn processes_are_sequential(history: &History) -> Result<(), Finding> {
         if span.0 > span.1 {
             return Err(Finding::Undecided(format!("ended before it began: {operation:?}")));
         }
-        if let Some(known) = last.insert(operation.process, span)
+        // A schedule takes several cuts at a time.
+        if operation.process != CUT_PROCESS
+            && let Some(known) = last.insert(operation.process, span)
             && known != span
             && known.1 > span.0
         {

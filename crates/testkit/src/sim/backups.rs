@@ -18,15 +18,18 @@ const CUTS_PER_STORM: u32 = 12;
 
 /// The client of a run that creates and restores backups.
 pub(super) struct Backups {
+    /// Notified to stop the schedule, and then to begin the restores.
     stop: Arc<Notify>,
+    restore: Arc<Notify>,
     end: Arc<Mutex<Option<Result<usize, String>>>>,
 }
 
 impl Backups {
     /// Starts the schedule.
     pub(super) fn begin(cluster: &mut Cluster, storm: Duration, recorder: &Recorder) -> Self {
-        let (stop, end) = (Arc::new(Notify::new()), Arc::default());
-        let backups = Self { stop: stop.clone(), end: Arc::clone(&end) };
+        let [stop, restore] = [(); 2].map(|()| Arc::new(Notify::new()));
+        let end = Arc::default();
+        let backups = Self { stop: stop.clone(), restore: restore.clone(), end: Arc::clone(&end) };
         let (environment, _) = cluster.client_parts();
         let recorder = recorder.clone();
         let period = (storm / CUTS_PER_STORM).max(Duration::from_secs(1));
@@ -34,6 +37,7 @@ impl Backups {
             let restores = Restores::new(&client.keyspace(KEYSPACE), &environment, &recorder);
             let outcome = async {
                 restores.back_up(period, stop.notified()).await?;
+                restore.notified().await;
                 restores.check_every_cut().await
             };
             let outcome = outcome.await;
@@ -42,9 +46,14 @@ impl Backups {
         backups
     }
 
-    /// Stops the schedule, restores every cut, and adds the cuts to the history.
-    pub(super) fn finish(&self, cluster: &mut Cluster, limit: Duration) -> Result<(), Violation> {
+    /// Stops the schedule.
+    pub(super) fn stop(&self) {
         self.stop.notify_one();
+    }
+
+    /// Restores every cut, and adds the cuts to the history.
+    pub(super) fn finish(&self, cluster: &mut Cluster, limit: Duration) -> Result<(), Violation> {
+        self.restore.notify_one();
         cluster.run_until("every cut is restored", limit, |_| self.end.lock().is_some())?;
         let outcome = self.end.lock().take().expect("the client has ended");
         let count = outcome.map_err(|why| Violation(format!("backups: {why}")))?;

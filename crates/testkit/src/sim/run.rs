@@ -236,6 +236,7 @@ impl Storm {
         self.ledgers.iter().for_each(Ledgers::look_away);
         self.heal(cluster)?;
         cluster.run_for(self.options.calm_margin())?;
+        self.backups.iter().for_each(Backups::stop);
         if let Some(turnover) = &mut turnover {
             turnover.finish(cluster, &mut self.invariants)?;
         }

@@ -163,7 +163,7 @@ impl Options {
             has_churn: random.chance(40),
             has_offices: random.chance(30),
             has_etcd: random.chance(15),
-            has_backups: Random::new(seed ^ 0xbac_0b5).chance(15),
+            has_backups: Random::new(seed ^ 0xbac_0b5).chance(10),
             is_squeezed: random.chance(75),
             must_rest: random.chance(4),
             check_interval: if random.chance(30) { CHECK_INTERVAL } else { Duration::ZERO },
