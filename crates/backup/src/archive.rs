@@ -47,7 +47,7 @@ impl Archive {
     /// # Errors
     /// The store cannot be listed.
     pub async fn clusters(&self) -> Result<Vec<String>> {
-        let mut clusters = self.store.list("").await?.folders;
+        let mut clusters = self.store.list("").await?.directories;
         clusters.retain(|name| is_cluster_name(name));
         Ok(clusters)
     }

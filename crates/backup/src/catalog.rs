@@ -108,7 +108,7 @@ impl Catalog {
         let names = listing.objects.iter().map(|object| object.name.as_str());
         let verified: BTreeSet<&str> =
             names.filter_map(|name| name.strip_suffix(VERIFIED_SUFFIX)).collect();
-        let mut ids = listing.folders;
+        let mut ids = listing.directories;
         ids.retain(|id| id.as_str() >= first && backup_time_ms(id).is_some());
         let read = |id: String| async move { (archive.summary(cluster, &id).await, id) };
         let mut summaries = stream::iter(ids).map(read).buffered(SUMMARIES_IN_FLIGHT);

@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The length at which the description of a failure is cut. It can contain a page from a proxy.
 const CAUSE_CHARS_MAX: usize = 700;
 
-/// A folder in a bucket.
+/// A directory in a bucket.
 pub(crate) struct Cloud {
     objects: Arc<dyn ObjectStore>,
     bucket: Bucket,
@@ -96,8 +96,8 @@ impl Cloud {
     }
 
     fn path(&self, action: &'static str, name: &str) -> Result<Path, StoreError> {
-        let folder = self.bucket.folder.iter().map(String::as_str);
-        let parts: Vec<&str> = folder.chain(crate::parts(action, name)?).collect();
+        let directory = self.bucket.directory.iter().map(String::as_str);
+        let parts: Vec<&str> = directory.chain(crate::parts(action, name)?).collect();
         Path::parse(parts.join("/")).map_err(|error| StoreError::Failed {
             action,
             object: self.object(name),
@@ -192,18 +192,19 @@ impl Store for Cloud {
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> Stored<'a, Listing> {
+    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
         Box::pin(async move {
-            let path = self.path("list", folder)?;
+            let path = self.path("list", directory)?;
             let list = || self.objects.list_with_delimiter(Some(&path));
-            let found = self.retry("list", folder, 0, list).await?;
+            let found = self.retry("list", directory, 0, list).await?;
             let name = |path: &Path| path.filename().map(String::from);
             let objects = found.objects.iter().filter_map(|object| {
                 Some(ObjectInfo { name: name(&object.location)?, bytes: object.size })
             });
-            let folders = found.common_prefixes.iter().filter_map(name);
-            let mut listing = Listing { folders: folders.collect(), objects: objects.collect() };
-            listing.folders.sort();
+            let directories = found.common_prefixes.iter().filter_map(name);
+            let mut listing =
+                Listing { directories: directories.collect(), objects: objects.collect() };
+            listing.directories.sort();
             listing.objects.sort_by(|a, b| a.name.cmp(&b.name));
             Ok(listing)
         })

@@ -86,8 +86,8 @@ impl Store for Directory {
         })
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> Stored<'a, Listing> {
-        self.run("list", folder, |root, path| match list(path) {
+    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+        self.run("list", directory, |root, path| match list(path) {
             Err(error) if is_absent(root, &error) => Ok(Listing::default()),
             result => result,
         })
@@ -95,14 +95,14 @@ impl Store for Directory {
 
     fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()> {
         self.run("delete", name, |root, path| {
-            let folder = path.parent().unwrap_or(root);
-            match fs::remove_file(path).and_then(|()| sync(folder)) {
+            let directory = path.parent().unwrap_or(root);
+            match fs::remove_file(path).and_then(|()| sync(directory)) {
                 Err(error) if !is_absent(root, &error) => return Err(error),
                 _ => {}
             }
-            // As in an object store, a folder ends with its last object.
-            let mut folders = folder.ancestors().take_while(|folder| *folder != root);
-            folders.all(|folder| fs::remove_dir(folder).is_ok());
+            // As in an object store, a directory ends with its last object.
+            let mut directories = directory.ancestors().take_while(|directory| *directory != root);
+            directories.all(|directory| fs::remove_dir(directory).is_ok());
             Ok(())
         })
     }
@@ -114,15 +114,15 @@ fn is_absent(root: &Path, error: &io::Error) -> bool {
 }
 
 fn put(root: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
-    let folder = path.parent().unwrap_or(root);
+    let directory = path.parent().unwrap_or(root);
     let number = PARTIAL_FILES.fetch_add(1, Ordering::Relaxed);
     let mut partial = path.as_os_str().to_owned();
     partial.push(format!(".{}-{number}{PARTIAL_SUFFIX}", std::process::id()));
     let open = || {
-        create(root, folder)?;
+        create(root, directory)?;
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial)
     };
-    // A concurrent deletion can remove a folder while it is empty.
+    // A concurrent deletion can remove a directory while it is empty.
     let mut file =
         open().or_else(|error| if is_absent(root, &error) { open() } else { Err(error) })?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
@@ -130,24 +130,24 @@ fn put(root: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
         let _ = fs::remove_file(&partial);
         return Err(error);
     }
-    sync(folder)
+    sync(directory)
 }
 
-/// Creates `folder` and its ancestors below `root`, durably.
-fn create(root: &Path, folder: &Path) -> io::Result<()> {
-    let Some(parent) = folder.parent().filter(|_| folder != root) else { return Ok(()) };
-    if folder.is_dir() {
+/// Creates `directory` and its ancestors below `root`, durably.
+fn create(root: &Path, directory: &Path) -> io::Result<()> {
+    let Some(parent) = directory.parent().filter(|_| directory != root) else { return Ok(()) };
+    if directory.is_dir() {
         return Ok(());
     }
     create(root, parent)?;
-    match DirBuilder::new().mode(0o700).create(folder) {
+    match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => sync(parent),
     }
 }
 
-fn sync(folder: &Path) -> io::Result<()> {
-    match File::open(folder)?.sync_all() {
+fn sync(directory: &Path) -> io::Result<()> {
+    match File::open(directory)?.sync_all() {
         // Some network file systems cannot sync a directory. They change it synchronously.
         Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
             Ok(())
@@ -156,19 +156,19 @@ fn sync(folder: &Path) -> io::Result<()> {
     }
 }
 
-fn list(folder: &Path) -> io::Result<Listing> {
+fn list(directory: &Path) -> io::Result<Listing> {
     let mut listing = Listing::default();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let Ok(name) = entry.file_name().into_string() else { continue };
         match fs::metadata(entry.path()) {
-            Ok(found) if found.is_dir() => listing.folders.push(name),
+            Ok(found) if found.is_dir() => listing.directories.push(name),
             Ok(found) => listing.objects.push(ObjectInfo { name, bytes: found.len() }),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
-    listing.folders.sort();
+    listing.directories.sort();
     listing.objects.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(listing)
 }

@@ -74,7 +74,7 @@ pub fn open_with(
     }
 }
 
-/// Returns the parts of the name of an object or folder. Names come from manifests, which anyone
+/// Returns the parts of the name of an object or directory. Names come from manifests, which anyone
 /// with access to the store can change.
 fn parts<'a>(action: &'static str, name: &'a str) -> Result<Vec<&'a str>, StoreError> {
     let parts: Vec<&str> = if name.is_empty() { Vec::new() } else { name.split('/').collect() };

@@ -27,19 +27,19 @@ impl Provider {
     }
 }
 
-/// A folder in a bucket of an object store.
+/// A directory in a bucket of an object store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Bucket {
     pub(crate) provider: Provider,
     pub(crate) name: String,
-    /// The parts of the path of the folder.
-    pub(crate) folder: Vec<String>,
+    /// The parts of the path of the directory.
+    pub(crate) directory: Vec<String>,
 }
 
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}://{}", self.provider.scheme(), self.name)?;
-        self.folder.iter().try_for_each(|part| write!(f, "/{part}"))
+        self.directory.iter().try_for_each(|part| write!(f, "/{part}"))
     }
 }
 
@@ -98,11 +98,12 @@ fn bucket(provider: Provider, text: &str) -> Result<Bucket, Error> {
             provider.scheme()
         )));
     }
-    let folder: Vec<String> = path.split('/').filter(|p| !p.is_empty()).map(Into::into).collect();
-    if folder.iter().any(|part| part == "." || part == ".." || part.contains(char::is_control)) {
+    let directory: Vec<String> =
+        path.split('/').filter(|p| !p.is_empty()).map(Into::into).collect();
+    if directory.iter().any(|part| part == "." || part == ".." || part.contains(char::is_control)) {
         return Err(Error(format!("the path {path:?} contains `.`, `..` or a control character")));
     }
-    Ok(Bucket { provider, name: name.into(), folder })
+    Ok(Bucket { provider, name: name.into(), directory })
 }
 
 #[cfg(test)]

@@ -41,19 +41,19 @@ impl Store for MemoryStore {
         Box::pin(ready(found.ok_or_else(|| StoreError::Missing { object: name.into() })))
     }
 
-    fn list<'a>(&'a self, folder: &'a str) -> Stored<'a, Listing> {
-        let prefix = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing> {
+        let prefix = if directory.is_empty() { String::new() } else { format!("{directory}/") };
         let mut listing = Listing::default();
         for (name, content) in self.objects.lock().iter() {
             let Some(name) = name.strip_prefix(&prefix) else { continue };
             if let Some((inner, _)) = name.split_once('/') {
-                listing.folders.push(inner.into());
+                listing.directories.push(inner.into());
             } else {
                 listing.objects.push(ObjectInfo { name: name.into(), bytes: content.len() as u64 });
             }
         }
-        listing.folders.sort();
-        listing.folders.dedup();
+        listing.directories.sort();
+        listing.directories.dedup();
         Box::pin(ready(Ok(listing)))
     }
 

@@ -27,19 +27,19 @@ pub trait Store: Send + Sync + 'static {
     /// bounds the memory that is needed, so it must not be empty or unlimited.
     fn get<'a>(&'a self, name: &'a str, range: Range<u64>) -> Stored<'a, Bytes>;
 
-    /// Returns the objects and folders directly in `folder`, each sorted by name. The empty name is
-    /// the root. A folder that does not exist is empty.
-    fn list<'a>(&'a self, folder: &'a str) -> Stored<'a, Listing>;
+    /// Returns the objects and directories directly in `directory`, each sorted by name. The empty
+    /// name is the root. A directory that does not exist is empty.
+    fn list<'a>(&'a self, directory: &'a str) -> Stored<'a, Listing>;
 
     /// Deletes an object durably. It is not an error if there is none.
     fn delete<'a>(&'a self, name: &'a str) -> Stored<'a, ()>;
 }
 
-/// The content of a folder. Names do not include the folder.
+/// The content of a directory. Names do not include the directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
-    /// The folders in it.
-    pub folders: Vec<String>,
+    /// The directories in it.
+    pub directories: Vec<String>,
     /// The objects in it.
     pub objects: Vec<ObjectInfo>,
 }
@@ -47,13 +47,13 @@ pub struct Listing {
 /// An object in a [`Listing`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectInfo {
-    /// Its name in the folder.
+    /// Its name in the directory.
     pub name: String,
     /// Its length.
     pub bytes: u64,
 }
 
-/// The failure of a request to a store. `object` is the full location of the object or folder.
+/// The failure of a request to a store. `object` is the full location of the object or directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The object does not exist.
@@ -73,7 +73,7 @@ pub enum StoreError {
     Failed {
         /// One of "read", "write", "list" and "delete".
         action: &'static str,
-        /// The location of the object or folder.
+        /// The location of the object or directory.
         object: String,
         /// The cause, with the remedy if there is one.
         reason: String,

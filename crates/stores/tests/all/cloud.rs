@@ -30,7 +30,7 @@ fn s3(mock: &Mock) -> Arc<dyn Store> {
 }
 
 #[tokio::test]
-async fn a_folder_in_a_bucket_is_a_store() {
+async fn a_directory_in_a_bucket_is_a_store() {
     let mock = Mock::start();
     mock.state().objects.insert("in/hereafter/x".into(), Vec::new());
     contract::check(&*s3(&mock)).await;

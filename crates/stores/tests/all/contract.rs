@@ -16,8 +16,8 @@ pub async fn check(store: &dyn Store) {
     assert_eq!(store.get("c/b/1", 0..9).await.unwrap(), "");
     assert!(matches!(store.get("c/b/3", 0..1).await, Err(StoreError::Missing { .. })));
 
-    assert_eq!(store.list("").await.unwrap().folders, ["c"]);
-    assert_eq!(store.list("c").await.unwrap().folders, ["a", "b"]);
+    assert_eq!(store.list("").await.unwrap().directories, ["c"]);
+    assert_eq!(store.list("c").await.unwrap().directories, ["a", "b"]);
     let objects =
         [("1", 0), ("2", 10)].map(|(name, bytes)| ObjectInfo { name: name.into(), bytes });
     assert_eq!(store.list("c/b").await.unwrap().objects, objects);
@@ -25,7 +25,7 @@ pub async fn check(store: &dyn Store) {
 
     store.delete("c/a/1").await.unwrap();
     store.delete("c/a/1").await.unwrap();
-    assert_eq!(store.list("c").await.unwrap().folders, ["b"]);
+    assert_eq!(store.list("c").await.unwrap().directories, ["b"]);
 }
 
 pub async fn check_that_names_stay_inside(store: &dyn Store) {

@@ -16,8 +16,8 @@ fn open(path: &Path, access: Access) -> Result<Arc<dyn Store>, Error> {
 
 #[tokio::test]
 async fn a_directory_is_a_store_that_only_its_owner_can_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("new/my backups");
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path().join("new/my backups");
     let store = open(&root, Access::Write).unwrap();
     contract::check(&*store).await;
     contract::check_that_names_stay_inside(&*store).await;
@@ -27,8 +27,8 @@ async fn a_directory_is_a_store_that_only_its_owner_can_read() {
 
 #[test]
 fn only_a_writer_creates_the_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("typo");
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path().join("typo");
     assert!(open(&root, Access::Read).err().unwrap().to_string().ends_with("does not exist"));
     std::fs::write(&root, "").unwrap();
     assert!(open(&root, Access::Write).err().unwrap().to_string().contains("not a directory"));
@@ -36,8 +36,8 @@ fn only_a_writer_creates_the_directory() {
 
 #[test]
 fn an_endpoint_without_a_url_does_not_back_up_to_the_local_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("bucket");
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path().join("bucket");
     let args =
         StoreArgs { store_endpoint: Some("http://127.0.0.1:1".into()), ..Default::default() };
     let error = holdfast_stores::open(root.to_str().unwrap(), &args, Access::Write).err().unwrap();
@@ -47,8 +47,8 @@ fn an_endpoint_without_a_url_does_not_back_up_to_the_local_disk() {
 
 #[tokio::test]
 async fn a_directory_that_has_disappeared_is_neither_empty_nor_created_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let root = folder.path().join("mount");
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path().join("mount");
     let store = open(&root, Access::Write).unwrap();
     std::fs::remove_dir(&root).unwrap();
     assert!(store.list("").await.is_err());

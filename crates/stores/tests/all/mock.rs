@@ -140,11 +140,11 @@ fn read(content: &[u8], range: Option<&str>) -> Response {
 }
 
 fn list(state: &State, prefix: &str) -> String {
-    let mut folders = BTreeSet::new();
+    let mut directories = BTreeSet::new();
     let mut objects = String::new();
     for (name, content) in &state.objects {
         match name.strip_prefix(prefix).map(|rest| rest.split_once('/')) {
-            Some(Some((folder, _))) => drop(folders.insert(folder)),
+            Some(Some((directory, _))) => drop(directories.insert(directory)),
             Some(None) => objects.push_str(&format!(
                 "<Contents><Key>{name}</Key><Size>{}</Size>\
                  <LastModified>2026-01-01T00:00:00Z</LastModified></Contents>",
@@ -153,8 +153,8 @@ fn list(state: &State, prefix: &str) -> String {
             None => {}
         }
     }
-    let folder =
+    let directory =
         |name| format!("<CommonPrefixes><Prefix>{prefix}{name}/</Prefix></CommonPrefixes>");
-    let folders: String = folders.into_iter().map(folder).collect();
-    format!("<ListBucketResult>{objects}{folders}</ListBucketResult>")
+    let directories: String = directories.into_iter().map(directory).collect();
+    format!("<ListBucketResult>{objects}{directories}</ListBucketResult>")
 }
