@@ -33,7 +33,7 @@ impl FromStr for When {
 
     /// Parses RFC 3339, also with spaces, without seconds or with `UTC` as the zone, or an age like
     /// `10m` and `2 hours ago`. A time without a zone is refused: a wrong guess would restore a
-    /// state that is hours off, and nobody might notice.
+    /// state that is hours off, which might go unnoticed.
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
         let lower = text.to_ascii_lowercase();

@@ -52,7 +52,7 @@ impl Node {
             || self.weight_milli == 0
     }
 
-    /// Whether it is silent for all nodes, and for as long as `dead_after`. Nobody measures the
+    /// Whether it is silent for all nodes, and for as long as `dead_after`. No node measures the
     /// silence of a removed node, which still has voters after a recovery.
     pub(crate) fn is_dead(&self, dead_after: Duration) -> bool {
         let is_silent = !self.silent_for.is_zero() && self.silent_for >= dead_after;

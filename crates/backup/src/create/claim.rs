@@ -2,7 +2,7 @@
 //!
 //! The claim only keeps two runners from wasting each other's work. If it lapses unnoticed, both
 //! backups are still correct: a range never responds with less than the versions that were asked
-//! for, whoever has released its marks.
+//! for, whichever process has released its marks.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ impl<'a> Claim<'a> {
             let lost = async {
                 loop {
                     sleep(RENEW_EVERY).await;
-                    // While the cluster is unavailable, nobody else can acquire the claim either.
+                    // While the cluster is unavailable, no standby can acquire the claim either.
                     if let Err(error @ Error::Busy { .. }) = self.renew().await {
                         return Err::<(), _>(error);
                     }

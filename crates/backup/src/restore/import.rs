@@ -156,7 +156,7 @@ impl Sender<'_> {
             batch.request.cursor = batch.end.encode();
             self.convert_ttls(&mut batch.request.versions, origin);
             // Another process may import the same records in other batches. Each round moves the
-            // cursor past at least one record, whoever imports it.
+            // cursor past at least one record, in any process.
             while self.state.cursor < batch.request.cursor {
                 let stored = self.target.cursor(&self.state, batch.end.restore)?;
                 batch.keep_last(batch.end.records.saturating_sub(stored.records));
@@ -182,7 +182,7 @@ impl Sender<'_> {
         };
         for version in versions.iter_mut().filter(|version| version.expires_at_ms != 0) {
             // A key whose time is up is imported too, so that the digest does not depend on when
-            // the restore runs. Nobody can read it.
+            // the restore runs. No client can read it.
             let end_ms = clock_ms.saturating_add(version.expires_at_ms).saturating_sub(passed_ms);
             version.expires_at_ms = end_ms.max(1);
         }

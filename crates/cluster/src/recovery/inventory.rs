@@ -161,7 +161,7 @@ impl Inventory {
 }
 
 impl Listed {
-    /// Whether nobody can miss the keyspace: it was never in use, or it was dropped since.
+    /// Whether the keyspace is not needed: it was never in use, or it was dropped since.
     fn is_dispensable(&self, surveys: &Surveys) -> bool {
         let Some(map) = surveys.best_map() else { return false };
         if map.keyspaces.iter().any(|keyspace| keyspace.id == self.keyspace.id) {
