@@ -172,7 +172,8 @@ async fn cut_never_has_a_write_without_an_earlier_one() {
 
     nodes.remove(0).node.shutdown(Duration::ZERO).await;
     let error = cut(&nodes[0], <_>::default(), Duration::from_secs(2)).await.unwrap_err();
-    assert!(error.message().contains("range 0"), "{error:?}");
+    // It is another range if this node still has the leader lease of range 0.
+    assert!(error.message().contains("range "), "{error:?}");
     nodes.remove(0).stop().await;
 }
 
