@@ -19,6 +19,8 @@ const RECOVERY_MAX: Duration = Duration::from_secs(200);
 const UNDISTURBED_MAX: Duration = Duration::from_secs(10);
 /// Longest delay of the power cut after its step, in milliseconds: a few disk operations.
 const JITTER_MAX_MS: u64 = 24;
+/// A recovery skips this many terms. No range of a run reaches it by elections.
+const FORCED_TERM_MIN: u64 = 1_000;
 /// Part of the problem that a node reports while it stores a fence.
 const FENCED: &str = "holdfast cluster recover --lost";
 
@@ -27,7 +29,7 @@ const FENCED: &str = "holdfast cluster recover --lost";
 pub enum RecoveryStep {
     /// A node has stored the fence.
     Fencing,
-    /// A replica has the entries in its log that make it the only member of its range.
+    /// A replica has an entry in its log that is to make it the only member of its range.
     Forcing,
     /// A replica runs as the only member of its range.
     Forced,
@@ -155,9 +157,8 @@ impl Observer {
             match step {
                 RecoveryStep::Fencing => is_fenced,
                 RecoveryStep::Forcing => hosted.values().any(|hosted| {
-                    let last = hosted.journal.log_state(hosted.group).last.map(|last| last.index);
-                    let known = hosted.replica.status().last_log.map(|index| index.0);
-                    is_fenced && hosted.replica.has_ended() && last >= known.map(|index| index + 2)
+                    let last = hosted.journal.log_state(hosted.group).last;
+                    last.is_some_and(|last| last.term >= FORCED_TERM_MIN)
                 }),
                 RecoveryStep::Forced => {
                     hosted.values().any(|hosted| hosted.replica.membership().members.len() == 1)
