@@ -38,6 +38,8 @@ struct Interrupt(watch::Receiver<Option<Exit>>);
 /// Creates one backup.
 pub async fn once(cli: &Cli, arguments: &CreateArgs) -> Result<Exit> {
     let mut job = job(cli, &arguments.job, "create")?;
+    // A wrong address fails now. A store that has responded once is waited for if it restarts.
+    job.archive.clusters().await.map_err(failure)?;
     let display = Arc::new(Display::new(cli.output));
     job.observer = display.clone();
     let interrupt = Interrupt::listen()?;
