@@ -133,7 +133,6 @@ impl Surroundings {
             // It names its range already.
             ("holdfast.v1.SessionOpenRequest", "key") => None,
             ("holdfast.v1.SessionTag", "seq") => Some(Value::U64(1)),
-            ("holdfast.v1.DropKeyspaceRequest", "id") => None,
             ("holdfast.v1.ReplaceKeyspaceRequest", "name") => text(&self.keyspace),
             // It does not exist: a replacement would take the keys away from the other requests.
             ("holdfast.v1.ReplaceKeyspaceRequest", "with") => text("team-restored"),

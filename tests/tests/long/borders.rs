@@ -19,11 +19,12 @@ use tonic::Request;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Methods that need not succeed, although their requests are valid: they need other nodes, a
 /// range that applies nothing at the time, or a keyspace to spare.
-const MAY_BE_REFUSED: [&str; 8] = [
+const MAY_BE_REFUSED: [&str; 9] = [
     "etcdserverpb.Cluster.MemberRemove",
     "etcdserverpb.Cluster.MemberPromote",
     "holdfast.v1.Recovery.GetPlan",
     "holdfast.v1.Recovery.Recover",
+    "holdfast.v1.Cluster.DropKeyspace",
     "holdfast.v1.Cluster.MoveReplica",
     "holdfast.v1.Cluster.RemoveNode",
     "holdfast.v1.Cluster.ReplaceKeyspace",
