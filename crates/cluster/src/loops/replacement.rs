@@ -107,7 +107,10 @@ fn ranges(keyspace: u64) -> [RangeId; 2] {
 async fn next_leader_finishes_a_replacement_wherever_the_last_one_stopped() {
     for writes in 0.. {
         let world = World::new(true).await;
-        assert!(world.request(COPY, false).await.unwrap_err().is_unknown(), "nobody leads yet");
+        assert!(
+            world.request(COPY, false).await.unwrap_err().is_unknown(),
+            "there is no leader yet"
+        );
         *world.range.writes_left.lock() = writes;
         let has_finished = world.lead().await.is_ok();
         if world.named() == COPY || world.serves(COPY) != [false; 2] {
@@ -210,7 +213,10 @@ async fn revision_without_a_floor_above_it_leaves_no_keyspace_suspended() {
 
         // The range is advanced after the request has checked it.
         set_revision(USED);
-        assert!(world.request(COPY, false).await.unwrap_err().is_unknown(), "nobody leads yet");
+        assert!(
+            world.request(COPY, false).await.unwrap_err().is_unknown(),
+            "there is no leader yet"
+        );
         set_revision((1 << 53) - 1);
         world.lead().await.unwrap();
         assert_eq!((world.serves(SHOP), world.serves(COPY)), ([true; 2], [false; 2]));

@@ -31,7 +31,7 @@ fn call(identity: Identity) -> Call {
     Call { identity, deadline: Deadline::after(PATIENCE), direct: false }
 }
 
-fn nobody() -> Call {
+fn anonymous() -> Call {
     call(Identity::ANONYMOUS)
 }
 
@@ -51,7 +51,7 @@ impl Space {
         settings: v1::CreateKeyspaceRequest,
     ) -> Self {
         let request = v1::CreateKeyspaceRequest { name: name.to_owned(), ranges: 1, ..settings };
-        nodes[0].node.gateway().create_keyspace(&nobody(), request).await.unwrap();
+        nodes[0].node.gateway().create_keyspace(&anonymous(), request).await.unwrap();
         for node in nodes {
             eventually("the node knows the keyspace", || async {
                 node.node.map().load().ranges_of(name).is_ok_and(|ranges| ranges.len() == 1)
@@ -76,7 +76,7 @@ impl Space {
     async fn write(self, node: &Running, operation: impl Into<Operation>) -> Result<u64, ApiError> {
         let (keyspace, operation) = (self.name.to_owned(), operation.into());
         let write = Write { keyspace, operation, session: None };
-        Ok(node.node.gateway().write(&nobody(), write).await?.header.revision.0)
+        Ok(node.node.gateway().write(&anonymous(), write).await?.header.revision.0)
     }
 
     async fn put(self, node: &Running, key: &str) -> Result<u64, ApiError> {
@@ -86,12 +86,12 @@ impl Space {
 
     async fn get(self, node: &Running, get: Get) -> Result<Option<u64>, ApiError> {
         let get = Get { keyspace: self.name.to_owned(), key: "a".into(), ..get };
-        let found = node.node.gateway().get(&nobody(), get).await?;
+        let found = node.node.gateway().get(&anonymous(), get).await?;
         Ok(found.value.entry.map(|entry| entry.revision.0))
     }
 
     async fn fill(self, node: &Running, fill: Fill) -> Result<v1::FillResponse, ApiError> {
-        node.node.gateway().fill(&nobody(), self.range, fill).await
+        node.node.gateway().fill(&anonymous(), self.range, fill).await
     }
 
     /// Runs an operation as the cluster itself.
@@ -103,14 +103,14 @@ impl Space {
     async fn grant(self, node: &Running) -> LeaseId {
         let (keyspace, key) = (self.name.to_owned(), Bytes::new());
         let grant = LeaseGrant { keyspace, ttl_ms: 600_000, key, id: LeaseId(0), session: None };
-        node.node.gateway().grant(&nobody(), grant).await.unwrap().value.id
+        node.node.gateway().grant(&anonymous(), grant).await.unwrap().value.id
     }
 
     /// Opens a watch of all keys, and returns it after its first item.
     async fn watch(self, node: &Running, resume_token: Bytes) -> Items<WatchItem> {
         let keyspace = self.name.to_owned();
         let watch = Watch { keyspace, prefix: true, resume_token, ..Watch::default() };
-        let mut items = node.node.gateway().watch(&nobody(), watch);
+        let mut items = node.node.gateway().watch(&anonymous(), watch);
         let first = items.next().await;
         assert!(matches!(first, Some(Ok(WatchItem::Created { .. }))), "{first:?}");
         items
@@ -185,7 +185,8 @@ async fn read_pages(nodes: &[Running], space: Space) {
     let marked = space.command(&nodes[1], keep("test")).await;
     assert!(matches!(marked, Outcome::Marked { revision, .. } if revision.0 == c), "{marked:?}");
     let delete = DeletePrefix { keyspace: space.name.into(), prefix: "b".into(), session: None };
-    let points = node.node.gateway().delete_prefix(&nobody(), delete).await.unwrap().value.points;
+    let points =
+        node.node.gateway().delete_prefix(&anonymous(), delete).await.unwrap().value.points;
     let points: Vec<_> = points.iter().map(|(range, point)| (*range, point.revision.0)).collect();
     assert_eq!(points, [(space.range, c + 1)]);
     let d = space.put(node, "d").await.unwrap();
@@ -199,15 +200,15 @@ async fn read_pages(nodes: &[Running], space: Space) {
     assert_eq!(versions(nodes, increment).await, [("b".into(), c + 1, true), live("d", d)]);
     for node in nodes {
         let early = BackupReadRequest { since: Some(a), ..space.full() };
-        assert_eq!(page(node, &nobody(), early).await, Err(ApiError::Compacted { oldest: c }));
+        assert_eq!(page(node, &anonymous(), early).await, Err(ApiError::Compacted { oldest: c }));
         let late = BackupReadRequest { upto: Some(d + 1_000), ..space.full() };
-        let late = page(node, &nobody(), late).await;
+        let late = page(node, &anonymous(), late).await;
         assert!(matches!(late, Err(ApiError::FutureRevision { .. })), "{late:?}");
         // It has no revision, so `upto` cannot tell that a replica lacks it.
         let lease = space.grant(&nodes[0]).await;
         let part = v1::BackupPart::Leases.into();
         let leases = BackupReadRequest { part, upto: Some(d), ..space.full() };
-        let leases = page(node, &nobody(), leases).await.unwrap().leases;
+        let leases = page(node, &anonymous(), leases).await.unwrap().leases;
         assert!(leases.iter().any(|saved| saved.id == lease.0));
     }
 }
@@ -223,14 +224,14 @@ async fn every_node_returns_pages_and_a_survivor_can_be_salvaged() {
     let salvage = |salvage_node_id| BackupReadRequest { salvage_node_id, ..everywhere.full() };
     for node in &nodes {
         let id = node.node.status().node_id;
-        assert_eq!(served_by(page(node, &nobody(), everywhere.full()).await.unwrap()), id);
-        assert_eq!(served_by(page(&nodes[0], &nobody(), salvage(id)).await.unwrap()), id);
+        assert_eq!(served_by(page(node, &anonymous(), everywhere.full()).await.unwrap()), id);
+        assert_eq!(served_by(page(&nodes[0], &anonymous(), salvage(id)).await.unwrap()), id);
     }
     stop(nodes.split_off(1)).await;
     let survivor = nodes.remove(0).stopped().await.start(false).await;
     let id = survivor.node.status().node_id;
     eventually("the survivor returns its keys without a quorum", || async {
-        page(&survivor, &nobody(), salvage(id)).await.is_ok_and(|page| page.versions.len() == 3)
+        page(&survivor, &anonymous(), salvage(id)).await.is_ok_and(|page| page.versions.len() == 3)
     })
     .await;
     survivor.stop().await;
@@ -238,7 +239,7 @@ async fn every_node_returns_pages_and_a_survivor_can_be_salvaged() {
 
 /// Sends requests of every kind to a suspended range; returns their errors.
 async fn rejections(node: &Running, space: Space, lease: LeaseId) -> Vec<Option<ApiError>> {
-    let (gateway, who, keyspace) = (node.node.gateway(), &nobody(), || space.name.to_owned());
+    let (gateway, who, keyspace) = (node.node.gateway(), &anonymous(), || space.name.to_owned());
     let get = |level| {
         let read = ReadOptions { level, ..ReadOptions::default() };
         space.get(node, Get { read, ..Get::default() }).map(Result::err).boxed_local()
@@ -264,7 +265,7 @@ async fn suspend_and_advance(nodes: &[Running], space: Space) {
     let revision = space.put(&nodes[0], "a").await.unwrap();
     space.put(&nodes[0], "b").await.unwrap();
     let scan = Scan { keyspace: space.name.into(), page_keys: 1, ..Scan::default() };
-    let first = nodes[0].node.gateway().scan(&nobody(), scan.clone()).next().await;
+    let first = nodes[0].node.gateway().scan(&anonymous(), scan.clone()).next().await;
     let scan = Scan { resume_token: first.unwrap().unwrap().resume_token, ..scan };
     let mut watches = Vec::new();
     for node in nodes {
@@ -301,7 +302,7 @@ async fn suspend_and_advance(nodes: &[Running], space: Space) {
         assert_eq!(end_of(space.watch(node, token.clone()).await).await.0, compacted);
         let old = Get { revision: Revision(next), ..Get::default() };
         assert_eq!(space.get(node, old).await, Err(compacted.clone()));
-        let page = node.node.gateway().scan(&nobody(), scan.clone()).next().await;
+        let page = node.node.gateway().scan(&anonymous(), scan.clone()).next().await;
         assert_eq!(page.unwrap().err(), Some(compacted.clone()));
     }
     let mut items = space.watch(&nodes[1], Bytes::new()).await;
@@ -406,7 +407,8 @@ async fn marks_that_hold_space_are_released_if_a_disk_is_full() {
     let upto = Some(space.put(node, "a").await.unwrap());
     space.command(node, keep("test")).await;
     let revision = space.put(node, "a").await.unwrap();
-    let at_mark = async || page(node, &nobody(), BackupReadRequest { upto, ..space.full() }).await;
+    let at_mark =
+        async || page(node, &anonymous(), BackupReadRequest { upto, ..space.full() }).await;
     assert!(at_mark().await.is_ok());
     space.write(node, Compact { revision }).await.unwrap();
     let is_released = || async { at_mark().await == Err(ApiError::Compacted { oldest: revision }) };
@@ -445,7 +447,7 @@ async fn backup_needs_its_permission_and_history_needs_only_read() {
     let own_users = BackupReadRequest { part: v1::BackupPart::Auth.into(), ..team.full() };
     for node in &nodes {
         // The cluster has no users yet, but the keyspace has.
-        let read = page(node, &nobody(), team.full()).await;
+        let read = page(node, &anonymous(), team.full()).await;
         assert!(read.is_err_and(|error| error.to_string().contains("has its own users")));
         assert!(team.fill(node, Fill::Suspend).await.is_err_and(|e| e.is_unauthenticated()));
         let root = roles::showing(node, &users::login(node, "root").await.unwrap());
@@ -459,7 +461,7 @@ async fn backup_needs_its_permission_and_history_needs_only_read() {
     for node in &nodes {
         let [root, anna, backup] = [&root, &anna, &backup].map(|key| roles::showing(node, key));
         let error = async |who: &Call, request| page(node, who, request).await.err();
-        assert!(error(&nobody(), history.clone()).await.unwrap().is_unauthenticated());
+        assert!(error(&anonymous(), history.clone()).await.unwrap().is_unauthenticated());
         assert_eq!(page(node, &anna, history.clone()).await.unwrap().versions.len(), 1);
         let at_mark = BackupReadRequest { upto: Some(marked), ..history.clone() };
         assert_eq!(error(&backup, at_mark.clone()).await, None);

@@ -68,7 +68,7 @@ impl Writers {
         let mut taken = Vec::new();
         for node in nodes.iter().cycle().take(CUTS) {
             let known = self.lengths();
-            eventually("writes go on", || async { self.lengths() != known }).await;
+            eventually("writes continue", || async { self.lengths() != known }).await;
             let before = self.lengths();
             let cut = cut(node, v1::CutRequest::default(), PATIENCE).await.unwrap();
             taken.push(Taken { cut, before, after: self.lengths() });
