@@ -338,6 +338,7 @@ mod tests {
             ranges: 1,
             replication_factor: 1,
             replication_factor_requested: None,
+            original_name: None,
             history: Default::default(),
             compaction: Default::default(),
             kind: Default::default(),

@@ -255,6 +255,7 @@ mod tests {
             ranges: RANGES_MORE,
             replication_factor: 3,
             replication_factor_requested: None,
+            original_name: None,
             history: History::default(),
             compaction: Compaction::default(),
             kind: KeyspaceKind::default(),

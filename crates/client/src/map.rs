@@ -721,6 +721,7 @@ mod tests {
             ranges: 4,
             replication_factor: 2,
             replication_factor_requested: None,
+            original_name: None,
             history: History::default(),
             compaction: Default::default(),
             kind: Default::default(),

@@ -26,9 +26,10 @@ use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
 use crate::shared::rounds::Rounds;
 use crate::system_range::layout::VERSION;
+use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
-use crate::versions::{AnnouncedVersions, OLDEST, Versions};
+use crate::versions::{AnnouncedVersions, OLDEST, REACHED_RECORD, Versions};
 
 /// Pause before asking again those nodes that have not followed an upgrade or do not answer.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
@@ -57,7 +58,7 @@ impl Upgrades {
         self.system_range.peek().cluster_version().max(self.versions.current())
     }
 
-    /// Returns the version that all nodes were seen to have reached since this node started.
+    /// Returns the version that all nodes are known to have reached.
     pub fn common_version(&self) -> u32 {
         self.versions.common()
     }
@@ -88,7 +89,11 @@ impl Upgrades {
             }
             let mut transaction = Transaction::new(&records);
             let known = revision_of(records.version.as_ref());
-            transaction.put(Bytes::from_static(VERSION), known, &ClusterVersion { version });
+            transaction.put(
+                Bytes::from_static(VERSION),
+                known,
+                &ClusterVersion { version, reached: 0 },
+            );
             if self.system_range.commit(&records, transaction, deadline).await? {
                 return Ok(version);
             }
@@ -177,11 +182,8 @@ impl VersionFollower {
         let versions = &self.versions;
         let map = self.map.load();
         let current = versions.current();
-        // A schedule is recorded only once all nodes have reached its version. Without this proof,
-        // a node that restarts while another one is down would refuse backups until that is back.
-        if !self.system_range.peek().backups.is_empty() {
-            versions.all_reached(current.min(crate::versions::BACKUP_SCHEDULES));
-        }
+        let recorded = self.system_range.peek().version.as_ref().map_or(0, |of| of.value.reached);
+        versions.all_reached(current.min(recorded));
         if versions.common() < current {
             let announced =
                 join_all(map.nodes.values().map(|node| self.upgrades.versions_of(node))).await;
@@ -193,7 +195,21 @@ impl VersionFollower {
             }
             versions.all_reached(current);
         }
-        true
+        current < REACHED_RECORD || recorded >= current || self.record_reached(current).await
+    }
+
+    /// Records in range 0 that all nodes have reached `version`. Without the record, a node that
+    /// restarts while another one is down would refuse backups until that one is back.
+    async fn record_reached(&self, version: u32) -> bool {
+        let records = self.system_range.load();
+        // A copy that is too old is followed by a newer one, which begins another round.
+        let known = records.version.as_ref().filter(|known| known.value.version == version);
+        let Some(known) = known else { return true };
+        let mut transaction = Transaction::new(&records);
+        let record = ClusterVersion { version, reached: version };
+        transaction.put(Bytes::from_static(VERSION), known.revision, &record);
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        self.system_range.commit(&records, transaction, deadline).await == Ok(true)
     }
 }
 

@@ -41,8 +41,8 @@ pub(crate) const LIMITS: u32 = 4;
 pub(crate) const USER_RECORDS: u32 = 5;
 /// The first version in which nodes store the plan of a recovery, and refuse its lost nodes.
 pub(crate) const RECOVERY: u32 = 5;
-/// The first version in which range 0 has records of backup schedules.
-pub(crate) const BACKUP_SCHEDULES: u32 = 5;
+/// The first version in which range 0 records that all nodes have reached it.
+pub(crate) const REACHED_RECORD: u32 = 5;
 /// The first version in which range 0 shows that a record of differing replicas was deleted.
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.
@@ -57,7 +57,7 @@ pub(crate) const OLD_VERSION: &str =
 pub struct Versions {
     newest: u32,
     current: Arc<AtomicU32>,
-    /// The version that all nodes were seen to have reached since this node started.
+    /// The version that all nodes are known to have reached.
     common: Arc<AtomicU32>,
 }
 

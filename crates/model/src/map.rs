@@ -111,6 +111,8 @@ pub struct KeyspaceDescriptor {
     pub limits: KeyspaceLimits,
     /// Whether it rejects clients, because it is being restored or has been replaced.
     pub suspended: bool,
+    /// The name that it was created with, once a replacement has renamed it.
+    pub original_name: Option<String>,
 }
 
 impl KeyspaceDescriptor {
@@ -336,6 +338,7 @@ mod tests {
                 ranges: count,
                 replication_factor: 3,
                 replication_factor_requested: None,
+                original_name: None,
                 history: History::default(),
                 compaction: Compaction::default(),
                 kind: KeyspaceKind::default(),

@@ -159,6 +159,7 @@ impl From<&KeyspaceDescriptor> for v1::Keyspace {
             quota_bytes: k.quota_bytes,
             limits: (k.limits != KeyspaceLimits::default()).then(|| k.limits.into()),
             suspended: k.suspended,
+            original_name: k.original_name.clone().unwrap_or_default(),
         }
     }
 }
@@ -186,6 +187,7 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
             quota_bytes: k.quota_bytes,
             limits: k.limits.map(Into::into).unwrap_or_default(),
             suspended: k.suspended,
+            original_name: Some(k.original_name).filter(|name| !name.is_empty()),
         })
     }
 }
@@ -300,6 +302,7 @@ mod tests {
             ranges: 2,
             replication_factor: 3,
             replication_factor_requested: Some(5),
+            original_name: Some("copy".into()),
             history: History::default(),
             compaction: Compaction::Tiered,
             kind: KeyspaceKind::Etcd,

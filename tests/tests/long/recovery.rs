@@ -30,6 +30,8 @@ fn two_of_five_nodes_are_lost_and_all_ranges_serve_again() {
             remaining.map(|i| cluster.endpoints()[i - 1].clone()).collect();
         let cli = Cli::new(&endpoints);
         let command = format!("cluster recover --lost {},{}", ids[0], ids[1]);
+        let mistyped = cli.run("cluster recover --lost 9 --dry-run")?;
+        ensure!(mistyped.stderr.contains("no responding node knows node 9"), "{mistyped:?}");
         let planned = async || {
             holdfast_runtime::sleep(Duration::from_millis(500)).await;
             cli.run(&format!("{command} --dry-run"))?.expect_code(0)

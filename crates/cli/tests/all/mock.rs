@@ -294,6 +294,7 @@ fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> Cluster
         ranges,
         replication_factor: 1,
         replication_factor_requested: None,
+        original_name: None,
         history: History::default(),
         compaction: Default::default(),
         kind: Default::default(),

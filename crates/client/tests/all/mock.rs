@@ -317,6 +317,7 @@ fn whole_map(endpoints: &[String], leader: u64) -> ClusterMap {
         ranges: RANGES,
         replication_factor: 3,
         replication_factor_requested: None,
+        original_name: None,
         history: History::default(),
         compaction: Default::default(),
         kind: Default::default(),

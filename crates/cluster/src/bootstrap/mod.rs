@@ -464,7 +464,10 @@ impl Bootstrap {
             }
         }
         if plan.version > OLDEST {
-            let record = ClusterVersion { version: plan.version };
+            let record = ClusterVersion {
+                version: plan.version,
+                reached: if plan.version >= REACHED_IN_BOOTSTRAP { plan.version } else { 0 },
+            };
             writes.push(put(Bytes::from_static(VERSION), record.encode_to_vec(), absent()));
         }
         store.write(writes, deadline).await?;

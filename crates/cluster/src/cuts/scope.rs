@@ -9,6 +9,7 @@ use holdfast_wire::peer::v1::{CutFailure, CutRange};
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1;
 
+use crate::keyspaces::is_out_of_service;
 use crate::system_range::convert;
 use crate::system_range::layout::Records;
 
@@ -142,7 +143,7 @@ fn settings(records: &Records, record: &KeyspaceRecord) -> v1::Keyspace {
         replication_factor: requested.min(u32::try_from(nodes).unwrap_or(u32::MAX)).max(1),
         replication_factor_requested: requested,
         // A keyspace in service that is taking another name has acknowledged writes.
-        suspended: record.replacement.as_ref().map_or(keyspace.suspended, |of| of.was_suspended),
+        suspended: is_out_of_service(record),
         ..keyspace
     }
 }

@@ -41,7 +41,7 @@ use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
-pub(crate) use replacement::ReplacementProblems;
+pub(crate) use replacement::{ReplacementProblems, cancel_replacement, is_out_of_service};
 
 /// Serves the requests that create, alter, replace and drop keyspaces.
 pub(crate) struct Keyspaces {
@@ -189,6 +189,7 @@ impl Keyspaces {
             replication_factor: self.possible_replicas(factor),
             // The record has its own field for it.
             replication_factor_requested: 0,
+            original_name: String::new(),
             history: Some(request.history.unwrap_or_else(|| history.into())),
             compaction: request.compaction,
             kind: request.kind,

@@ -44,6 +44,7 @@ impl Commands<'_> {
         self.send(keyspace, Suspend { order: self.order }.into(), Some(true)).await
     }
 
+    /// Resumes the ranges of a keyspace, except those that a recovery still has to fill.
     pub(super) async fn resume(&self, keyspace: &KeyspaceRecord) -> Result<(), ApiError> {
         self.send(keyspace, Resume { order: self.order }.into(), Some(false)).await.map(drop)
     }
@@ -66,7 +67,9 @@ impl Commands<'_> {
     ) -> Result<Summary, ApiError> {
         let mut commands = Vec::new();
         for range in ranges_of(self.records, keyspace)? {
-            commands.push(self.send_one(range, operation.clone(), suspended));
+            if suspended != Some(false) || !self.records.unfilled.contains(&range) {
+                commands.push(self.send_one(range, operation.clone(), suspended));
+            }
         }
         let add = |all: Summary, one: Summary| async move {
             let revision = all.revision.max(one.revision);

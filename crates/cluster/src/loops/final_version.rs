@@ -63,7 +63,7 @@ async fn changes_are_refused_until_the_upgrade_and_accepted_before_the_copy_show
     for result in gated_changes(&system).await {
         assert!(result.unwrap_err().contains("finish the upgrade first"));
     }
-    range.put(layout::VERSION, &ClusterVersion { version: NEWEST });
+    range.put(layout::VERSION, &ClusterVersion { version: NEWEST, reached: 0 });
     assert_eq!(system.shared.system_range.peek().cluster_version(), OLDEST);
     assert_eq!(gated_changes(&system).await, vec![Ok(()); 4]);
 }

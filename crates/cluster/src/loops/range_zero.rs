@@ -66,7 +66,7 @@ impl RangeZero {
         };
         let cluster_id = CLUSTER.to_bytes().to_vec().into();
         range.put(layout::CLUSTER, &Cluster { cluster_id, next_node_id: 2, ..<_>::default() });
-        range.put(layout::VERSION, &ClusterVersion { version });
+        range.put(layout::VERSION, &ClusterVersion { version, reached: 0 });
         let node = Some(Node { id: 1, ..Node::default() });
         range.put(layout::node_key(1), &NodeRecord { node, ..NodeRecord::default() });
         Arc::new(range)

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use holdfast_gateway::api::ApiError;
 use holdfast_model::RangeId;
 use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::keyspace_replacement::Step;
 use holdfast_wire::system::v1::{KeyspaceRecord, RangeRecord};
 use holdfast_wire::v1;
 
@@ -144,6 +145,24 @@ async fn range_that_a_recovery_has_resumed_is_suspended_again_before_the_swap() 
     world.lead().await.unwrap();
     assert_eq!((world.named(), world.serves(SHOP)), (COPY, [false; 2]));
     assert!(world.states(COPY).iter().all(|state| state.revision > recovered));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancellation_by_a_recovery_suspends_the_successor_and_resumes_no_unfilled_range() {
+    let world = World::new(true).await;
+    world.request(COPY, false).await.unwrap_err();
+    // All but the swap.
+    *world.range.writes_left.lock() = 13;
+    world.lead().await.unwrap_err();
+    assert_eq!(world.serves(COPY), [true; 2]);
+    *world.range.writes_left.lock() = usize::MAX;
+    let mut record = world.range.records().keyspaces["copy"].value.clone();
+    record.replacement.as_mut().unwrap().set_step(Step::Cancel);
+    world.range.put(layout::keyspace_key("copy"), &record);
+    world.range.put(layout::unfilled_key(ranges(SHOP)[1]), &());
+    world.lead().await.unwrap();
+    assert_eq!(world.named(), SHOP);
+    assert_eq!((world.serves(SHOP), world.serves(COPY)), ([true, false], [false; 2]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,10 +1,10 @@
-//! Finalizing an upgrade while a node of the older release is admitted.
+//! Finalizing an upgrade while a node of the older release is admitted, and recording its end.
 
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use holdfast_model::NodeId;
-use holdfast_runtime::Deadline;
+use holdfast_runtime::{Deadline, Tasks, sleep};
 use holdfast_wire::peer::v1::{JoinRequest, JoinResponse};
 use holdfast_wire::system::v1::{Cluster, ClusterVersion};
 use holdfast_wire::v1::Node;
@@ -14,6 +14,7 @@ use super::fakes::STORE;
 use super::range_zero::RangeZero;
 use crate::system::System;
 use crate::system_range::layout;
+use crate::upgrade::VersionFollower;
 use crate::versions::NEWEST;
 
 /// The version of the cluster, and the newest one of the node that joins.
@@ -71,7 +72,9 @@ async fn an_older_node_is_refused_if_the_upgrade_is_finalized_meanwhile() {
             match is_decision {
                 true => assert_eq!(finalize(&other).await, Ok(NEWEST)),
                 // Older releases write only the version.
-                false => store.put(layout::VERSION, &ClusterVersion { version: NEWEST }),
+                false => {
+                    store.put(layout::VERSION, &ClusterVersion { version: NEWEST, reached: 0 })
+                }
             }
         };
         *range.meanwhile.lock() = Some(finalized.boxed());
@@ -89,4 +92,18 @@ async fn finalizing_is_repeated_after_an_unrelated_decision() {
     *range.meanwhile.lock() = Some(async move { store.put(layout::CLUSTER, &next) }.boxed());
     assert_eq!(finalize(&system).await, Ok(NEWEST));
     assert_eq!(range.records().cluster.unwrap().value.next_replica_id, 2_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn range_0_records_that_all_nodes_have_reached_the_version() {
+    let (range, system) = cluster().await;
+    system.deps.versions.reached(NEWEST);
+    assert_eq!(finalize(&system).await, Ok(NEWEST));
+    assert_eq!(range.records().version.unwrap().value.reached, 0);
+    range.deliver(&system).await;
+    let tasks = Tasks::new();
+    let follower = VersionFollower::new(&system.deps, &system.shared, &system.upgrades);
+    tasks.spawn(follower.run(tasks.stop_signal()));
+    sleep(PATIENCE).await;
+    assert_eq!(range.records().version.unwrap().value.reached, NEWEST);
 }

@@ -250,7 +250,7 @@ mod tests {
         let mut records = Records::default();
         let cluster = Cluster { next_node_id: 4, ..Cluster::default() };
         records.cluster = Some(Versioned { value: cluster, revision: 1 });
-        let version = ClusterVersion { version: versions::MOVES };
+        let version = ClusterVersion { version: versions::MOVES, reached: 0 };
         records.version = Some(Versioned { value: version, revision: 1 });
         records
     }

@@ -204,6 +204,13 @@ impl Coordinator {
         let members = surveys.members(&records);
         failed.retain(|node, _| members.contains_key(node) || *node == own);
         if let Some((NodeId(node), problem)) = failed.first_key_value() {
+            // The remedy must not repeat a mistyped ID, but the missing node may know more nodes.
+            if let (true, Some(NodeId(unknown))) = (is_first, surveys.unknown_lost_node()) {
+                return Err(format!(
+                    "no responding node knows node {unknown}, and node {node} does not take part \
+                     ({problem}); check --lost, or start node {node}"
+                ));
+            }
             let all = surveys.lost.iter().chain(failed.keys()).copied().collect();
             return Err(format!(
                 "every remaining node must take part, but node {node} does not ({problem}); start \
@@ -423,6 +430,13 @@ impl Run<'_> {
     async fn recreate(&mut self, round: &Round, ranges: &[RangeId]) -> Result<(), String> {
         self.activity = "creating ranges without a survivor".into();
         let Round { records, surveys, inventory } = round;
+        if let Some((name, cancellation)) = mend::cancellation(records, inventory, ranges) {
+            self.warnings.insert(format!(
+                "keyspace {name:?} has lost a range, so its replacement of another one is canceled"
+            ));
+            self.decide(records, cancellation).await;
+            return Ok(());
+        }
         let mut transaction = Transaction::new(records);
         let mut next = mend::raised(&transaction.cluster, surveys).next_replica_id;
         let beginnings = Beginnings::of(round);

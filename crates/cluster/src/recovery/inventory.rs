@@ -14,6 +14,7 @@ use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 
 use super::surveys::{SYSTEM_RANGE, Surveys};
+use crate::keyspaces::is_out_of_service;
 use crate::system_range::layout::{Records, Versioned, system_keyspace};
 
 /// The remedy if a recovery is impossible.
@@ -186,7 +187,8 @@ impl Listed {
 }
 
 fn recorded(records: &Records, record: &Versioned<KeyspaceRecord>) -> Listed {
-    let keyspace = record.value.keyspace.clone().unwrap_or_default();
+    let mut keyspace = record.value.keyspace.clone().unwrap_or_default();
+    keyspace.suspended = is_out_of_service(&record.value);
     let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let published = published.filter(|range| range.keyspace_id == keyspace.id);
     let ranges = record.value.planned.iter().chain(published);

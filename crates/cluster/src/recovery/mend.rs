@@ -25,6 +25,7 @@ use prost::Message;
 use super::inventory::{Inventory, Listed, Source};
 use super::plan::unfilled;
 use super::surveys::Surveys;
+use crate::keyspaces::cancel_replacement;
 use crate::system_range::convert;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::{at_revision, delete_step, put_step};
@@ -138,7 +139,7 @@ impl<'a> Mending<'a> {
         }
         if records.cluster_version() < RECOVERY {
             let known = Some(revision_of(records.version.as_ref()));
-            let version = ClusterVersion { version: RECOVERY };
+            let version = ClusterVersion { version: RECOVERY, reached: 0 };
             self.put(Bytes::from_static(layout::VERSION), known, &version);
         }
     }
@@ -326,6 +327,21 @@ fn unpublished_copy(range: &v1::Range, remains: &RangeRemains) -> v1::Range {
         leader_node_id: 0,
         ..range.clone()
     }
+}
+
+/// Returns a keyspace that is about to replace another one although one of its ranges is `lost`,
+/// and the transaction that cancels this. Otherwise the empty range would be put into service.
+pub(super) fn cancellation<'a>(
+    records: &Records,
+    inventory: &'a Inventory,
+    lost: &[RangeId],
+) -> Option<(&'a str, Transaction)> {
+    let is_affected = |listed: &&Listed| {
+        matches!(listed.source, Source::Record { .. })
+            && listed.ranges.keys().any(|id| lost.contains(id))
+    };
+    let mut names = inventory.kept.values().filter(is_affected).map(|one| &*one.keyspace.name);
+    names.find_map(|name| Some((name, cancel_replacement(records, name)?)))
 }
 
 /// Returns the counters of `known`, above every ID that a node has stored.

@@ -8,6 +8,7 @@ use holdfast_wire::v1::{self, RecoveryAction};
 
 use super::inventory::Inventory;
 use super::surveys::Surveys;
+use crate::keyspaces::is_out_of_service;
 use crate::system_range::layout::Records;
 
 /// Returns the plan for the state that the surveys show.
@@ -69,9 +70,9 @@ pub(super) fn unfilled(records: &Records, surveys: &Surveys) -> Vec<RangeId> {
         let newest = replicas.get(id).into_iter().flatten().max_by_key(|(_, r)| r.applied_index);
         newest.is_none_or(|(_, replica)| replica.suspended)
     };
-    let keyspaces = records.keyspaces.values().filter_map(|known| known.value.keyspace.as_ref());
+    let keyspaces = records.keyspaces.values().filter(|known| is_out_of_service(&known.value));
     let suspended: BTreeSet<u64> =
-        keyspaces.filter(|keyspace| keyspace.suspended).map(|keyspace| keyspace.id).collect();
+        keyspaces.filter_map(|known| Some(known.value.keyspace.as_ref()?.id)).collect();
     let may_serve = |id: &RangeId| {
         let range = records.ranges.get(id).and_then(|known| known.value.range.as_ref());
         range.is_none_or(|range| !suspended.contains(&range.keyspace_id))

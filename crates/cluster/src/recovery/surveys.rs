@@ -138,8 +138,7 @@ impl Surveys {
     /// # Errors
     /// The reason to refuse it, with the remedy.
     pub(super) fn check(&self, silence_min: Duration) -> Result<(), String> {
-        let highest = self.highest_ids().node_id;
-        if let Some(NodeId(unknown)) = self.lost.iter().find(|node| node.0 > highest) {
+        if let Some(NodeId(unknown)) = self.unknown_lost_node() {
             return Err(format!("the cluster has no node {unknown}; see `holdfast cluster nodes`"));
         }
         let too_short = self.shortest_silence().filter(|(silence, ..)| *silence < silence_min);
@@ -159,6 +158,12 @@ impl Surveys {
             ));
         }
         self.check_versions()
+    }
+
+    /// Returns a lost node whose ID is above all that the surveyed nodes have stored.
+    pub(super) fn unknown_lost_node(&self) -> Option<NodeId> {
+        let highest = self.highest_ids().node_id;
+        self.lost.iter().copied().find(|node| node.0 > highest)
     }
 
     /// One node at the version proves that the upgrade was finalized. The fence raises the others.

@@ -9,13 +9,14 @@ use holdfast_wire::peer::v1::{
     SurveyedMembership, VoterSet, replica_survey,
 };
 use holdfast_wire::system::v1::{
-    AuthRecord, Cluster, KeyspaceRecord, NodeRecord, RangeRecord, ReplicaDescriptor,
+    AuthRecord, Cluster, KeyspaceRecord, KeyspaceReplacement, NodeRecord, RangeRecord,
+    ReplicaDescriptor,
 };
 use holdfast_wire::v1::{self, RecoveryAction};
 use prost::Message;
 
 use super::inventory::Inventory;
-use super::mend::{Mending, last_transaction, remaining_problems};
+use super::mend::{Mending, cancellation, last_transaction, remaining_problems};
 use super::plan::{check_survivors, is_worse, plan};
 use super::surveys::Surveys;
 use crate::system_range::layout::{self, Records, system_keyspace};
@@ -323,4 +324,22 @@ fn forgotten_swap_of_names_is_reported() {
     let inventory = Inventory::of(&scene.records, &surveys).unwrap();
     let problems = remaining_problems(&scene.records, &surveys, &inventory).join("\n");
     assert!(problems.contains("\"shop\" has its earlier name \"copy\""), "{problems}");
+}
+
+#[test]
+fn replacement_is_canceled_if_the_successor_loses_a_range() {
+    let mut scene = Scene::new();
+    scene.record(1, "copy", 2, |record| {
+        record.keyspace.as_mut().unwrap().suspended = true;
+        record.replacement = Some(KeyspaceReplacement { name: "shop".into(), ..<_>::default() });
+    });
+    scene.host(1, "copy", 2, |id| id == 1_000);
+    scene.copy_map();
+    let inventory = Inventory::of(&scene.records, &scene.surveys()).unwrap();
+    assert!(!inventory.kept[&1].keyspace.suspended, "it served before, so it is filled again");
+    assert!(cancellation(&scene.records, &inventory, &[RangeId(7)]).is_none());
+    let (name, transaction) = cancellation(&scene.records, &inventory, &[RangeId(1_001)]).unwrap();
+    assert_eq!(name, "copy");
+    apply(&mut scene.records, &transaction);
+    assert!(cancellation(&scene.records, &inventory, &[RangeId(1_001)]).is_none());
 }

@@ -155,6 +155,7 @@ pub(crate) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (Initial
         ranges,
         replication_factor: replication_factor.min(count),
         replication_factor_requested: 0,
+        original_name: String::new(),
         history: Some(history.into()),
         compaction: v1::Compaction::Leveled.into(),
         kind: v1::KeyspaceKind::Native.into(),

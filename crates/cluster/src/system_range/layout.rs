@@ -373,6 +373,7 @@ pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
         ranges: 1,
         replication_factor,
         replication_factor_requested: 0,
+        original_name: String::new(),
         history: Some(holdfast_model::History::default().into()),
         compaction: v1::Compaction::Leveled.into(),
         kind: v1::KeyspaceKind::Native.into(),

@@ -228,6 +228,7 @@ fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
         ranges,
         replication_factor: 1,
         replication_factor_requested: None,
+        original_name: None,
         history: Default::default(),
         compaction: Default::default(),
         kind,

@@ -59,14 +59,22 @@ async fn list(node: &Running) -> Vec<v1::BackupSchedule> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schedule_has_one_runner_and_is_reported_when_it_is_late() {
-    let (_turn, mut nodes) = three().await;
+    let (_turn, nodes) = three().await;
     await_cuts(&nodes).await;
     check_runners(&nodes).await;
     check_lateness(&nodes).await;
     check_forgetting(&nodes).await;
     check_limit(&nodes).await;
+    for node in nodes {
+        node.stop().await;
+    }
+}
 
-    // A node that restarts while another one is down cannot ask all nodes for their version.
+/// Such a node cannot ask all nodes for their version.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_restarts_while_another_is_down_takes_cuts() {
+    let (_turn, mut nodes) = three().await;
+    await_cuts(&nodes).await;
     nodes.remove(2).stop().await;
     let restarted = nodes.remove(1).stopped().await.start(false).await;
     nodes.push(restarted);

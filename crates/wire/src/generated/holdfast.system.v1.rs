@@ -24,6 +24,9 @@ pub struct ClusterVersion {
     /// The version whose formats every node may write; absent = 1.
     #[prost(uint32, tag = "1")]
     pub version: u32,
+    /// The version that all nodes have reached; 0 = unknown. From cluster version 5 on.
+    #[prost(uint32, tag = "2")]
+    pub reached: u32,
 }
 /// `sys/nodes/<id>`. Each node compares its own with its configuration at every start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -5847,6 +5847,9 @@ pub struct Keyspace {
     /// Whether the keyspace rejects clients, because it is being restored or has been replaced.
     #[prost(bool, tag = "11")]
     pub suspended: bool,
+    /// The name that the keyspace was created with, or empty if no replacement has ever renamed it.
+    #[prost(string, tag = "12")]
+    pub original_name: ::prost::alloc::string::String,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
 /// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
@@ -6516,7 +6519,7 @@ pub struct ReplaceKeyspaceRequest {
     /// The name that clients use. If no keyspace has it, `with` is only renamed and put into service.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The name of the keyspace that takes its place.
+    /// The name of the keyspace that takes its place. The caller must have filled it completely.
     #[prost(string, tag = "2")]
     pub with: ::prost::alloc::string::String,
     /// The ID of that keyspace. It is required, so that a retry does not swap the two back.

@@ -8,7 +8,8 @@
 //! 2. **Resume** the successor's ranges, and swap the names in one transaction.
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,
-//! **Cancel** takes the place of step 2. It resumes the ranges that served before.
+//! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery also
+//! cancels, if the successor has lost all replicas of a range.
 //!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
@@ -33,6 +34,8 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL};
+
+pub(crate) use steps::cancel_replacement;
 
 /// The reason why each replacement that this node drives has not finished, by successor ID.
 #[derive(Debug, Default)]
@@ -154,6 +157,12 @@ pub(super) fn check_settled(record: &KeyspaceRecord) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(busy(record.keyspace.as_ref().map_or("", |keyspace| &keyspace.name)))
+}
+
+/// Returns whether a keyspace is suspended, or was before its replacement began.
+pub(crate) fn is_out_of_service(record: &KeyspaceRecord) -> bool {
+    let is_suspended = record.keyspace.as_ref().is_some_and(|keyspace| keyspace.suspended);
+    record.replacement.as_ref().map_or(is_suspended, |replacement| replacement.was_suspended)
 }
 
 /// Refuses a name that a replacement is giving to a keyspace.

@@ -71,8 +71,10 @@ impl KeyspaceReconciler {
                 if let Some(replaced) = running.replaced.filter(|known| !is_suspended(known)) {
                     commands.resume(&replaced.value).await?;
                 }
-                if !plan.was_suspended {
-                    commands.resume(&successor.value).await?;
+                match plan.was_suspended {
+                    // A recovery can cancel after some ranges have been resumed.
+                    true => drop(commands.suspend(&successor.value).await?),
+                    false => commands.resume(&successor.value).await?,
                 }
                 running.cancellation()
             }
@@ -101,6 +103,13 @@ impl KeyspaceReconciler {
         holdfast_runtime::sleep(ACCESS_TIMEOUT).await;
         commands.suspend(replaced).await.map(drop)
     }
+}
+
+/// Returns the transaction that cancels the replacement in which the keyspace `with` is the
+/// successor; `None` if there is none, or it is canceled already.
+pub(crate) fn cancel_replacement(records: &Records, with: &str) -> Option<Transaction> {
+    let running = Running::of(records, with)?;
+    (running.plan.step() != Step::Cancel).then(|| running.with_step(Step::Cancel))
 }
 
 impl<'a> Running<'a> {
@@ -194,6 +203,9 @@ fn is_suspended(record: &Versioned<KeyspaceRecord>) -> bool {
 fn settled(record: &KeyspaceRecord, name: &str, suspended: bool) -> KeyspaceRecord {
     let mut next = KeyspaceRecord { replacement: None, successor_id: 0, ..record.clone() };
     let keyspace = next.keyspace.get_or_insert_default();
+    if keyspace.original_name.is_empty() && keyspace.name != name {
+        keyspace.original_name = keyspace.name.clone();
+    }
     (keyspace.name, keyspace.suspended) = (name.to_owned(), suspended);
     next
 }
@@ -230,6 +242,17 @@ mod tests {
         assert_eq!(shown(&records), expected.map(|(name, id, is)| (name.to_owned(), id, is)));
         assert!(matches!(progress(&records, &request), Ok(Progress::Done { .. })));
         begin(&mut records, &super::super::tests::request("shop", "copy", 3)).unwrap();
+    }
+
+    #[test]
+    fn keyspace_remembers_its_first_name() {
+        let mut records = records();
+        for (name, with) in [("shop", "copy"), ("more", "shop"), ("copy", "more")] {
+            begin(&mut records, &request(name, with, 4)).unwrap();
+            take(&mut records, with, |running| running.swap());
+            let map = records.map().unwrap();
+            assert_eq!(map.keyspaces[name].original_name.as_deref(), Some("copy"));
+        }
     }
 
     #[test]
