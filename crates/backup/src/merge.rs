@@ -25,19 +25,24 @@ pub(crate) const FRAMES_BYTES_MAX: usize = (INCREMENTS_MAX as usize + 1) * FRAME
 const READ_AHEAD_BYTES: usize = 4 * 1024 * 1024;
 /// The least read-ahead of a run, with which most small ones take one request.
 const READ_AHEAD_BYTES_MIN: usize = 8 * 1024;
-/// The memory of all merges of one command.
-const MEMORY_BYTES: usize = 160 * 1024 * 1024;
+/// The memory of all merges of a restore.
+pub(crate) const RESTORE_MEMORY_BYTES: usize = 160 * 1024 * 1024;
+/// The memory of all merges of a verification, which a schedule runs while it creates backups.
+pub(crate) const VERIFY_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 /// The number of runs whose first frames are requested at a time.
 const OPENS_IN_FLIGHT: usize = 16;
 /// The number of keys after which a merge lets other work run.
 const YIELD_KEYS: u64 = 1_024;
 
-/// The memory that concurrent merges share.
-pub(crate) struct Memory(Semaphore);
+/// The memory that concurrent merges share. A merge that needs more than all of it runs alone.
+pub(crate) struct Memory {
+    free: Semaphore,
+    bytes: usize,
+}
 
 impl Memory {
-    pub fn new() -> Self {
-        Self(Semaphore::new(MEMORY_BYTES))
+    pub fn new(bytes: usize) -> Self {
+        Self { free: Semaphore::new(bytes), bytes }
     }
 
     /// Waits until `span` can be merged.
@@ -46,8 +51,8 @@ impl Memory {
         // A value is in memory as it is stored and as it is decoded. A buffer can keep twice its
         // read-ahead alive.
         let extra = 2 * at_most(largest.unwrap_or(0), VALUE_BYTES_MAX) + 2 * READ_AHEAD_BYTES;
-        let bytes = (frames_bytes(layers, span) + extra).min(MEMORY_BYTES);
-        self.0.acquire_many(bytes as u32).await.expect("it is never closed")
+        let bytes = (frames_bytes(layers, span) + extra).min(self.bytes);
+        self.free.acquire_many(bytes as u32).await.expect("it is never closed")
     }
 }
 

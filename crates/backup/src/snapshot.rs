@@ -160,7 +160,7 @@ impl Snapshot {
     /// # Errors
     /// An object is corrupt, is missing or cannot be read.
     pub async fn digest(&self, progress: &(dyn Fn(u64) + Sync)) -> Result<Digest> {
-        let memory = Memory::new();
+        let memory = Memory::new(merge::VERIFY_MEMORY_BYTES);
         let mut parts = Vec::new();
         for span in self.sources() {
             parts.push(self.digest_of(span, &memory, progress));

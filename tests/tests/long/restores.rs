@@ -180,7 +180,8 @@ async fn check_restored(cluster: &Cluster, lost: &mut Lost) -> Result<()> {
     ensure!(end_ms.abs_diff(expected.as_millis() as u64) < 10_000, "{end_ms}, not {expected:?}");
     let found = keyspaces(&shop).await?.remove("shop").context("no shop")?;
     let replication_factor = lost.shop.replication_factor_requested.min(cluster.size() as u32);
-    let expected = v1::Keyspace { id: found.id, replication_factor, ..lost.shop.clone() };
+    let (id, original_name) = (found.id, found.original_name.clone());
+    let expected = v1::Keyspace { id, original_name, replication_factor, ..lost.shop.clone() };
     ensure!(found == expected, "{found:?}, not {expected:?}");
     let token = fencing_token(&shop).await?;
     let revision = shop.put("item/0000", "new").await?.revision.0;
@@ -378,16 +379,22 @@ fn killed_restore_continues_and_damaged_one_leaves_nothing() {
 #[test]
 fn restore_that_continues_leaves_keyspaces_in_service_alone() {
     let store = Store::new("partial");
-    let mut saved = BTreeMap::new();
+    let (mut saved, mut earlier, mut manifest) = (BTreeMap::new(), Value::Null, PathBuf::new());
     scenario(Options::nodes(1), async |cluster| {
         let cli = cluster.cli();
         for line in ["keyspace create shop --ranges 1", "auth user add ann", "put key old"] {
             cli.run(line)?.expect_code(0)?;
         }
+        earlier = store.run(&cli, "backup create STORE").await?;
         let shop = client_with(cluster, "").await?;
         put_all(&shop, "item/", 200, vec![7; 100_000].into()).await?;
         saved = entries(&shop, "").await?;
-        store.run(&cli, "backup create STORE").await.map(drop)
+        store.run(&cli, "backup create STORE").await?;
+        // This backup appears only after the restore.
+        let later = store.run(&cli, "backup create STORE").await?;
+        let cluster_directory = fs::read_dir(&store.0)?.next().context("no backups")??.path();
+        manifest = cluster_directory.join(later["id"].as_str().context("no ID")?).join("MANIFEST");
+        Ok(fs::rename(&manifest, manifest.with_extension("later"))?)
     });
     scenario(Options::nodes(1), async |cluster| {
         let (cli, client) = (cluster.cli(), cluster.client().await?);
@@ -407,6 +414,9 @@ fn restore_that_continues_leaves_keyspaces_in_service_alone() {
             store.refuses(&cli, line, 2, "an earlier restore has completed there")?;
             // This is the state of a restore that was killed before it imported the users.
             cli.run("auth user delete ann")?.expect_code(0)?;
+            let other = format!("{line} --at {}", earlier["id"].as_str().context("no ID")?);
+            store.refuses(&cli, &other, 2, "not empty")?;
+            fs::rename(manifest.with_extension("later"), &manifest)?;
             let result = store.run(&cli, line).await?;
             ensure!(result["continued"] == true && result["users"] == "imported", "{result}");
         }

@@ -59,7 +59,8 @@ impl Fill<'_> {
         let sources = groups.iter().flat_map(|group| &group.sources);
         let versions = sources.map(|span| merge::versions(self.snapshot.layers(), *span)).sum();
         self.observer.step(self.name, Step::Import(versions));
-        let budget = Budget { merges: Memory::new(), queues: Semaphore::new(QUEUED_BYTES_MAX) };
+        let merges = Memory::new(merge::RESTORE_MEMORY_BYTES);
+        let budget = Budget { merges, queues: Semaphore::new(QUEUED_BYTES_MAX) };
         let mut imports = Vec::new();
         for group in &groups {
             imports.push(self.import(group, &budget));

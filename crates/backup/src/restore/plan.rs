@@ -11,7 +11,7 @@ use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
 use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 
 use super::cursor::RestoreId;
-use super::survey::{Survey, Temporary};
+use super::survey::{Survey, Temporary, restorer};
 use super::{Options, Point, select};
 use crate::catalog::{Catalog, Layer, Moment};
 use crate::format::{KeyspaceSummary, Run, format_time};
@@ -123,7 +123,10 @@ pub async fn plan(
     let survey = Survey { ranges: &backups, map: backups.current_map().await? };
     let free_bytes = check_nodes(&backups, &survey.map).await?;
     let command = select::command_hash(catalog.cluster(), options);
-    let unfinished = survey.unfinished(command).await?;
+    let unfinished = match survey.unfinished(command).await? {
+        None => lacking_users(&backups, catalog, options, &survey, command).await?,
+        unfinished => unfinished,
+    };
     let moment = match unfinished {
         None => select::choose(catalog, options, clock.wall()).await?,
         Some(restore) => select::find_cut(catalog, restore.cut)
@@ -208,7 +211,7 @@ impl Plan {
 
     async fn find_occupants(&mut self, survey: &Survey<'_>) -> Result<()> {
         let mut taken = Vec::new();
-        let mut restored = Vec::new();
+        let mut restored = 0;
         for keyspace in &mut self.keyspaces {
             let temporary = survey.temporary(self.restore, &keyspace.temporary).await?;
             if let Temporary::Pending(id) = temporary {
@@ -216,15 +219,8 @@ impl Plan {
             }
             let Some(occupant) = survey.keyspace(&keyspace.name) else { continue };
             keyspace.occupant_id = Some(occupant.id);
-            let may_be_restored =
-                keyspace.id.is_none() && (self.is_continued || !self.options.replace);
-            let is_restored = match may_be_restored {
-                true => survey.is_restored(occupant, self.wall_ms).await?,
-                false => Some(false),
-            };
-            restored.push(is_restored);
-            let has_swapped = matches!(temporary, Temporary::Retired { .. });
-            if occupant.id > self.restore.base && (is_restored != Some(false) || has_swapped) {
+            restored += usize::from(restorer(occupant).is_some());
+            if restorer(occupant) == Some(self.restore) {
                 keyspace.occupant = Occupant::Restored;
                 keyspace.id = Some(occupant.id);
             } else if occupant.kind() != keyspace.source.kind() {
@@ -245,19 +241,7 @@ impl Plan {
         if taken.is_empty() {
             return Ok(());
         }
-        // A restore that stopped after its last replacement has left no temporary name behind.
-        let are_restored = restored.len() == self.keyspaces.len()
-            && restored.contains(&Some(true))
-            && !restored.contains(&Some(false));
-        if !(are_restored && matches!(self.users, Users::Imported { .. })) {
-            return Err(not_empty(&taken, are_restored));
-        }
-        self.is_continued = true;
-        for keyspace in &mut self.keyspaces {
-            keyspace.occupant = Occupant::Restored;
-            keyspace.id = keyspace.occupant_id;
-        }
-        Ok(())
+        Err(not_empty(&taken, restored == self.keyspaces.len()))
     }
 
     /// Refuses a restore that cannot fit.
@@ -364,6 +348,27 @@ async fn highest_revision(
         }
     }
     Ok(highest.unwrap_or(0))
+}
+
+/// Returns the restore by `command` that has put all its keyspaces into service, but has not
+/// imported its users. It may have left no temporary name behind.
+async fn lacking_users(
+    backups: &Backups,
+    catalog: &Catalog,
+    options: &Options,
+    survey: &Survey<'_>,
+    command: u32,
+) -> Result<Option<RestoreId>> {
+    let restorers = survey.map.keyspaces.iter().filter_map(restorer);
+    let own = restorers.filter(|restore| restore.command == command && !options.replace);
+    let Some(restore) = own.max_by_key(|restore| restore.base) else { return Ok(None) };
+    let Some(moment) = select::find_cut(catalog, restore.cut) else { return Ok(None) };
+    let restorer_of = |name: &str| survey.keyspace(name).and_then(restorer);
+    if moment.keyspaces().iter().any(|source| restorer_of(&source.name) != Some(restore)) {
+        return Ok(None);
+    }
+    let users = users(backups, catalog, moment, options, &survey.map).await?;
+    Ok(matches!(users, Users::Imported { .. }).then_some(restore))
 }
 
 async fn users(

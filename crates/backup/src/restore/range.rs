@@ -54,8 +54,9 @@ impl RangeSource {
 /// the range is in service already; nothing is changed then.
 ///
 /// # Errors
-/// [`Error::Invalid`] if the cluster has no such range or the store no backup of it. After any
-/// error the range stays suspended, and another call continues with the same backup.
+/// [`Error::Invalid`] if the cluster has no such range or the store no backup of it, or if its
+/// keyspace is suspended. After any error the range stays suspended, and another call continues
+/// with the same backup.
 pub async fn fill_range(
     client: &Client,
     catalog: &Catalog,
@@ -96,6 +97,15 @@ pub async fn fill_range(
     let keys = fill.run(&[target]).await?;
     let source = RangeSource::of(moment, &snapshot, span);
     backups.advance(AdvanceRequest { range_id, above: above.max(source.revision) }).await?;
+    // Nodes with an old map would accept writes in a keyspace that has been replaced meanwhile.
+    let keyspaces = backups.current_map().await?.keyspaces;
+    if let Some(found) = keyspaces.iter().find(|one| one.id == target.keyspace_id && one.suspended)
+    {
+        return Err(Error::Invalid(format!(
+            "range {range_id} is filled but stays suspended, because its keyspace {:?} is",
+            found.name
+        )));
+    }
     backups.resume(FillRequest { range_id }).await?;
     Ok(Some((source, keys)))
 }

@@ -11,7 +11,7 @@ use holdfast_wire::v1::{
 
 use super::fill::{BATCH, Fill};
 use super::plan::{self, KeyspacePlan, Occupant, Plan, Users};
-use super::survey::{Survey, Temporary};
+use super::survey::{Survey, Temporary, restorer};
 use super::target::{Target, conflict};
 use super::{Observer, Step};
 use crate::catalog::Catalog;
@@ -124,7 +124,8 @@ impl Run<'_> {
         }
         let survey = self.survey().await?;
         for (keyspace, restored) in plan.keyspaces.iter().zip(&mut keyspaces) {
-            let replaced = survey.keyspace(&keyspace.temporary).filter(|found| found.suspended);
+            let replaced = survey.keyspace(&keyspace.temporary);
+            let replaced = replaced.filter(|one| one.suspended && !one.original_name.is_empty());
             let Some(replaced) = replaced else { continue };
             let range = survey.first_range(replaced)?;
             let mark = plan.restore.completion_mark();
@@ -147,11 +148,13 @@ impl Run<'_> {
         for look in 0..CREATION_LOOKS_MAX {
             let survey = self.survey().await?;
             let temporary = survey.temporary(plan.restore, &keyspace.temporary).await?;
-            let occupant_id = survey.keyspace(&keyspace.name).map(|occupant| occupant.id);
-            match (temporary, occupant_id) {
+            let occupant = survey.keyspace(&keyspace.name);
+            let restored = occupant.filter(|occupant| restorer(occupant) == Some(plan.restore));
+            let occupant_id = occupant.map(|occupant| occupant.id);
+            match (temporary, restored) {
+                (_, Some(restored)) => return Ok(restored.id),
                 (Temporary::Pending(id), _) => return Ok(id),
                 (Temporary::Absent, _) if occupant_id == keyspace.occupant_id => {}
-                (Temporary::Retired { .. }, Some(id)) if id > plan.restore.base => return Ok(id),
                 (Temporary::Retired { .. }, _) => {
                     return Err(conflict(format!(
                         "keyspace {:?} has data that this restore did not import; drop it, or \

@@ -60,18 +60,15 @@ impl Survey<'_> {
             let Some(restore) = restore.filter(|restore| restore.command == command) else {
                 continue;
             };
+            let is_own = |holder: &&Keyspace| restorer(holder) == Some(restore);
+            let mut restored = self.map.keyspaces.iter().filter(is_own);
+            let is_in_service = restored.any(|holder| holder.original_name == keyspace.name);
             let is_unfinished = match self.temporary(restore, &keyspace.name).await? {
-                Temporary::Pending(_) => true,
+                // A slow process may have created it again after another one had finished.
+                Temporary::Pending(_) => !is_in_service,
                 Temporary::Absent | Temporary::Retired { is_complete: true } => false,
-                // The operator has swapped the two back.
-                Temporary::Retired { .. } if keyspace.id > restore.base => false,
-                // The operator may have dropped the restored one.
-                Temporary::Retired { is_complete: false } => {
-                    self.map.keyspaces.iter().any(|holder| {
-                        holder.id > restore.base
-                            && restore.temporary_name(&holder.name) == keyspace.name
-                    })
-                }
+                // The operator may have swapped the two back, or dropped or replaced the new one.
+                Temporary::Retired { is_complete: false } => is_in_service,
             };
             if is_unfinished && latest.is_none_or(|latest| latest.base < restore.base) {
                 latest = Some(restore);
@@ -108,21 +105,13 @@ impl Survey<'_> {
         else {
             return Ok(false);
         };
-        match self.temporary(restore, name).await {
-            Ok(Temporary::Pending(id)) => Ok(!self.is_verified(restore, id).await?),
-            Err(error) if !has_own_users(keyspace, &error) => Err(error),
-            _ => Ok(false),
+        // Its ranges cannot tell this: a recovery raises their revisions, or creates them again.
+        if !keyspace.original_name.is_empty() {
+            return Ok(false);
         }
-    }
-
-    /// Returns whether a restore after the time `cut_ms` has put `keyspace` into service. Its
-    /// revisions then continue at the wall time in microseconds. Returns `None` if its own users
-    /// keep the caller out.
-    pub async fn is_restored(&self, keyspace: &Keyspace, cut_ms: u64) -> Result<Option<bool>> {
-        match self.first_range(keyspace)?.probe(self.ranges).await {
-            Ok(state) => Ok(Some(!keyspace.suspended && revision(&state) / 1_000 >= cut_ms)),
-            Err(error) if has_own_users(keyspace, &error) => Ok(None),
-            Err(error) => Err(error),
+        match self.is_verified(restore, keyspace.id).await {
+            Err(error) if has_own_users(keyspace, &error) => Ok(false),
+            verified => Ok(!verified?),
         }
     }
 
@@ -159,6 +148,13 @@ impl Survey<'_> {
 /// A request to the cluster failed.
 pub async fn is_partial(backups: &Backups, name: &str) -> Result<bool> {
     Survey { ranges: backups, map: backups.current_map().await? }.is_partial(name).await
+}
+
+/// Returns the restore that has put `keyspace` into service under the name that it has now.
+pub(super) fn restorer(keyspace: &Keyspace) -> Option<RestoreId> {
+    RestoreId::of_name(&keyspace.original_name).filter(|restore| {
+        !keyspace.suspended && restore.temporary_name(&keyspace.name) == keyspace.original_name
+    })
 }
 
 fn has_own_users(keyspace: &Keyspace, error: &Error) -> bool {
@@ -201,7 +197,11 @@ mod tests {
         /// Returns a cluster in which keyspace 9 is called `shop`, and `id` has the temporary name.
         fn survey(&self, id: u64) -> Survey<'_> {
             let keyspaces = [(9, "shop".into()), (id, RESTORE.temporary_name("shop"))];
-            let keyspaces = keyspaces.map(|(id, name)| Keyspace { id, name, ..<_>::default() });
+            let mut keyspaces = keyspaces.map(|(id, name)| Keyspace { id, name, ..<_>::default() });
+            if id <= RESTORE.base {
+                keyspaces[0].original_name = keyspaces[1].name.clone();
+                keyspaces[1].original_name = "shop".into();
+            }
             let range = |at| Range { id: at, keyspace_id: id, start: at << 63, ..<_>::default() };
             let (keyspaces, ranges) = (keyspaces.into(), [0, 1].map(range).into());
             Survey { ranges: self, map: MapResponse { keyspaces, ranges, ..<_>::default() } }
@@ -216,8 +216,10 @@ mod tests {
             (States::at([1, 1]), true),
             (States([Stage::Verified, Stage::Keys].map(at)), true),
             (States([Stage::Verified; 2].map(at)), false),
-            (States::at([70, 70]), false),
+            // A recovery has raised the revisions.
+            (States::at([70, 70]), true),
         ] {
+            assert_eq!(states.survey(3).is_partial(&name).await, Ok(false));
             assert_eq!(states.survey(4).is_partial(&name).await, Ok(is_partial));
             assert_eq!(states.survey(4).is_partial("shop").await, Ok(false));
         }
@@ -228,6 +230,24 @@ mod tests {
         let states = States::at([70, 70]);
         assert_eq!(states.survey(3).unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
         assert_eq!(states.survey(4).unfinished(RESTORE.command).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn keyspace_of_another_restore_does_not_complete_an_interrupted_one() {
+        let states = States::at([70, 70]);
+        let mut survey = states.survey(3);
+        let other = RestoreId { cut: RESTORE.cut + 1, ..RESTORE };
+        survey.map.keyspaces[0].original_name = other.temporary_name("shop");
+        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(None));
+    }
+
+    #[tokio::test]
+    async fn keyspace_that_was_created_after_the_swap_does_not_continue_the_restore() {
+        let states = States::at([1, 1]);
+        let mut survey = states.survey(10);
+        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(Some(RESTORE)));
+        survey.map.keyspaces[0].original_name = RESTORE.temporary_name("shop");
+        assert_eq!(survey.unfinished(RESTORE.command).await, Ok(None));
     }
 
     #[tokio::test]

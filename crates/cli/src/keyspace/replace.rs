@@ -33,7 +33,7 @@ pub async fn run(cli: &Cli, name: &str, with: &str, confirmation: Confirmation) 
     if is_partial(&client.backups(), with).await.map_err(store::failure)? {
         return Err(refused(format!(
             "keyspace {with:?} belongs to an unfinished restore, and may lack keys; run the same \
-             `holdfast restore` command again to complete it"
+             `holdfast restore` command again to complete it, or drop the keyspace"
         )));
     }
     if !confirmation.ask(cli.output, &plan(name, replaced, successor))? {

@@ -18,6 +18,7 @@ use holdfast_runtime::sleep;
 use holdfast_testkit::check::CUT_PROCESS;
 use holdfast_testkit::sim::{MachineState, Options, run_with, scheduled};
 use holdfast_testkit::workload::Kind;
+use holdfast_wire::v1::ReplaceKeyspaceRequest;
 
 use crate::runs::{assert_good, for_each};
 
@@ -180,5 +181,26 @@ fn no_revision_repeats_even_if_a_backup_is_restored_twice() {
         let first = put(&shop.restore("first").await).await;
         let second = put(&shop.restore("second").await).await;
         assert!(lost < first && first < second, "{lost:?}, {first:?}, {second:?}");
+    });
+}
+
+#[test]
+fn a_refill_resumes_no_range_of_a_replaced_keyspace() {
+    play(async |shop| {
+        let cluster = shop.back_up().await.unwrap().summary.cluster;
+        let backups = shop.client.backups();
+        let map = backups.current_map().await.unwrap();
+        let id = map.keyspaces.iter().find(|keyspace| keyspace.name == SHOP).unwrap().id;
+        let range_id = map.ranges.iter().find(|range| range.keyspace_id == id).unwrap().id;
+        let new = shop.client.cluster().create_keyspace("new", 1, 0, None).await.unwrap();
+        let (name, with, with_id) = (SHOP.into(), new.name, new.id.0);
+        let request = ReplaceKeyspaceRequest { name, with, with_id, ..Default::default() };
+        backups.replace_keyspace(request).await.unwrap();
+        let catalog = Catalog::load(&shop.job.archive, &cluster).await.unwrap();
+        for _ in 0..2 {
+            let filled = restore::fill_range(&shop.client, &catalog, range_id, 0, &()).await;
+            let error = filled.unwrap_err().to_string();
+            assert!(error.contains("stays suspended"), "{error}");
+        }
     });
 }
