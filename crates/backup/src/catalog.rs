@@ -31,6 +31,7 @@ pub struct Catalog {
     backups: Vec<Backup>,
     unreadable: Vec<Unreadable>,
     incomplete: Vec<String>,
+    vanished: Vec<String>,
     /// Manifests by ID, and their size. Locked because manifests are loaded concurrently.
     cache: Mutex<(BTreeMap<String, Arc<Manifest>>, usize)>,
 }
@@ -118,6 +119,7 @@ impl Catalog {
             backups: Vec::new(),
             unreadable: Vec::new(),
             incomplete: Vec::new(),
+            vanished: Vec::new(),
             cache: Mutex::default(),
         };
         while let Some((found, id)) = summaries.next().await {
@@ -134,6 +136,11 @@ impl Catalog {
                 }
             }
         }
+        let is_missing = |id: &&str| {
+            let is_unreadable = catalog.unreadable.iter().any(|one| one.id == *id);
+            *id >= first && !is_unreadable && catalog.backup(id).is_err()
+        };
+        catalog.vanished = verified.into_iter().filter(is_missing).map(String::from).collect();
         Ok(catalog)
     }
 
@@ -160,6 +167,11 @@ impl Catalog {
     /// Returns the IDs of directories without a manifest: backups in progress, or failed ones.
     pub fn incomplete(&self) -> &[String] {
         &self.incomplete
+    }
+
+    /// Returns the IDs of backups that were verified once, and have no manifest now.
+    pub fn vanished(&self) -> &[String] {
+        &self.vanished
     }
 
     /// Returns the backups by the ID of their chain, oldest first. A chain can be broken; see

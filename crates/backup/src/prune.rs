@@ -3,7 +3,7 @@
 //! Each schedule and scope is pruned by itself. Its newest chain and its newest verified chain
 //! always stay, as do salvages and everything that cannot be read or has an unknown name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -24,7 +24,7 @@ const DELETES_IN_FLIGHT: usize = 16;
 pub struct Plan {
     /// The chains, oldest first.
     pub chains: Vec<Chain>,
-    /// The directories without a manifest whose objects are deleted, with the size of these.
+    /// The backups without a manifest whose remains are deleted, with the size of these.
     pub leftovers: Vec<(String, u64)>,
 }
 
@@ -68,6 +68,9 @@ impl Plan {
 /// Decides what to delete so that every time in the last `keep` can still be restored. If there is
 /// a `schedule`, only its chains are considered.
 ///
+/// The period is counted back from the last cut of each schedule if that is before `now_ms`. So
+/// neither a clock that is ahead nor a schedule that has stopped shortens it.
+///
 /// # Errors
 /// The store cannot be listed.
 pub async fn plan(
@@ -76,7 +79,7 @@ pub async fn plan(
     now_ms: u64,
     schedule: Option<&str>,
 ) -> Result<Plan> {
-    let horizon_ms = now_ms.saturating_sub(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+    let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
     let mut plan = Plan::default();
     let mut series = BTreeMap::<_, Vec<Vec<&Backup>>>::new();
     for backups in catalog.chains().into_values() {
@@ -87,13 +90,19 @@ pub async fn plan(
         }
     }
     for chains in series.values() {
+        let last_ms = chains.iter().flatten().map(|backup| backup.summary.wall_ms()).max();
+        let horizon_ms = now_ms.min(last_ms.unwrap_or(0)).saturating_sub(keep_ms);
         plan.chains.extend(judge(catalog, chains, horizon_ms).await?);
     }
     plan.chains.sort_by(|a, b| a.id.cmp(&b.id));
-    for id in catalog.incomplete() {
-        if backup_time_ms(id).is_some_and(|time_ms| time_ms + LEFTOVER_AGE_MS <= now_ms) {
+    let ids = catalog.incomplete().iter().chain(catalog.vanished());
+    for id in ids.collect::<BTreeSet<_>>() {
+        // Verification must report a lost backup for as long as the retention period needs it.
+        let has_vanished = catalog.vanished().contains(id);
+        let age_ms = if has_vanished { keep_ms.max(LEFTOVER_AGE_MS) } else { LEFTOVER_AGE_MS };
+        if backup_time_ms(id).is_some_and(|time_ms| time_ms.saturating_add(age_ms) <= now_ms) {
             let objects = leftovers(catalog, id).await?;
-            if !objects.is_empty() {
+            if !objects.is_empty() || has_vanished {
                 plan.leftovers.push((id.clone(), objects.iter().map(|object| object.bytes).sum()));
             }
         }
@@ -124,6 +133,9 @@ pub async fn carry_out(catalog: &Catalog, plan: &Plan) -> Result<()> {
     }
     for (id, _) in &plan.leftovers {
         delete_objects(catalog, id).await?;
+        if catalog.vanished().contains(id) {
+            archive.forget_verified(cluster, id).await?;
+        }
     }
     Ok(())
 }

@@ -167,13 +167,15 @@ impl<'a> Check<'a> {
     async fn lost_manifests(&mut self) -> Result<()> {
         let catalog = self.catalog;
         let records = catalog.archive().store().list(catalog.cluster()).await?.objects;
-        for id in records.iter().filter_map(|found| found.name.strip_suffix(VERIFIED_SUFFIX)) {
-            let id = id.to_owned();
-            let is_reported = self.report.faults.iter().any(|fault| fault.backups.contains(&id));
-            if !is_reported && catalog.backup(&id).is_err() {
-                // It may have been completed since the catalog was loaded.
-                let found = catalog.archive().summary(catalog.cluster(), &id).await;
-                self.note(&[&id], found.map(drop))?;
+        for id in catalog.vanished() {
+            if !self.report.faults.iter().any(|fault| fault.backups.contains(id)) {
+                // It may have been pruned or completed while the catalog was loaded.
+                let record = format!("{id}{VERIFIED_SUFFIX}");
+                if !records.iter().any(|found| found.name == record) {
+                    continue;
+                }
+                let found = catalog.archive().summary(catalog.cluster(), id).await;
+                self.note(&[id], found.map(drop))?;
             }
         }
         Ok(())

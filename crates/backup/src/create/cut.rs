@@ -7,6 +7,7 @@ use holdfast_wire::v1::{CutResponse, CutSpan, Keyspace};
 use parking_lot::Mutex;
 
 use super::malformed;
+use super::steps::CLOCK_STEP_MS_MAX;
 use crate::format::{SpanPoint, cluster_name};
 use crate::{Error, Result};
 
@@ -94,6 +95,8 @@ impl Recorded {
             // The cluster was set back, and the earlier cuts may be of a history that is lost.
             cuts.clear();
         }
+        // A cut under a clock that was far ahead would keep all later ones out.
+        cuts.retain(|earlier| earlier.wall_ms <= cut.wall_ms.saturating_add(CLOCK_STEP_MS_MAX));
         if cuts.last().is_some_and(|last| cut.wall_ms <= last.wall_ms) {
             return;
         }
@@ -166,6 +169,14 @@ mod tests {
         let recorded = Recorded::default();
         (1..=130).for_each(|time| recorded.add(cut(time, 4_096, time)));
         assert!((60..=70).contains(&recorded.list().len()));
+    }
+
+    #[test]
+    fn cut_with_a_time_in_the_future_does_not_end_the_recording() {
+        let recorded = Recorded::default();
+        [1_000, 1 << 40, 2_000].into_iter().for_each(|wall_ms| recorded.add(cut(wall_ms, 1, 7)));
+        let times: Vec<u64> = recorded.list().iter().map(|cut| cut.wall_ms).collect();
+        assert_eq!(times, [1_000, 2_000]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::{Error, Result};
 /// The number of cuts that a backup tries if keyspaces are dropped or replaced while it reads them.
 const CUTS_MAX: u32 = 3;
 /// The highest amount by which the time of a cut is raised so that it follows the last backup.
-const CLOCK_STEP_MS_MAX: u64 = 60_000;
+pub(super) const CLOCK_STEP_MS_MAX: u64 = 60_000;
 /// The time limit for deleting the objects of a failed backup.
 const DISCARD_LIMIT: Duration = Duration::from_secs(20);
 

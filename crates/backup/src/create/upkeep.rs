@@ -47,12 +47,10 @@ impl Runner<'_> {
             checked.clone_from(&full.summary.id);
             catalog = Catalog::load(&job.archive, cluster).await?;
         }
-        let Some(keep) = self.timetable.keep else { return Ok(()) };
         // One clock that is ahead must not shorten the retention period.
-        let cluster_ms = last.map_or(u64::MAX, |last| {
-            let passed = job.clock.monotonic().saturating_sub(last.seen_at);
-            last.cluster_ms.saturating_add(passed.as_millis() as u64)
-        });
+        let (Some(keep), Some(last)) = (self.timetable.keep, last) else { return Ok(()) };
+        let passed = job.clock.monotonic().saturating_sub(last.seen_at);
+        let cluster_ms = last.cluster_ms.saturating_add(passed.as_millis() as u64);
         let now_ms = job.wall_ms().min(cluster_ms);
         let plan = prune::plan(&catalog, keep, now_ms, Some(&job.schedule)).await?;
         if !plan.is_empty() {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use holdfast_backup::format::{Summary, backup_id};
 use holdfast_backup::prune::{self, Plan};
 use holdfast_backup::store::Store;
+use holdfast_backup::verify::{Depth, verify};
 use tokio::time::sleep;
 
 use crate::world::{HOUR, World, failed};
@@ -54,12 +55,40 @@ async fn chain_is_kept_while_a_time_needs_it_or_nothing_better_exists() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn clock_that_is_ahead_does_not_shorten_the_retention_period() {
+    let world = World::new();
+    chains(&world).await;
+    sleep(1_000 * HOUR).await;
+    assert_eq!(kept(&world, 15 * HOUR).await, [false, true, true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_was_deleted_by_hand_is_reported_during_the_retention_period() {
+    let world = World::new();
+    let deleted = world.create().await;
+    world.job.archive.record_verified(&deleted, 0).await.unwrap();
+    world.try_create(true).await.unwrap();
+    let inside = format!("{}/", deleted.directory());
+    for name in world.store.inner.objects().keys().filter(|name| name.starts_with(&inside)) {
+        world.store.delete(name).await.unwrap();
+    }
+    for (wait, faults) in [(47 * HOUR, 1), (2 * HOUR, 0)] {
+        sleep(wait).await;
+        let plan = plan(&world, 48 * HOUR).await;
+        prune::carry_out(&world.catalog().await, &plan).await.unwrap();
+        let report = verify(&world.catalog().await, &[], Depth::Quick, &()).await.unwrap();
+        assert_eq!(report.faults.len(), faults);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn interrupted_pruning_leaves_only_backups_that_restore() {
     let world = World::new();
     let chains = chains(&world).await;
     world.job.archive.record_verified(&chains[0], 0).await.unwrap();
     world.job.archive.record_verified(&chains[3], 0).await.unwrap();
     sleep(24 * HOUR).await;
+    world.try_create(true).await.unwrap();
     loop {
         let mut left = 2;
         *world.store.on_delete.lock() = Some(Box::new(move |name| {
@@ -72,7 +101,7 @@ async fn interrupted_pruning_leaves_only_backups_that_restore() {
             break;
         }
     }
-    assert_eq!(world.catalog().await.backups().len(), 3);
+    assert_eq!(world.catalog().await.backups().len(), 4);
     assert!(world.store.inner.objects().keys().all(|name| *name >= chains[3].directory()));
 }
 

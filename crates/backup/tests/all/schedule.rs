@@ -146,8 +146,13 @@ async fn runner_whose_clock_is_ahead_keeps_the_retention_period() {
         sleep(HOUR).await;
     }
     let job = Job { clock: Arc::new(Ahead(world.job.clock.clone())), ..world.job.clone() };
-    job.run(Timetable { keep: Some(24 * HOUR), ..TIMETABLE }, work(&world, 70)).await.unwrap();
+    let timetable = Timetable { keep: Some(24 * HOUR), ..TIMETABLE };
+    job.run(timetable, work(&world, 70)).await.unwrap();
     assert_eq!(world.catalog().await.chains().len(), 3);
+    // A schedule that was forgotten has no last success, from which the cluster's time is known.
+    world.with(|state| state.schedules.clear());
+    job.run(timetable, work(&world, 70)).await.unwrap();
+    assert_eq!(world.catalog().await.chains().len(), 4);
 }
 
 #[tokio::test(start_paused = true)]

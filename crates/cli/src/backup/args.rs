@@ -154,7 +154,7 @@ pub struct PruneArgs {
     /// The cluster.
     #[command(flatten)]
     pub choice: ClusterChoice,
-    /// Retention period: every time in it remains restorable.
+    /// Retention period, counted back from the last backup: every time in it remains restorable.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub keep: Duration,
     /// Delete only chains of this schedule.
