@@ -24,9 +24,12 @@ const INCREMENTS: u64 = 288;
 const TOGETHER: usize = 500;
 /// The number of cuts whose pause is measured.
 const CUTS: usize = 200;
+/// The extension of the file that records a verification.
+const VERIFIED: &str = "verified";
 const MEMORY_MIB_MAX: f64 = 256.0;
 /// The interval at which the memory of a command is read.
 const POLL: Duration = Duration::from_millis(5);
+const COMMAND_MAX: Duration = Duration::from_secs(3_600);
 
 /// The time and the peak memory of a command.
 struct Cost {
@@ -45,6 +48,16 @@ fn value(random: &mut Random) -> String {
 
 /// Runs `holdfast LINE PATH`.
 async fn run(cluster: &Cluster, line: &str, path: &Path) -> Result<Cost> {
+    run_until(cluster, line, path, || false).await
+}
+
+/// Runs `holdfast LINE PATH`, and stops it once `is_done`.
+async fn run_until(
+    cluster: &Cluster,
+    line: &str,
+    path: &Path,
+    is_done: impl Fn() -> bool,
+) -> Result<Cost> {
     let mut command = cluster.cli().command(line.split(' '));
     command.arg(path);
     let begun = Instant::now();
@@ -55,6 +68,11 @@ async fn run(cluster: &Cluster, line: &str, path: &Path) -> Result<Cost> {
         let status = status.unwrap_or_default();
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
         kib = peak.and_then(|peak| peak.trim().parse().ok()).unwrap_or(kib);
+        if is_done() {
+            running.terminate()?;
+            break;
+        }
+        ensure!(begun.elapsed() < COMMAND_MAX, "{line} has not finished in {COMMAND_MAX:?}");
         tokio::time::sleep(POLL).await;
     }
     let seconds = begun.elapsed().as_secs_f64();
@@ -93,6 +111,21 @@ async fn restore(cluster: &Cluster, client: &Client, store: &Path, name: &str) -
     Ok(cost)
 }
 
+/// Runs a schedule that keeps creating full backups, until it has verified the chain in `store`.
+async fn schedule(cluster: &Cluster, store: &Path) -> Result<Cost> {
+    let verified = || {
+        let clusters = fs::read_dir(store).into_iter().flatten().flatten();
+        let entries = clusters.flat_map(|of| fs::read_dir(of.path()).into_iter().flatten());
+        entries
+            .flatten()
+            .filter(|entry| entry.path().extension() == Some(VERIFIED.as_ref()))
+            .count()
+    };
+    let before = verified();
+    let line = "backup run --keyspace bulk --every 1s --full-every 1s --keep 1m";
+    run_until(cluster, line, store, || verified() > before).await
+}
+
 /// Measures for how long cuts of all keyspaces hold back the writes of a node.
 async fn pauses(client: &Client) -> Result<[Figure; 3]> {
     let probe = Probe::start(client);
@@ -111,7 +144,8 @@ async fn measure(keys: u64, has_long_chain: bool) -> Result<Vec<Figure>> {
     let client = cluster.client().await?.with_deadline(Duration::from_secs(60))?;
     client.cluster().create_keyspace("bulk", 8, 0, None).await?;
     let bulk = client.keyspace("bulk");
-    let [file, store] = ["keys.tsv", "store"].map(|name| cluster.folder().join(name));
+    let [file, store] =
+        ["keys.tsv", "store"].map(|name| cluster.node(1).folder().with_file_name(name));
     let mut writer = BufWriter::new(File::create(&file)?);
     let mut random = Random::new(keys);
     (0..keys).try_for_each(|number| writeln!(writer, "{}\t{}", key(number), value(&mut random)))?;
@@ -154,9 +188,11 @@ async fn measure(keys: u64, has_long_chain: bool) -> Result<Vec<Figure>> {
             run(&cluster, "backup create --keyspace bulk", &store).await?;
         }
         let long = restore(&cluster, &client, &store, "later").await?;
+        let scheduled = schedule(&cluster, &store).await?;
         figures.extend([
             figure("restore of 288 increments, of load", long.seconds / load.seconds, 2.0, "×"),
             figure("memory of that restore", long.mib, MEMORY_MIB_MAX, "MiB"),
+            figure("memory of a schedule that verifies them", scheduled.mib, MEMORY_MIB_MAX, "MiB"),
         ]);
         figures.extend(pauses(&client).await?);
     }

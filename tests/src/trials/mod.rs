@@ -15,6 +15,7 @@ mod links;
 mod logins;
 mod memory;
 mod probe;
+mod recovery;
 mod removal;
 mod restore;
 mod space;
@@ -68,6 +69,8 @@ pub enum Trial {
     Strangers,
     /// Millions of keys are backed up and restored.
     Backups,
+    /// Hundreds of ranges are recovered after two of three nodes are lost.
+    Recovery,
     /// Clients send more than nodes can take.
     Abuse {
         /// The duration of the abuse.
@@ -123,7 +126,7 @@ pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, R
 
 impl Trial {
     /// The trials of `make trials`, which have no parameter but the scale.
-    pub const SCALED: [Self; 12] = [
+    pub const SCALED: [Self; 13] = [
         Self::Drops,
         Self::Removal,
         Self::Memory,
@@ -136,6 +139,7 @@ impl Trial {
         Self::Limits,
         Self::Strangers,
         Self::Backups,
+        Self::Recovery,
     ];
 
     /// Runs the trial; fails if something cannot be measured, or a response is wrong.
@@ -153,6 +157,7 @@ impl Trial {
             Self::Limits => limits::trial(scale).await,
             Self::Strangers => strangers::trial(scale).await,
             Self::Backups => backups::trial(scale).await,
+            Self::Recovery => recovery::trial(scale).await,
             Self::Abuse { time, seed } => abuse::trial(time, seed).await,
             Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
             Self::Availability { event, count } => availability::trial(event, count).await,

@@ -390,10 +390,6 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             "a_founding_whose_end_was_not_noted_does_not_bring_back_replicas_that_have_moved",
         )],
     ),
-    (
-        d::LOG_END_DROPPED,
-        &[replica("force", "a_survivor_keeps_the_entries_that_it_does_not_know_to_be_committed")],
-    ),
     (d::DEPOSED_LEADER_CONDEMNS, &[EVIDENCE]),
     (d::EVIDENCE_WITHOUT_FENCE, &[EVIDENCE]),
     (d::POSITIONS_NOT_ORDERED, &[NEWCOMERS]),
@@ -411,7 +407,13 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (d::FORCE_BEFORE_FENCE, &[RECOVERIES]),
     (d::SURVIVOR_BY_INDEX, &[RECOVERIES]),
-    (d::LOG_END_DROPPED, &[RECOVERIES]),
+    (
+        d::LOG_END_DROPPED,
+        &[
+            replica("force", "a_survivor_keeps_the_entries_that_it_does_not_know_to_be_committed"),
+            RECOVERIES,
+        ],
+    ),
     (d::IDS_NOT_RAISED, &[RECOVERIES]),
     (d::LEARNERS_ADDED_SINGLY, &[NEWCOMERS]),
     (
