@@ -34,9 +34,10 @@ use self::claim::Claim;
 use crate::format::{OBJECT_BYTES, Scope, cluster_name};
 use crate::{Archive, Error, Result};
 
-/// The size of the pages that are read. With a value of 10 MiB, a page has up to 12 MiB, and each
-/// of four readers holds it up to three times: received, decoded and compressed.
-const PAGE_BYTES: u32 = 2 * 1024 * 1024;
+/// The size of the pages that are read. A node's reactor serves no other request while it encodes
+/// one. A value of 10 MiB extends a page, and each of four readers holds it up to three times:
+/// received, decoded and compressed.
+const PAGE_BYTES: u32 = 256 * 1024;
 const SCHEDULE_NAME_BYTES_MAX: usize = 64;
 
 /// The source, scope and target of backups. [`Job::new`] sets defaults, which can be changed.
