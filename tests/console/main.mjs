@@ -163,10 +163,11 @@ const scenarios = {
   async "the range that is written most stands out"() {
     const page = await open("ranges");
     const end = Date.now() + 12_000;
+    let count = 0;
     const write = async () => {
-      while (Date.now() < end) await put(`%7Bhot%7D/${Math.floor(Math.random() * 1000)}`, "x");
+      while (Date.now() < end) await put(`%7Bhot%7D/${count++ % 1000}`, "x");
     };
-    // Some 1,000 writes a second, all to one range.
+    // All writes go to one range. Their rate depends on the machine.
     await Promise.all(Array.from({ length: 16 }, write));
     await page.getByLabel("Sort by").selectOption("Writes");
     await pause(1100);
@@ -174,7 +175,8 @@ const scenarios = {
     const [first, second] = (await Promise.all([writes(0), writes(1)])).map((text) =>
       Number(text.replace(",", "")),
     );
-    assert.ok(first > 300 && first > 2 * second, `${first} and ${second} writes per second`);
+    const seen = `${first} and ${second} writes per second, for ${count} writes in 12 s`;
+    assert.ok(first > count / 12 / 3 && first > 2 * second, seen);
     await close(page, "heat");
   },
 
