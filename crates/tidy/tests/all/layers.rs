@@ -8,7 +8,7 @@ use crate::none;
 
 /// Crates by layer; a crate depends only on crates of a smaller one, dev-dependencies included.
 /// `tidy` is not listed: no crate depends on it, and it depends on none.
-const LAYERS: [(&str, u32); 37] = [
+const LAYERS: [(&str, u32); 40] = [
     ("model", 0),
     ("env", 0),
     ("codegen", 0),
@@ -18,6 +18,8 @@ const LAYERS: [(&str, u32); 37] = [
     ("journal", 1),
     ("ring", 1),
     ("wire", 1),
+    ("bolt", 1),
+    ("etcdfile", 2),
     ("kv", 2),
     ("client", 2),
     ("placement", 2),
@@ -30,6 +32,7 @@ const LAYERS: [(&str, u32); 37] = [
     ("transfer", 4),
     ("admin", 4),
     ("backup", 4),
+    ("migrate", 4),
     ("stores", 5),
     ("local", 5),
     ("gateway", 5),
@@ -49,7 +52,7 @@ const LAYERS: [(&str, u32); 37] = [
 ];
 
 /// Dependencies between own crates that the layers would allow and the table's last column forbids.
-const FORBIDDEN: [(&str, &[&str]); 23] = [
+const FORBIDDEN: [(&str, &[&str]); 25] = [
     ("runtime", &["lsm", "journal"]),
     ("client", &["kv", "lsm", "journal"]),
     ("kv", &["journal", "wire", "runtime"]),
@@ -63,6 +66,8 @@ const FORBIDDEN: [(&str, &[&str]); 23] = [
     ("transfer", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("admin", &["access", "kv", "lsm", "journal", "ring", "placement"]),
     ("backup", &["access", "terminal", "kv", "lsm", "journal", "ring", "placement"]),
+    ("etcdfile", &["lsm", "journal", "runtime"]),
+    ("migrate", &["access", "terminal", "kv", "lsm", "journal", "ring", "placement"]),
     ("local", &["access", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("bench", &["access", "gateway", "replica", "kv", "lsm", "journal", "ring", "placement"]),
     ("grpc", &["replica", "lsm", "journal", "ring"]),
@@ -94,7 +99,7 @@ const CONFINED: [(&str, &[&str]); 10] = [
         "tonic",
         &[
             "wire", "runtime", "client", "access", "terminal", "gateway", "grpc", "node", "etcd",
-            "console", "admin", "bench", "cli", "testkit", "tests",
+            "console", "admin", "migrate", "bench", "cli", "testkit", "tests",
         ],
     ),
     ("tonic-prost-build", &["codegen"]),
@@ -125,7 +130,8 @@ const CONFINED: [(&str, &[&str]); 10] = [
 ];
 
 /// Crates that stay synchronous and do not use the network.
-const WITHOUT_TOKIO: [&str; 7] = ["model", "env", "lsm", "journal", "ring", "kv", "placement"];
+const WITHOUT_TOKIO: [&str; 8] =
+    ["model", "env", "lsm", "journal", "ring", "bolt", "kv", "placement"];
 
 fn layers() -> BTreeMap<&'static str, u32> {
     LAYERS.into_iter().collect()
