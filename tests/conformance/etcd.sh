@@ -1,5 +1,5 @@
-# Sourced by what needs an etcd: builds server and etcdctl from their published modules into
-# $work/bin, unless they are there. Expects $work; leaves Go's caches set to folders below it.
+# Sourced by what needs an etcd: builds server, etcdctl and etcdutl from their published modules
+# into $work/bin, unless they are there. Expects $work; leaves Go's caches set below it.
 
 modules=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 export GOMODCACHE=$work/go/mod GOCACHE=$work/go/build GOTOOLCHAIN=local
@@ -9,10 +9,11 @@ export GOFLAGS="${GOFLAGS:-} -modcacherw -buildvcs=false"
 # The newest published state of etcd 3.4, whose module never had a version of that name.
 old_etcdctl=go.etcd.io/etcd/etcdctl@v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 
-if [ ! -x "$work/bin/etcd" ] || [ ! -x "$work/bin/etcdctl" ] ||
+if [ ! -x "$work/bin/etcd" ] || [ ! -x "$work/bin/etcdctl" ] || [ ! -x "$work/bin/etcdutl" ] ||
   [ "$modules/go.sum" -nt "$work/bin/etcd" ]; then
   mkdir -p "$work/bin"
-  (cd "$modules" && go build -trimpath -o "$work/bin/" ./etcd ./etcdctl)
+  (cd "$modules" &&
+    go build -trimpath -o "$work/bin/" ./etcd ./etcdctl go.etcd.io/etcd/etcdutl/v3)
   touch "$work/bin/etcd"
 fi
 # Not head: it leaves, and etcd ends by a broken pipe.
