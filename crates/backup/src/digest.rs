@@ -83,6 +83,7 @@ mod tests {
             version: 2,
             lease_id: 7,
             expires_at_ms: 9,
+            ordinal: 0,
         }
     }
 

@@ -147,6 +147,7 @@ impl Chain {
             version: old.map_or(1, |old| old.version + 1),
             lease_id,
             expires_at_ms: if ttl_ms == 0 { 0 } else { clock_ms + ttl_ms },
+            ordinal: 0,
         };
         self.leases.extend((lease_id != 0).then_some(lease_id));
         self.changes.push(version.clone());

@@ -8,7 +8,7 @@ use crate::etcd::etcdserverpb::{
 use crate::peer::v1::ForwardPassword;
 use crate::system::v1::{AuthRecord, AuthUser};
 use crate::v1::{
-    AddUser, ChangeUsersResponse, ExportUsersResponse, ImportUsersRequest, LoginRequest,
+    AddUser, ChangeUsersResponse, EtcdUser, ExportUsersResponse, ImportUsersRequest, LoginRequest,
     LoginResponse, SavedAuthRecord, SetPassword,
 };
 
@@ -33,6 +33,7 @@ printed_by!(
     AuthUserChangePasswordRequest(name),
     AuthenticateRequest(name),
     ChangeUsersResponse(),
+    EtcdUser(name, roles),
     ExportUsersResponse(users, enabled),
     ForwardPassword(name),
     ImportUsersRequest(),

@@ -208,6 +208,7 @@ impl<'a> Copier<'a> {
         match part {
             BackupPart::Leases => self.writer.append(&mut span.leases, leases).await,
             BackupPart::Auth => self.writer.append(&mut span.auth, auth).await,
+            BackupPart::EtcdAuth => unreachable!("a backup reads users as records"),
             BackupPart::Versions | BackupPart::Unspecified => {
                 let (count, before) = (versions.len() as u64, span.versions.bytes);
                 self.writer.append(&mut span.versions, versions).await?;

@@ -181,7 +181,9 @@ mod tests {
         fn import(&self, request: ImportRequest) -> BoxFuture<'_, Result<FillResponse>> {
             let (revision, cursor) = self.0[request.range_id as usize].clone();
             let header = Some(Header { revision, ..<_>::default() });
-            Box::pin(async { Ok(FillResponse { header, suspended: true, cursor, wall_ms: 0 }) })
+            Box::pin(async {
+                Ok(FillResponse { header, suspended: true, cursor, ..<_>::default() })
+            })
         }
 
         fn read(&self, _: BackupReadRequest) -> BoxFuture<'_, Result<BackupReadResponse>> {

@@ -89,6 +89,7 @@ impl Cluster {
             suspended: true,
             cursor: cursor.clone(),
             wall_ms: self.wall_ms,
+            ..<_>::default()
         })
     }
 

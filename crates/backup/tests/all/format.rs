@@ -41,6 +41,7 @@ fn version(number: u64, value: Vec<u8>) -> KeyVersion {
         version: 3,
         lease_id: 4,
         expires_at_ms: WALL_MS + number,
+        ordinal: 0,
     }
 }
 

@@ -42,7 +42,8 @@ const PROTOS: [&str; 21] = [
 ];
 
 /// Messages that contain passwords, keys or tokens, which `Debug` must not print.
-const WITH_SECRETS: [&str; 14] = [
+const WITH_SECRETS: [&str; 15] = [
+    ".holdfast.v1.EtcdUser",
     ".holdfast.v1.ExportUsersResponse",
     ".holdfast.v1.ImportUsersRequest",
     ".holdfast.v1.SavedAuthRecord",

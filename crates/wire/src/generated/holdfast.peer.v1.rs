@@ -1609,6 +1609,8 @@ pub struct ForwardFilled {
     pub clock_ms: u64,
     #[prost(bool, tag = "5")]
     pub is_empty: bool,
+    #[prost(uint64, tag = "6")]
+    pub compacted: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardAlarms {

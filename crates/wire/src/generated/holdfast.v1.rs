@@ -382,6 +382,10 @@ pub struct KeyVersion {
     /// The time on the clock of the range at which the key expires, in milliseconds, or 0 for never.
     #[prost(uint64, tag = "7")]
     pub expires_at_ms: u64,
+    /// The place of the change within its revision, which orders the events of watches. Only `Import`
+    /// uses it.
+    #[prost(uint32, tag = "8")]
+    pub ordinal: u32,
 }
 /// A lease, without its keys.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -405,6 +409,58 @@ pub struct SavedAuthRecord {
     /// Opaque to clients. `Import` of this or a later version accepts it.
     #[prost(bytes = "bytes", tag = "2")]
     pub content: ::prost::bytes::Bytes,
+}
+/// All users, roles and authentication settings of an etcd keyspace, as etcd stores them. Lists can
+/// be in any order, and a user can have roles that do not exist. If authentication is enabled, the
+/// user `root` must have the role `root`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EtcdAuth {
+    /// Whether clients must authenticate.
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+    /// Counts the changes of users and roles. An import never lowers it.
+    #[prost(uint64, tag = "2")]
+    pub revision: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub users: ::prost::alloc::vec::Vec<EtcdUser>,
+    #[prost(message, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<EtcdRole>,
+}
+/// A user of an etcd keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct EtcdUser {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A bcrypt hash, or empty if the user has no password.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password_hash: ::prost::bytes::Bytes,
+    /// Whether the user can never have a password.
+    #[prost(bool, tag = "3")]
+    pub no_password: bool,
+    #[prost(string, repeated, tag = "4")]
+    pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A role of an etcd keyspace.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EtcdRole {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub permissions: ::prost::alloc::vec::Vec<EtcdPermission>,
+}
+/// Access to a key or an interval of keys, with the meaning that etcd gives to both fields. It
+/// must allow reading, writing or both.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EtcdPermission {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub range_end: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub read: bool,
+    #[prost(bool, tag = "4")]
+    pub write: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupReadRequest {
@@ -472,6 +528,9 @@ pub struct BackupReadResponse {
     /// requested span, this is its end. Read the rest separately, from the same cursor.
     #[prost(uint64, tag = "8")]
     pub end: u64,
+    /// Set for `BACKUP_PART_ETCD_AUTH`.
+    #[prost(message, optional, tag = "9")]
+    pub etcd_auth: ::core::option::Option<EtcdAuth>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FillRequest {
@@ -498,6 +557,21 @@ pub struct ImportRequest {
     /// If these enable authentication, the node generates a new key for tokens.
     #[prost(message, repeated, tag = "6")]
     pub auth: ::prost::alloc::vec::Vec<SavedAuthRecord>,
+    /// Replaces all users, roles and authentication settings. It cannot be combined with `auth`. If it
+    /// enables authentication, the node generates a new key for tokens.
+    #[prost(message, optional, tag = "7")]
+    pub etcd_auth: ::core::option::Option<EtcdAuth>,
+    /// Leases to remove after the versions are stored. They count as records, and must have no keys
+    /// by then. Unknown IDs are ignored.
+    #[prost(uint64, repeated, tag = "8")]
+    pub removed_lease_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Raises the revision of the range to at least this one.
+    #[prost(uint64, tag = "9")]
+    pub revision: u64,
+    /// Finally, compacts the history up to this revision, unless that has been done. It must not
+    /// exceed the revision of the range.
+    #[prost(uint64, tag = "10")]
+    pub compact_revision: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdvanceRequest {
@@ -521,6 +595,12 @@ pub struct FillResponse {
     /// The wall time at the node that responded, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub wall_ms: u64,
+    /// Set only by `Suspend`: whether the range has no keys, leases, locks, users or roles.
+    #[prost(bool, tag = "5")]
+    pub empty: bool,
+    /// The revision up to which the history of the range is compacted.
+    #[prost(uint64, tag = "6")]
+    pub compact_revision: u64,
 }
 /// A backup that is complete in its store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -621,6 +701,8 @@ pub enum BackupPart {
     Leases = 2,
     /// The users and roles that an etcd keyspace has now.
     Auth = 3,
+    /// The same users and roles in one page, as `etcd_auth`. Fails if they exceed 16 MiB.
+    EtcdAuth = 4,
 }
 impl BackupPart {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -633,6 +715,7 @@ impl BackupPart {
             Self::Versions => "BACKUP_PART_VERSIONS",
             Self::Leases => "BACKUP_PART_LEASES",
             Self::Auth => "BACKUP_PART_AUTH",
+            Self::EtcdAuth => "BACKUP_PART_ETCD_AUTH",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -642,6 +725,7 @@ impl BackupPart {
             "BACKUP_PART_VERSIONS" => Some(Self::Versions),
             "BACKUP_PART_LEASES" => Some(Self::Leases),
             "BACKUP_PART_AUTH" => Some(Self::Auth),
+            "BACKUP_PART_ETCD_AUTH" => Some(Self::EtcdAuth),
             _ => None,
         }
     }
@@ -755,7 +839,8 @@ pub mod backup_client {
             self.inner.unary(req, path, codec).await
         }
         /// Makes a range reject clients with `ERROR_CODE_NOT_READY`, end its watches and stop expiring
-        /// anything. Suspending a suspended range changes nothing.
+        /// anything. Suspending a suspended range changes nothing. If the range is that of an empty etcd
+        /// keyspace, the keyspace is marked as suspended too, so that backups leave it out.
         pub async fn suspend(
             &mut self,
             request: impl tonic::IntoRequest<super::FillRequest>,
@@ -822,7 +907,8 @@ pub mod backup_client {
                 .insert(GrpcMethod::new("holdfast.v1.Backup", "Advance"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a suspended range serve clients again. Its leases begin their TTL again.
+        /// Makes a suspended range serve clients again. Its leases begin their TTL again. An etcd keyspace
+        /// loses its mark as suspended, unless it belongs to a replacement.
         pub async fn resume(
             &mut self,
             request: impl tonic::IntoRequest<super::FillRequest>,
@@ -870,7 +956,8 @@ pub mod backup_server {
             tonic::Status,
         >;
         /// Makes a range reject clients with `ERROR_CODE_NOT_READY`, end its watches and stop expiring
-        /// anything. Suspending a suspended range changes nothing.
+        /// anything. Suspending a suspended range changes nothing. If the range is that of an empty etcd
+        /// keyspace, the keyspace is marked as suspended too, so that backups leave it out.
         async fn suspend(
             &self,
             request: tonic::Request<super::FillRequest>,
@@ -887,7 +974,8 @@ pub mod backup_server {
             &self,
             request: tonic::Request<super::AdvanceRequest>,
         ) -> std::result::Result<tonic::Response<super::FillResponse>, tonic::Status>;
-        /// Makes a suspended range serve clients again. Its leases begin their TTL again.
+        /// Makes a suspended range serve clients again. Its leases begin their TTL again. An etcd keyspace
+        /// loses its mark as suspended, unless it belongs to a replacement.
         async fn resume(
             &self,
             request: tonic::Request<super::FillRequest>,
@@ -6125,7 +6213,8 @@ pub struct CreateKeyspaceRequest {
     #[prost(message, optional, tag = "8")]
     pub limits: ::core::option::Option<KeyspaceLimits>,
     /// Creates the keyspace with all its ranges suspended, so that `Backup.Import` can fill them.
-    /// `ReplaceKeyspace` puts it into service. Requires cluster version 5.
+    /// `ReplaceKeyspace` puts it into service, as does `Backup.Resume` for an etcd keyspace. Requires
+    /// cluster version 5.
     #[prost(bool, tag = "9")]
     pub suspended: bool,
 }
