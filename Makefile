@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile bench-report dist check-platforms test-s3
+        coverage bench-profile bench-report dist check-platforms test-s3 bench-footprint
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -214,6 +214,9 @@ bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ET
 	@CARGO="$(CARGO)" bench/etcd/run -seconds $(SECONDS) -rounds $(or $(ROUNDS),3) \
 		-report "$(or $(ETCD_REPORT),$(TARGET)/bench-etcd-report)" \
 		$(if $(ONLY),-only "$(ONLY)") $(if $(CLIENTS),-clients "$(CLIENTS)")
+
+bench-footprint: ### compare memory and disk space with etcd under Kubernetes' requests (SCALE=100)
+	@CARGO="$(CARGO)" bench/etcd/footprint/run
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@CARGO="$(CARGO)" bench/report
