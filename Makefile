@@ -39,7 +39,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile bench-report dist check-platforms test-s3 bench-footprint
+        coverage bench-profile bench-lists bench-report dist check-platforms test-s3 test-kubernetes bench-footprint
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -135,6 +135,9 @@ test-console: ### test the console in headless Chromium (MOCK=1 uses mock data a
 test-s3: ### back up to a real S3 server, SeaweedFS, restart it meanwhile, and restore
 	@CARGO="$(CARGO)" tests/s3
 
+test-kubernetes: ### run kube-apiserver on Holdfast, and move a running one from etcd (ONLY=)
+	@CARGO="$(CARGO)" tests/conformance/kubernetes/run $(if $(ONLY),-only "$(ONLY)")
+
 test-patroni: ### run Patroni with two PostgreSQL servers through node and leader failures
 	@CARGO="$(CARGO)" tests/patroni/run
 
@@ -192,9 +195,9 @@ storm-storage: ### crash and corrupt the engine and journal (IMAGES= FAULTS= KIL
 	@CARGO="$(CARGO)" IMAGES="$(IMAGES)" FAULTS="$(FAULTS)" KILLS="$(KILLS)" SEED="$(SEED)" \
 		tests/campaigns/storage/run $(REPLAY)
 
-fuzz: ### fuzz the decoders of the engine and journal (ROUNDS=20000 per decoder)
+fuzz: ### fuzz the decoders of the engine, journal and etcd snapshots (ROUNDS=20000 per decoder)
 	@ROUNDS=$(or $(ROUNDS),20000) $(CARGO) test --release --quiet -p holdfast-lsm \
-		-p holdfast-journal --lib fuzz
+		-p holdfast-journal -p holdfast-bolt -p holdfast-etcdfile --lib fuzz
 
 defects: ### check that the tests, or SEEDS=1000 random seeds, catch injected bugs (BUDGET=180)
 	@CARGO="$(CARGO)" tests/campaigns/defects/run \
@@ -217,6 +220,9 @@ bench-etcd: ## compare Holdfast with etcd (SECONDS=10 ROUNDS=3 ONLY= CLIENTS= ET
 
 bench-footprint: ### compare memory and disk space with etcd under Kubernetes' requests (SCALE=100)
 	@CARGO="$(CARGO)" bench/etcd/footprint/run
+
+bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
+	@CARGO="$(CARGO)" bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@CARGO="$(CARGO)" bench/report
