@@ -18,7 +18,7 @@ use crate::open::open_tree;
 use crate::options::EngineOptions;
 use crate::read::{
     Direction, IsWanted, KeyRange, Scan, VersionCursor, VersionQuery, collect_changes,
-    collect_versions, get_many,
+    collect_versions, count_keys, get_many,
 };
 use crate::replace::{self, Verified};
 use crate::scrub::Scrubber;
@@ -28,7 +28,7 @@ use crate::span::{Owns, SpanFilter};
 use crate::stats::{Stats, overload_milli};
 use crate::table::{Fill, Lookup, SeqRange, key_hash};
 use crate::tree::{Durable, Tree, TreeState};
-use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
+use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn, Values};
 
 /// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
 ///
@@ -234,6 +234,49 @@ impl Engine {
         Ok(Scan::new(state, sources, ranges, range, direction))
     }
 
+    /// Like a forward [`Engine::scan`] of [`Family::Data`], but reads the outlines of tables that
+    /// have one and nothing newer than `at`. It then reads neither old versions nor values that are
+    /// hidden, and with [`Values::Heads`] no values at all.
+    ///
+    /// # Errors
+    /// As [`Engine::get`]; also from the iterator.
+    pub fn list(
+        &self,
+        range: (Bound<Bytes>, Bound<Bytes>),
+        at: ReadPoint,
+        values: Values,
+    ) -> Result<Scan> {
+        let state = self.tree.state.load_full();
+        check_floor(&state, Family::Data, at)?;
+        let range = KeyRange::new(range);
+        let sources = state.newest_sources(&range, at.revision.0)?;
+        let ranges = state.ranges(Family::Data, &range, at.revision.0);
+        let heads = self.tree.options.head_bytes.filter(|_| values == Values::Heads);
+        Ok(Scan::new(state, sources, ranges, range, Direction::Forward).listing(heads))
+    }
+
+    /// Returns the number of live keys in a range of [`Family::Data`], including those whose values
+    /// have expired. Returns `None` if only a scan can tell: while the range has records without a
+    /// weight (see [`Batch::change`] and [`Shared::allow_summaries`]), foreign keys, or while the
+    /// data has range tombstones.
+    ///
+    /// Cost: two blocks of each sorted run, the blocks with a creation or deletion after `at`, and
+    /// at most the creations and deletions in the memtables.
+    ///
+    /// # Errors
+    /// As [`Engine::get`]; [`Error::GivenUp`] soon after `is_wanted` returns false.
+    pub fn count(
+        &self,
+        range: (Bound<Bytes>, Bound<Bytes>),
+        at: ReadPoint,
+        is_wanted: Option<IsWanted>,
+    ) -> Result<Option<u64>> {
+        let state = self.tree.state.load_full();
+        check_floor(&state, Family::Data, at)?;
+        let span_epoch = self.tree.span.load().as_ref().map_or(0, |span| span.epoch);
+        count_keys(&state, &KeyRange::new(range), at.revision.0, span_epoch, is_wanted)
+    }
+
     /// Visits the live keys of a range of [`Family::Data`] in order, each with the time its record
     /// expires, until `visit` returns false. `expires_at` extracts that time from a value. Ends
     /// early, as a scan does, once the result is no longer wanted ([`Scan::while_wanted`]).
@@ -251,7 +294,7 @@ impl Engine {
         is_wanted: Option<IsWanted>,
         visit: impl FnMut(&[u8], Option<u64>) -> bool,
     ) -> Result<()> {
-        let scan = self.scan(Family::Data, range, at, false)?.while_wanted(is_wanted);
+        let scan = self.list(range, at, Values::Heads)?.while_wanted(is_wanted);
         scan.visit_keys(self.blobs_know_expiry(), expires_at, visit)
     }
 
@@ -344,11 +387,12 @@ impl Engine {
     ///
     /// `since` is the index of the log entry that changed the span for the `epoch`-th time; a
     /// span of an epoch at or below the one in force is ignored. Must be called again after
-    /// every opening.
+    /// every opening, and before that entry is published. Later entries write no foreign keys.
     pub fn set_span(&self, epoch: u64, since: LogIndex, owns: Owns) {
         let _writer = self.tree.writer.lock();
         let is_newer = self.tree.span.load().as_ref().is_none_or(|span| span.epoch < epoch);
         if is_newer {
+            self.tree.state.load().memtables().for_each(|memtable| memtable.note_span(&*owns));
             self.tree.span.store(Some(Arc::new(SpanFilter { epoch, since, owns })));
             self.tree.forget_rows();
         }

@@ -51,6 +51,9 @@ pub(crate) struct Claims {
     /// Whether space is worth any amount of rewriting; see
     /// [`Engine::want_space`](crate::Engine::want_space).
     pub(crate) wants_space: bool,
+    /// Whether compactions may write sums, as of the last pick; see
+    /// [`Shared::allow_summaries`](crate::Shared::allow_summaries).
+    pub(crate) allows_summaries: bool,
 }
 
 impl fmt::Debug for Claims {

@@ -106,6 +106,8 @@ pub struct InspectedTable {
     pub bytes: u64,
     /// The birth id of the file.
     pub birth: u128,
+    /// The version of its format; from 3 on it has sums.
+    pub format: u32,
     /// The watermark it was written with.
     pub floor: u64,
     /// Records that can be dropped once the watermark has passed them.

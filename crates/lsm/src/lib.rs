@@ -9,6 +9,8 @@
 //!   watermark shadows it; a tombstone only below the watermark, and only if nothing older is left
 //!   under it.
 //! * The watermark applies only to tables that cover the log entry which set it.
+//! * In a table with sums, the `existed` bit of a data record says whether the next older record
+//!   of its key has a value, unless the key is foreign or under a range tombstone.
 //! * No reader waits for a flush, a compaction or a manifest write: all of them end in one
 //!   pointer swap.
 //!
@@ -65,7 +67,7 @@ pub use error::{Error, Result};
 pub use formats::check_formats;
 pub use held::HeldState;
 pub use jobs::{Job, JobKind};
-pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt};
+pub use options::{CompactionStyle, Compression, EngineOptions, ExpiresAt, HeadBytes};
 pub use read::{IsWanted, Scan, VersionCursor, VersionPosition, VersionQuery};
 pub use remains::Remains;
 pub use replace::{
@@ -78,5 +80,5 @@ pub use span::Owns;
 pub use stats::Stats;
 pub use tree::Durable;
 pub use types::{
-    Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn,
+    Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn, Values,
 };

@@ -25,6 +25,28 @@ impl PartialEq for ExpiresAt {
 
 impl Eq for ExpiresAt {}
 
+/// A function that returns the length of the *head* of a value of
+/// [`Family::Data`](crate::Family::Data): the first bytes, which a list of keys needs. They must
+/// include what [`ExpiresAt`] reads. Tables store heads, so no later function may return more.
+#[derive(Clone, Copy, Debug)]
+pub struct HeadBytes(pub fn(&[u8]) -> usize);
+
+impl HeadBytes {
+    /// Returns the head of `value`.
+    #[inline]
+    pub(crate) fn of(self, value: &[u8]) -> &[u8] {
+        value.get(..self.0(value)).unwrap_or(value)
+    }
+}
+
+impl PartialEq for HeadBytes {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::fn_addr_eq(self.0, other.0)
+    }
+}
+
+impl Eq for HeadBytes {}
+
 /// The strategy by which tables are merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionStyle {
@@ -64,6 +86,8 @@ pub struct EngineOptions {
     pub compaction_style: CompactionStyle,
     /// Returns when a value expires. If much has expired, deletions are merged down to it early.
     pub expires_at: Option<ExpiresAt>,
+    /// Returns the length of the head of a value. Without it, tables get no outline.
+    pub head_bytes: Option<HeadBytes>,
     /// Compression of each level.
     pub compression: [Compression; LEVELS],
     /// A compaction that reads more than this is cut into parts of about this size, bytes, which
@@ -99,6 +123,7 @@ impl Default for EngineOptions {
             blob_file_bytes: 64 << 20,
             compaction_style: CompactionStyle::Leveled,
             expires_at: None,
+            head_bytes: None,
             compression: [Compression::Lz4; LEVELS],
             compaction_part_bytes: 64 << 20,
             level0_tables: 4,

@@ -151,6 +151,7 @@ fn options() -> EngineOptions {
         blob_file_bytes: 1 << 10,
         compaction_part_bytes: 4 << 10,
         expires_at: None,
+        head_bytes: None,
         manifest_bytes_max: 1 << 10,
         ..EngineOptions::default()
     }

@@ -77,6 +77,10 @@ impl File for Probed {
         read(&*self.disk, &self.path, || self.file.read_at(buffer, offset))
     }
 
+    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.file.read_resident(buffer, offset)
+    }
+
     fn will_read(&self, offset: u64, length: u64) {
         self.file.will_read(offset, length);
     }

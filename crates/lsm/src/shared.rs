@@ -3,7 +3,7 @@
 use std::fmt;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_env::lock::Held;
 use holdfast_env::{Clock, File};
@@ -181,6 +181,7 @@ pub struct Shared {
     openings: AtomicU64,
     /// Hits are not counted: one counter for all cores would cost more than a hit.
     blocks_read: AtomicU64,
+    allows_summaries: AtomicBool,
 }
 
 impl fmt::Debug for Shared {
@@ -258,6 +259,7 @@ impl Shared {
             merging_bytes: AtomicU64::new(0),
             openings: AtomicU64::new(0),
             blocks_read: AtomicU64::new(0),
+            allows_summaries: AtomicBool::new(false),
         })
     }
 
@@ -270,6 +272,21 @@ impl Shared {
         let rate = shared.options.write_bytes_per_second;
         shared.budget = (rate > 0).then(|| IoBudget::new(rate, clock));
         Ok(shared)
+    }
+
+    /// Lets all engines write version 3 of tables from now on, with the sums and outlines that make
+    /// [`Engine::count`](crate::Engine::count) and [`Engine::list`](crate::Engine::list) cheap.
+    /// They also rewrite their older tables, when they have nothing else to compact.
+    ///
+    /// Call it only once every program that may open these files, or receive them as a snapshot,
+    /// reads that version.
+    pub fn allow_summaries(&self) {
+        self.allows_summaries.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Shared::allow_summaries`] was called.
+    pub fn allows_summaries(&self) -> bool {
+        self.allows_summaries.load(Ordering::Relaxed)
     }
 
     /// Takes `bytes` from the I/O budget. A job that `can_wait` waits for them, unless it

@@ -73,6 +73,29 @@ impl TreeState {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Vec<Source>> {
+        let mut sources = self.memory_sources(family, range, direction, seqs.max);
+        // Latest-only families: tables hold nothing unpublished, and no older record to fall
+        // back on.
+        let seqs = if family.keeps_versions() { seqs } else { SeqRange::ALL };
+        self.version.sources(family, range, direction, seqs, &mut sources)?;
+        Ok(sources)
+    }
+
+    /// Returns forward streams of the data in `range` up to `seq_max`, newest source first. They
+    /// may leave out all but the newest version of a key.
+    pub(crate) fn newest_sources(&self, range: &KeyRange, seq_max: u64) -> Result<Vec<Source>> {
+        let mut sources = self.memory_sources(Family::Data, range, Direction::Forward, seq_max);
+        self.version.newest_sources(range, seq_max, &mut sources)?;
+        Ok(sources)
+    }
+
+    fn memory_sources(
+        &self,
+        family: Family,
+        range: &KeyRange,
+        direction: Direction,
+        seq_max: u64,
+    ) -> Vec<Source> {
         let mut sources = Vec::with_capacity(4);
         for memtable in self.memtables() {
             let cursor = match direction {
@@ -87,18 +110,11 @@ impl TreeState {
             if family == Family::Data && is_inside() {
                 memtable.count_scan();
             }
-            let source = MemorySource::new(cursor, direction, seqs.max);
-            sources.push(Source::Memory(source));
+            sources.push(Source::Memory(MemorySource::new(cursor, direction, seq_max)));
         }
-        // Latest-only families: tables hold nothing unpublished, and no older record to fall
-        // back on.
-        let seqs = if family.keeps_versions() { seqs } else { SeqRange::ALL };
-        self.version.sources(family, range, direction, seqs, &mut sources)?;
-        Ok(sources)
+        sources
     }
-}
 
-impl TreeState {
     /// Returns the range tombstones that apply to a reader of `range` at `seq_max`.
     pub(crate) fn ranges(&self, family: Family, range: &KeyRange, seq_max: u64) -> Fragments {
         let mut found: Vec<_> =
@@ -154,10 +170,13 @@ impl Tree {
         assert!(rows::is_covered(batch, point.revision), "a read point covers its batch");
         let state = self.state.load();
         state.active.insert(batch, Seal { point, gate });
+        let span = self.span.load();
+        let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(key));
+        if span.as_ref().is_some_and(|span| !span.is_known_at(before)) {
+            state.active.note_batch(batch, &owns);
+        }
         if rows::can_follow(batch, before.revision) {
             // A foreign key may be dropped from the tables at any time, and its row would stay.
-            let span = self.span.load();
-            let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(key));
             self.home.shared.rows().write(state.rows, batch, owns);
         } else {
             self.forget_rows();

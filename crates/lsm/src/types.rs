@@ -104,6 +104,15 @@ pub struct Record {
 /// its length in bytes.
 pub type StandIn = fn(Option<u64>, usize) -> Bytes;
 
+/// The part of each value that [`Engine::list`](crate::Engine::list) returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Values {
+    /// All of it.
+    Whole,
+    /// At least its head: see [`HeadBytes`](crate::HeadBytes).
+    Heads,
+}
+
 /// The result of a read that must not wait for a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cached<T> {
@@ -122,6 +131,8 @@ pub(crate) struct Operation {
     pub(crate) ordinal: u32,
     /// `None` is a tombstone.
     pub(crate) value: Option<Bytes>,
+    /// Whether the key was live before, if the writer has said so.
+    pub(crate) existed: Option<bool>,
 }
 
 /// Changes that become visible together.
@@ -151,7 +162,7 @@ impl Batch {
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`].
     pub fn put(&mut self, family: Family, key: Bytes, seq: u64, ordinal: u32, value: Bytes) {
-        self.push(Operation { family, key, seq, ordinal, value: Some(value) });
+        self.push(Operation { family, key, seq, ordinal, value: Some(value), existed: None });
     }
 
     /// Removes `key` and leaves a tombstone.
@@ -159,7 +170,27 @@ impl Batch {
     /// # Panics
     /// If the key is longer than [`KEY_BYTES_MAX`].
     pub fn delete(&mut self, family: Family, key: Bytes, seq: u64, ordinal: u32) {
-        self.push(Operation { family, key, seq, ordinal, value: None });
+        self.push(Operation { family, key, seq, ordinal, value: None, existed: None });
+    }
+
+    /// Sets a key of [`Family::Data`] to `value`, or deletes it if that is `None`.
+    ///
+    /// `existed` must be whether the newest version of the key before this one has a value.
+    /// [`Engine::count`](crate::Engine::count) relies on that, and is not available after
+    /// [`Batch::put`] or [`Batch::delete`] of data until these records are compacted.
+    ///
+    /// # Panics
+    /// If the key is longer than [`KEY_BYTES_MAX`].
+    pub fn change(
+        &mut self,
+        key: Bytes,
+        revision: u64,
+        ordinal: u32,
+        value: Option<Bytes>,
+        existed: bool,
+    ) {
+        let (family, existed) = (Family::Data, Some(existed));
+        self.push(Operation { family, key, seq: revision, ordinal, value, existed });
     }
 
     /// Removes every key from `start` up to, but not including, `end`; nothing if there are none.

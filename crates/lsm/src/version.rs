@@ -9,6 +9,8 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::blob_map::BlobMap;
 use crate::error::{Error, Result};
 use crate::generation::Generation;
@@ -17,6 +19,7 @@ use crate::manifest::{Edit, LeveledTable};
 use crate::read::{Direction, KeyRange, Source};
 use crate::table::{
     FamilyProperties, Fill, LevelMap, LevelSource, Lookup, SeqRange, Spot, Table, TableSource,
+    key_hash,
 };
 use crate::tombstone::RangeTombstone;
 use crate::types::{Family, ReadPoint};
@@ -207,6 +210,29 @@ impl Version {
         self.ranged.iter().filter_map(move |t| t.tombstones(family)).flat_map(|f| f.pieces())
     }
 
+    /// Whether any table has a range tombstone over data.
+    pub(crate) fn hides_data_ranges(&self) -> bool {
+        self.range_tombstones(Family::Data).next().is_some()
+    }
+
+    /// Adds streams like [`TableSource::newest`] of all tables over `range` to `out`, newest first.
+    pub(crate) fn newest_sources(
+        &self,
+        range: &KeyRange,
+        seq_max: u64,
+        out: &mut Vec<Source>,
+    ) -> Result<()> {
+        let concerns = |f: &FamilyProperties| range.touches(f) && f.seq_min <= seq_max;
+        for table in self.levels[0].iter().filter(|t| t.family(Family::Data).is_some_and(concerns))
+        {
+            out.push(Source::Table(TableSource::newest(table.clone(), range, seq_max)?));
+        }
+        for level in self.levels[1..].iter().filter(|level| !level.is_empty()) {
+            out.push(Source::Level(LevelSource::newest(level, range, seq_max)?));
+        }
+        Ok(())
+    }
+
     /// Adds streams of all tables over `range` to `out`, newest first.
     pub(crate) fn sources(
         &self,
@@ -276,6 +302,20 @@ impl Version {
         let below = self.sorted.iter().filter(|(number, _)| *number > level);
         let mut tables = below.filter_map(|level| self.table_of(level, family, key));
         tables.any(|table| table.may_hold(family, key))
+    }
+
+    /// Whether the newest record of a data key below `level` has a value. Waits for the disk.
+    pub(crate) fn is_live_below(&self, level: usize, key: &[u8]) -> Result<bool> {
+        let hash = key_hash(Family::Data, key);
+        let fill = Fill::SparingLong(|_, _| Bytes::new());
+        let below = self.sorted.iter().filter(|(number, _)| *number > level);
+        for table in below.filter_map(|level| self.table_of(level, Family::Data, key)) {
+            let spot = table.spot(Family::Data, key, hash);
+            if let Lookup::Found(record) = spot.get(key, hash, u64::MAX, fill)? {
+                return Ok(record.is_some());
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the only table of a sorted level that can hold `key`, or the next one of its family.

@@ -72,6 +72,9 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<Done> {
     let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
     output.spare(work.split.spared_bytes(|| room::spared_bytes(tree, plan.bytes())));
+    if plan.summarizes {
+        output.summarize(plan.below.clone());
+    }
     let dropped = merge(plan, work.split.part(work.part), &mut output)?;
     Ok(Done { made: output.finish()?, dropped })
 }
@@ -141,15 +144,27 @@ fn merge_family(
         }
         let older_below = || plan.below.has_below(plan.output_level, family, key);
         let stamp = (seq, head.ordinal());
-        if retain.keeps(family, key, stamp, value.is_tombstone(), older_below) {
+        let is_kept = retain.keeps(family, key, stamp, value.is_tombstone(), older_below);
+        if is_kept {
             let fetched = fetch(plan, head, value)?;
             let value = fetched.as_deref().map_or(value, Stored::Inline);
-            output.add(family, key, seq, head.ordinal(), value)?;
+            let outlined = match (value, head.table()) {
+                (Stored::Blob(_), Some(table))
+                    if family == Family::Data && output.wants_heads() =>
+                {
+                    table.outlined_head()?
+                }
+                _ => None,
+            };
+            output.add(family, key, stamp, value, outlined.as_deref())?;
             if head.is_warm(family) {
                 output.keep_warm();
             }
         } else {
             dropped += u64::from(family.keeps_versions());
+        }
+        if family == Family::Data {
+            output.inherit(key, is_kept, head.existed());
         }
         merge.advance()?;
     }

@@ -18,6 +18,9 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     let written = Written { floor: watermark, span_epoch, can_wait: false };
     // One table, whatever its size: of several in level 0 each would be searched.
     let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
+    if tree.home.shared.allows_summaries() && work.memtable.has_weights() {
+        output.summarize(tree.state.load().version.clone());
+    }
     let dropped = write_out(work, Retain::new(watermark, span), &mut output)?;
     let mut made = output.finish()?;
     let proposal = Proposal {
@@ -56,13 +59,17 @@ fn write_out(work: &FlushWork, mut retain: Retain, output: &mut Output<'_>) -> R
             work.generation.check()?;
             let value = entry.value.as_slice().map_or(Stored::Tombstone, Stored::Inline);
             let stamp = (entry.seq, entry.ordinal);
-            if retain.keeps(family, entry.key, stamp, value.is_tombstone(), || true) {
-                output.add(family, entry.key, entry.seq, entry.ordinal, value)?;
+            let is_kept = retain.keeps(family, entry.key, stamp, value.is_tombstone(), || true);
+            if is_kept {
+                output.add(family, entry.key, stamp, value, None)?;
                 if is_warm {
                     output.keep_warm();
                 }
             } else {
                 dropped += u64::from(family.keeps_versions());
+            }
+            if family == Family::Data {
+                output.inherit(entry.key, is_kept, Some(entry.existed));
             }
             cursor.next();
         }

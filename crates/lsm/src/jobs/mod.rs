@@ -236,6 +236,9 @@ fn claim(tree: &Arc<Tree>, with_flush: bool) -> Option<Work> {
     let epoch = span.as_ref().map_or(0, |span| span.epoch);
     let is_level0_due = is_level0_due(&state.version, &tree.options);
     let looked_at = Some((state.version.number(), watermark, epoch, is_level0_due));
+    if !claims.allows_summaries && tree.home.shared.allows_summaries() {
+        (claims.allows_summaries, claims.idle_at) = (true, None);
+    }
     if claims.idle_at == looked_at {
         return None;
     }

@@ -16,9 +16,10 @@ use crate::sink::Pace;
 use crate::table::{
     FileDescriptor, PIECES_MAX, Stored, Table, TableFile, TableWriter, WriterOptions, Written,
 };
-use crate::tombstone::{Fragments, RangeTombstone, successor};
+use crate::tombstone::{Fragments, RangeTombstone, Stamp, successor};
 use crate::tree::Tree;
 use crate::types::Family;
+use crate::version::Version;
 
 /// Files that no manifest names yet: deleted when they are dropped, unless they are kept.
 pub(crate) struct NewFiles {
@@ -76,6 +77,11 @@ pub(crate) struct Output<'a> {
     kept_blobs: Vec<Arc<BlobFile>>,
     /// See [`Output::spare`].
     spared_bytes: u64,
+    /// See [`Output::summarize`].
+    below: Option<Arc<Version>>,
+    /// Whether the `existed` bit of the last record has to be looked up, unless an older version of
+    /// its key follows.
+    is_bit_open: bool,
     files: NewFiles,
 }
 
@@ -102,6 +108,8 @@ impl<'a> Output<'a> {
             finished_blobs: Vec::new(),
             kept_blobs: Vec::new(),
             spared_bytes: 0,
+            below: None,
+            is_bit_open: false,
             files: NewFiles { disk: tree.home.disk.clone(), paths: Vec::new(), is_kept: false },
         }
     }
@@ -115,6 +123,49 @@ impl<'a> Output<'a> {
     /// room before the disk is full.
     pub(crate) fn spare(&mut self, bytes: u64) {
         self.spared_bytes = bytes;
+    }
+
+    /// Gives the tables sums and outlines. The job must then call [`Output::inherit`] for every data
+    /// record that it reads. Bits that no record has are looked up in the deeper levels of `below`.
+    pub(crate) fn summarize(&mut self, below: Arc<Version>) {
+        self.below = Some(below);
+    }
+
+    /// Whether the next data key needs the head of its value.
+    pub(crate) fn wants_heads(&self) -> bool {
+        self.below.is_some() && self.writer.as_ref().is_none_or(TableWriter::has_outline)
+    }
+
+    /// Gives the last record of `key` the `existed` bit of the data record that the job has just
+    /// read. That is the record itself if it `was_added`, and otherwise an older version that is
+    /// dropped: the survivor takes the place of all of them, and so the bit of the oldest.
+    #[inline]
+    pub(crate) fn inherit(&mut self, key: &[u8], was_added: bool, existed: Option<bool>) {
+        let (Some(writer), Some(_)) = (&mut self.writer, &self.below) else { return };
+        let is_last = |(_, last): &(Family, Vec<u8>)| last == key;
+        if was_added
+            || self.last_key.as_ref().is_some_and(is_last)
+                && !holdfast_env::defect!(SURVIVOR_KEEPS_ITS_BIT)
+        {
+            writer.set_existed(existed == Some(true));
+            self.is_bit_open = existed.is_none();
+        }
+    }
+
+    /// Makes the `existed` bit of the last record final. `older` is the record that follows, if it
+    /// has the same key.
+    #[inline]
+    fn close_bit(&mut self, older: Option<Stored<'_>>) -> Result<()> {
+        if std::mem::take(&mut self.is_bit_open)
+            && let (Some(writer), Some(below), Some((_, key))) =
+                (&mut self.writer, &self.below, &self.last_key)
+        {
+            writer.set_existed(match older {
+                Some(older) => !older.is_tombstone(),
+                None => below.is_live_below(self.level, key)?,
+            });
+        }
+        Ok(())
     }
 
     fn check_room(&self) -> Result<()> {
@@ -132,16 +183,18 @@ impl<'a> Output<'a> {
     }
 
     /// Adds a record. Begins another table if the current one is full, but never between versions
-    /// of a key. A long value goes to a blob file.
+    /// of a key. A long value goes to a blob file. `head` is the head of a value that is in one
+    /// already, if it is known.
     pub(crate) fn add(
         &mut self,
         family: Family,
         key: &[u8],
-        seq: u64,
-        ordinal: u32,
+        (seq, ordinal): Stamp,
         value: Stored<'_>,
+        head: Option<&[u8]>,
     ) -> Result<()> {
         let same_key = self.last_key.as_ref().is_some_and(|(f, k)| *f == family && k == key);
+        self.close_bit(same_key.then_some(value))?;
         if !same_key && self.is_full() {
             self.cut()?;
         }
@@ -157,11 +210,22 @@ impl<'a> Output<'a> {
         }
         let expires = self.expires_at(family, value);
         let value_bytes = value.len();
-        let value = self.place(value, expires)?;
+        let placed = self.place(value, expires)?;
         // The writer is used in place: taking it out and putting it back for every record would
         // copy a kilobyte.
         let Some(writer) = &mut self.writer else { return Ok(()) };
-        writer.add(family, key, seq, ordinal, value)?;
+        writer.add(family, key, seq, ordinal, placed)?;
+        if writer.has_outline()
+            && family == Family::Data
+            && !same_key
+            && let Some(heads) = self.tree.options.head_bytes
+        {
+            let head = match value {
+                Stored::Inline(value) => Stored::Inline(heads.of(value)),
+                _ => head.map_or(value, Stored::Inline),
+            };
+            writer.outline(key, (seq, ordinal), head);
+        }
         if let Some(at_ms) = expires {
             writer.count_expiry(at_ms, key.len() + value_bytes);
         }
@@ -198,6 +262,7 @@ impl<'a> Output<'a> {
     /// Ends the family. The rest of its range tombstones goes to the last table, and to further
     /// ones if there are many.
     pub(crate) fn end_family(&mut self) -> Result<()> {
+        self.close_bit(None)?;
         let Some((family, mut left)) = self.ranges.take() else { return Ok(()) };
         while !left.is_empty() {
             let mut writer = match self.writer.take() {
@@ -316,6 +381,7 @@ impl<'a> Output<'a> {
             bloom_bits_per_key: options.bloom_bits_per_key,
             partition_bytes: options.partition_bytes,
             compression: self.compression,
+            has_sums: self.below.is_some(),
         };
         let birth = self.tree.entropy.u128();
         let disk = self.tree.home.disk.as_ref();

@@ -13,6 +13,7 @@ mod log;
 mod node;
 mod ranges;
 mod skiplist;
+mod weights;
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ pub(crate) use arena::ChunkPool;
 pub(crate) use node::Entry;
 use ranges::Ranges;
 pub(crate) use skiplist::{Cursor, Logged, SkipList};
+use weights::Doubts;
 
 use crate::early::FULL_WEIGHT;
 use crate::shared::Shared;
@@ -114,6 +116,7 @@ pub(crate) struct Memtable {
     /// Deletions of any family that came in bulk.
     bulk_deletions: Deletions,
     hits: Hits,
+    doubts: Doubts,
     seal: Mutex<Seal>,
     /// The last log entry at the last call of [`Memtable::is_quiet`].
     looked_at: AtomicU64,
@@ -139,6 +142,7 @@ impl Memtable {
             deletions: Deletions::default(),
             bulk_deletions: Deletions::default(),
             hits: Hits::default(),
+            doubts: Doubts::default(),
             seal: Mutex::new(seal),
             looked_at: AtomicU64::new(0),
             weight: AtomicU64::new(FULL_WEIGHT),
@@ -171,9 +175,13 @@ impl Memtable {
                 writer.prefetch_places(now.iter().map(|o| (&o.key[..], o.seq)));
             }
             for (o, hash) in now.iter().zip(hashes) {
-                let existed = writer.insert(&o.key, hash, o.seq, o.ordinal, o.value.as_ref());
+                if family.keeps_versions() && o.existed.is_none() {
+                    self.doubts.note_unweighted();
+                }
+                let value = o.value.as_ref();
+                let is_twice = writer.insert(&o.key, hash, o.seq, o.ordinal, value, o.existed);
                 assert!(
-                    !(existed && family.keeps_versions()),
+                    !(is_twice && family.keeps_versions()),
                     "a data key is written at most once per revision"
                 );
             }

@@ -14,7 +14,8 @@
 //!  20  ordinal      u32
 //!  24  key_bytes    u16
 //!  26  height       u8
-//!  27  kind         u8    0 tombstone, 1 value inline, 2 value in a `Bytes`
+//!  27  kind         u8    0 tombstone, 1 value inline, 2 value in a `Bytes`; plus 0x80 if
+//!                         the key was live before
 //!  28  hash         u32   of the key
 //!  32  tower        height links of 8 bytes, level 0 first
 //!   …  `Bytes` (kind 2 only), key, value (kind 1 only)
@@ -32,6 +33,7 @@ use holdfast_env::sync::{AtomicPtr, Ordering as Sync};
 use crate::limits::VALUE_COPIED_BYTES_MAX;
 use crate::memtable::arena::{ALIGN, Arena, ChunkPool};
 use crate::prefetch::prefetch;
+use crate::table::weight;
 
 /// Length of a line of the processor's cache.
 const LINE_BYTES: usize = 64;
@@ -39,6 +41,7 @@ const LINE_BYTES: usize = 64;
 const KIND_TOMBSTONE: u8 = 0;
 const KIND_INLINE: u8 = 1;
 const KIND_SHARED: u8 = 2;
+const EXISTED: u8 = 0x80;
 
 #[repr(C)]
 struct Header {
@@ -63,6 +66,16 @@ pub(crate) struct Entry<'a> {
     pub(crate) seq: u64,
     pub(crate) ordinal: u32,
     pub(crate) value: Value<'a>,
+    /// Whether the key was live before; false if the writer has not said so.
+    pub(crate) existed: bool,
+}
+
+impl Entry<'_> {
+    /// Returns +1 for a creation, −1 for a deletion and 0 otherwise.
+    #[inline]
+    pub(crate) fn weight(&self) -> i32 {
+        weight(!matches!(self.value, Value::Tombstone), self.existed)
+    }
 }
 
 /// The value of a node.
@@ -163,6 +176,13 @@ impl NodeId {
     pub(super) fn of(node: Option<NodeRef<'_>>) -> Self {
         Self(node.map(|n| n.node))
     }
+
+    /// Prefetches the first `lines` cache lines of the node.
+    #[inline]
+    pub(super) fn prefetch_lines(self, lines: usize) {
+        let node = self.0.map_or(ptr::null_mut(), NonNull::as_ptr);
+        (0..lines).for_each(|line| prefetch(node.wrapping_byte_add(line * LINE_BYTES)));
+    }
 }
 
 impl<'a> NodeRef<'a> {
@@ -212,19 +232,20 @@ impl<'a> NodeRef<'a> {
     #[inline]
     pub(super) fn key(self) -> &'a [u8] {
         let header = self.header();
-        let shared = if header.kind == KIND_SHARED { size_of::<Bytes>() } else { 0 };
+        let shared = if header.kind & !EXISTED == KIND_SHARED { size_of::<Bytes>() } else { 0 };
         // SAFETY: `create` laid the key out exactly here.
         unsafe {
             std::slice::from_raw_parts(self.body().add(shared), usize::from(header.key_bytes))
         }
     }
 
+    #[inline]
     pub(super) fn entry(self) -> Entry<'a> {
         let header = self.header();
         let key = self.key();
         // SAFETY: `create` laid the value out exactly here, as its kind says.
         let value = unsafe {
-            match header.kind {
+            match header.kind & !EXISTED {
                 KIND_TOMBSTONE => Value::Tombstone,
                 KIND_SHARED => Value::Shared(&*self.body().cast::<Bytes>()),
                 _ => {
@@ -234,7 +255,8 @@ impl<'a> NodeRef<'a> {
                 }
             }
         };
-        Entry { key, seq: header.seq, ordinal: header.ordinal, value }
+        let existed = header.kind & EXISTED != 0;
+        Entry { key, seq: header.seq, ordinal: header.ordinal, value, existed }
     }
 }
 
@@ -339,6 +361,7 @@ impl Nodes {
         hash: u32,
         ordinal: u32,
         value: Option<&Bytes>,
+        existed: bool,
         next: &[&Link],
     ) -> NodeId {
         let key = target.key;
@@ -359,7 +382,7 @@ impl Nodes {
             ordinal,
             key_bytes: u16::try_from(key.len()).expect("keys are checked by `Batch`"),
             height: u8::try_from(height).expect("height is at most 12"),
-            kind,
+            kind: if existed { kind | EXISTED } else { kind },
             hash,
         };
         // SAFETY: the arena returned that many bytes, 8-byte aligned and unused; every part below

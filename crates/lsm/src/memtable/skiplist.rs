@@ -37,6 +37,8 @@ const COLD_FROM_NODES: usize = 256;
 /// Cache lines that hold what a search reads of a node, and a whole record of usual length.
 const SEARCH_LINES: usize = 2;
 const RECORD_LINES: usize = 5;
+/// Nodes of a log that are prefetched before they are read.
+const LOGGED_AHEAD: usize = 8;
 
 /// A skip list. See the module's invariants.
 pub(crate) struct SkipList {
@@ -79,6 +81,8 @@ struct Inner {
     /// The finger of the last insert.
     last: usize,
     log: NodeLog,
+    /// The nodes that create or delete their keys.
+    weighted: NodeLog,
     growth: Growth,
 }
 
@@ -93,6 +97,7 @@ impl SkipList {
             fingers: vec![Finger::default()],
             last: 0,
             log: NodeLog::default(),
+            weighted: NodeLog::default(),
             growth: Growth::default(),
         };
         Self {
@@ -169,6 +174,18 @@ impl SkipList {
     pub(crate) fn logged(self: &Arc<Self>, seq_min: u64, seq_max: u64) -> Logged {
         // SAFETY: logged nodes are nodes of this list, which outlives this call.
         let nodes = unsafe { self.inner.lock().log.between(seq_min, seq_max) };
+        Logged { _list: self.clone(), nodes, at: 0 }
+    }
+
+    /// Returns the number of entries that create or delete their keys.
+    pub(crate) fn weighted_len(&self) -> usize {
+        self.inner.lock().weighted.len()
+    }
+
+    /// Like [`SkipList::logged`], for the entries up to `seq_max` that create or delete their keys.
+    pub(crate) fn weighted(self: &Arc<Self>, seq_max: u64) -> Logged {
+        // SAFETY: logged nodes are nodes of this list, which outlives this call.
+        let nodes = unsafe { self.inner.lock().weighted.between(0, seq_max) };
         Logged { _list: self.clone(), nodes, at: 0 }
     }
 
@@ -274,7 +291,7 @@ impl Writer<'_> {
     }
 
     /// Inserts an entry; of equal key and sequence number the newest comes first. `hash` is the
-    /// hash of the key.
+    /// hash of the key. The entry has a weight only if it is known whether the key `existed`.
     ///
     /// Returns whether an entry of the same key and sequence number existed.
     pub(crate) fn insert(
@@ -284,6 +301,7 @@ impl Writer<'_> {
         seq: u64,
         ordinal: u32,
         value: Option<&Bytes>,
+        existed: Option<bool>,
     ) -> bool {
         let list = self.list;
         let target = list.target(key, seq);
@@ -301,7 +319,8 @@ impl Writer<'_> {
         if is_duplicate {
             list.has_duplicates.store(true, Sync::Relaxed);
         }
-        let id = self.inner.nodes.create(&target, hash, ordinal, value, &links[..height]);
+        let was_live = existed == Some(true);
+        let id = self.inner.nodes.create(&target, hash, ordinal, value, was_live, &links[..height]);
         // SAFETY: the node was created for this list, which outlives this call.
         let Some(node) = (unsafe { NodeRef::of(id) }) else { return is_duplicate };
         for link in &links[..height] {
@@ -312,6 +331,9 @@ impl Writer<'_> {
             list.height.store(height, Sync::Relaxed);
         }
         self.inner.log.push(id, seq);
+        if existed.is_some_and(|existed| existed != value.is_some()) {
+            self.inner.weighted.push(id, seq);
+        }
         // SAFETY: the node belongs to this list.
         let is_new = unsafe { list.index.put(&self.inner.growth, node) };
         // The next version of a key goes before this one, so the finger stays in front of a key
@@ -404,7 +426,8 @@ impl Writer<'_> {
 impl Inner {
     /// Memory held, bytes.
     fn bytes(&self) -> usize {
-        self.nodes.bytes() + self.log.bytes() + self.fingers.capacity() * size_of::<Finger>()
+        let logs = self.log.bytes() + self.weighted.bytes();
+        self.nodes.bytes() + logs + self.fingers.capacity() * size_of::<Finger>()
     }
 
     fn splice_mut(&mut self) -> &mut [NodeId; HEIGHT_MAX] {
@@ -485,6 +508,11 @@ impl Cursor {
         self.node = NodeId::of(next);
     }
 
+    /// Moves to the newest entry of the first key at or after `key`.
+    pub(crate) fn seek(&mut self, key: &[u8]) {
+        self.node = NodeId::of(self.list.seek(&self.list.target(key, u64::MAX)));
+    }
+
     /// Moves to the preceding entry. Cost: a search, because there are no backward links.
     ///
     /// Of several entries with equal key and sequence number only the newest is visited.
@@ -525,8 +553,12 @@ impl Logged {
     }
 
     /// Moves to the following entry.
+    #[inline]
     pub(crate) fn next(&mut self) {
         self.at += 1;
+        if let Some(ahead) = self.nodes.get(self.at + LOGGED_AHEAD) {
+            ahead.prefetch_lines(SEARCH_LINES);
+        }
     }
 }
 
@@ -559,7 +591,7 @@ mod tests {
         for (key, seq) in keys(count) {
             let bytes = if seq % 50 == 0 { 5_000 } else { seq as usize % 40 };
             let value = Bytes::from(vec![1; bytes]);
-            assert!(!list.writer().insert(&key, hash(&key), seq, 0, Some(&value)));
+            assert!(!list.writer().insert(&key, hash(&key), seq, 0, Some(&value), None));
             model.entry(key).or_default().insert(seq, bytes);
         }
         (list, model)
@@ -577,7 +609,7 @@ mod tests {
             for n in 0..1_200_u32 {
                 let key = Bytes::from(format!("{:x}", (n / versions).wrapping_mul(2_654_435_761)));
                 let seq = u64::from(n) + 1;
-                list.writer().insert(&key, hash(&key), seq, 0, None);
+                list.writer().insert(&key, hash(&key), seq, 0, None, None);
                 newest.insert(key, seq);
                 // All keys are checked around the sizes at which tables grow, otherwise a few.
                 let step = if (20..40).contains(&newest.len()) { 1 } else { 17 };
@@ -596,7 +628,7 @@ mod tests {
         let list = Arc::new(SkipList::new(pool(), Some(&before)));
         let mut newest: BTreeMap<Bytes, u64> = BTreeMap::new();
         for (key, seq) in keys(COUNT) {
-            list.writer().insert(&key, hash(&key), seq, 0, None);
+            list.writer().insert(&key, hash(&key), seq, 0, None, None);
             newest.insert(key, seq);
             if newest.len() == 10 {
                 assert!(list.index.bytes() * 16 < before.index.bytes());
@@ -662,7 +694,7 @@ mod tests {
     fn keys_without_the_common_prefix_of_the_list_before_are_in_order_too() {
         let before = SkipList::new(pool(), None);
         for key in ["user/1", "user/2", "user/9"] {
-            before.writer().insert(key.as_bytes(), 1, 1, 0, None);
+            before.writer().insert(key.as_bytes(), 1, 1, 0, None, None);
         }
         assert_eq!(before.common_bytes(), b"user/");
         let list = Arc::new(SkipList::new(pool(), Some(&before)));
@@ -683,7 +715,7 @@ mod tests {
             "~",
         ];
         for (seq, key) in (1..).zip(keys) {
-            list.writer().insert(key.as_bytes(), hash(key.as_bytes()), seq, 0, None);
+            list.writer().insert(key.as_bytes(), hash(key.as_bytes()), seq, 0, None, None);
         }
         keys.sort_unstable();
         let mut cursor = Cursor::forward(list.clone(), None);
@@ -715,7 +747,7 @@ mod tests {
             let key = Bytes::from(format!("{:08}/{number:012}", place * 7919));
             let value = is_put.then(|| key.clone());
             let hash = crate::table::key_hash(crate::types::Family::Data, &key) as u32;
-            list.writer().insert(&key, hash, seq, 0, value.as_ref());
+            list.writer().insert(&key, hash, seq, 0, value.as_ref(), None);
             model.insert((key, u64::MAX - seq), is_put);
         }
         let mut forward = Cursor::forward(list.clone(), None);
@@ -746,9 +778,9 @@ mod tests {
     fn of_equal_entries_the_newest_is_found_first_and_alone_backward() {
         let list = Arc::new(SkipList::new(pool(), None));
         for value in ["old", "newer", "newest"] {
-            list.writer().insert(b"k", 7, 5, 0, Some(&Bytes::from(value)));
+            list.writer().insert(b"k", 7, 5, 0, Some(&Bytes::from(value)), None);
         }
-        list.writer().insert(b"j", 8, 5, 0, None);
+        list.writer().insert(b"j", 8, 5, 0, None, None);
         let newest = list.get(b"k", 7, u64::MAX).and_then(|e| e.value.as_slice());
         assert_eq!(newest, Some(&b"newest"[..]));
         let mut cursor = Cursor::backward(list, None);
@@ -769,7 +801,7 @@ mod tests {
             }
             assert!(logged.entry().is_none());
         }
-        list.writer().insert(b"late", 1, 5, 0, None);
+        list.writer().insert(b"late", 1, 5, 0, None, None);
         let mut logged = list.logged(5, 5);
         logged.next();
         assert_eq!(logged.entry().map(|e| e.key), Some(&b"late"[..]));
@@ -783,7 +815,7 @@ mod tests {
         thread::scope(|scope| {
             scope.spawn(|| {
                 for (n, (key, seq)) in keys(COUNT).enumerate() {
-                    list.writer().insert(&key, hash(&key), seq, 0, Some(&key));
+                    list.writer().insert(&key, hash(&key), seq, 0, Some(&key), None);
                     published.store(n + 1, Sync::Release);
                 }
             });

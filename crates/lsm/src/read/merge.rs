@@ -41,9 +41,20 @@ impl Merge {
     /// Moves past the record at the head.
     #[inline]
     pub(crate) fn advance(&mut self) -> Result<()> {
+        self.move_head(Source::advance)
+    }
+
+    /// Moves the source at the head, which goes forward, past all its versions of `key`.
+    #[inline]
+    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
+        self.move_head(|source| source.pass_key(key))
+    }
+
+    #[inline]
+    fn move_head(&mut self, step: impl FnOnce(&mut Source) -> Result<()>) -> Result<()> {
         let Some(number) = self.order.last().copied() else { return Ok(()) };
         let Some(source) = self.sources.get_mut(number as usize) else { return Ok(()) };
-        source.advance()?;
+        step(source)?;
         if !source.is_valid() {
             self.order.pop();
             return Ok(());

@@ -1,6 +1,7 @@
-//! Reading many records: sources in key order, their merge, scans, changes and versions.
+//! Reading many records: sources in key order, their merge, scans, counts, changes and versions.
 
 mod changes;
+mod count;
 mod merge;
 mod multi;
 mod scan;
@@ -9,10 +10,11 @@ mod version_cursor;
 mod versions;
 
 pub(crate) use changes::collect_changes;
+pub(crate) use count::count_keys;
 pub(crate) use merge::Merge;
 pub(crate) use multi::get_many;
-pub(crate) use scan::KeyRange;
 pub use scan::{IsWanted, Scan};
-pub(crate) use source::{Direction, MemorySource, Source};
+pub(crate) use scan::{KeyRange, Passed};
+pub(crate) use source::{Direction, MemorySource, STEPS_BEFORE_SEEK, Source};
 pub use version_cursor::{VersionCursor, VersionPosition, VersionQuery};
 pub(crate) use versions::collect_versions;

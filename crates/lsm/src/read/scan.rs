@@ -3,9 +3,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::error::{Error, Result};
+use crate::options::HeadBytes;
 use crate::read::merge::Merge;
 use crate::read::source::{Direction, Source};
 use crate::table::{FamilyProperties, Stored};
@@ -15,6 +16,9 @@ use crate::types::Record;
 
 /// A function that returns whether the caller still waits for a read.
 pub type IsWanted = Arc<dyn Fn() -> bool + Send + Sync>;
+
+/// Size of the buffers that the keys and heads of a list share, bytes.
+const LIST_BUFFER_BYTES: usize = 4 << 10;
 
 /// Keys from `lower` (inclusive) to `upper` (exclusive).
 #[derive(Clone, Debug, Default)]
@@ -38,6 +42,17 @@ impl KeyRange {
         Self { lower, upper }
     }
 
+    /// Whether no key is in it.
+    pub(crate) fn is_empty(&self) -> bool {
+        let lower = self.lower.as_deref().unwrap_or_default();
+        self.upper.as_deref().is_some_and(|upper| upper <= lower)
+    }
+
+    #[inline]
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        !self.is_passed(key, Direction::Forward) && !self.is_passed(key, Direction::Backward)
+    }
+
     /// Whether a family with these bounds can hold keys of the range.
     pub(crate) fn touches(&self, family: &FamilyProperties) -> bool {
         self.lower.as_ref().is_none_or(|l| *l <= family.key_max)
@@ -55,13 +70,13 @@ impl KeyRange {
 
 /// The number of records read, and the check whether to go on.
 #[derive(Default)]
-pub(super) struct Passed {
+pub(crate) struct Passed {
     pub(super) records: usize,
     pub(super) is_wanted: Option<IsWanted>,
 }
 
 impl Passed {
-    pub(super) fn count(&mut self) -> Result<()> {
+    pub(crate) fn count(&mut self) -> Result<()> {
         self.records += 1;
         match &self.is_wanted {
             Some(is_wanted)
@@ -86,8 +101,43 @@ pub struct Scan {
     passed: Passed,
     /// Range tombstones that apply to the scan; usually none.
     ranges: Fragments,
+    /// Set for a list, whose sources may be outlines.
+    list: Option<List>,
     /// Keeps tables and memtables of the version in place.
     _state: Arc<TreeState>,
+}
+
+/// The state of a scan that [`Engine::list`](crate::Engine::list) has begun.
+struct List {
+    /// Set if only the heads of values are returned.
+    heads: Option<HeadBytes>,
+    /// Unused memory for keys and heads; an allocation for each would cost more than finding it.
+    buffer: BytesMut,
+}
+
+impl List {
+    /// Returns the key and the value of a source's record; `None` for a tombstone.
+    fn take(&mut self, source: &Source) -> Result<Option<(Bytes, Bytes)>> {
+        let value = match (self.heads, source.stored()?) {
+            (_, Stored::Tombstone) => None,
+            (Some(heads), Stored::Inline(value)) => Some(self.copy(heads.of(value))),
+            // The rest of a long value must not stay in memory.
+            (Some(heads), Stored::Blob(_)) => {
+                source.value_bytes()?.map(|v| self.copy(heads.of(&v)))
+            }
+            (None, _) => source.value_bytes()?,
+        };
+        Ok(value.map(|value| (self.copy(source.key()), value)))
+    }
+
+    #[inline]
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        if self.buffer.capacity() < bytes.len() {
+            self.buffer = BytesMut::with_capacity(bytes.len().max(LIST_BUFFER_BYTES));
+        }
+        self.buffer.extend_from_slice(bytes);
+        self.buffer.split().freeze()
+    }
 }
 
 impl Scan {
@@ -110,8 +160,15 @@ impl Scan {
             failed: false,
             passed: Passed::default(),
             ranges,
+            list: None,
             _state: state,
         }
+    }
+
+    /// Makes the scan a list, which returns only the `heads` of values if that is set.
+    pub(crate) fn listing(mut self, heads: Option<HeadBytes>) -> Self {
+        self.list = Some(List { heads, buffer: BytesMut::new() });
+        self
     }
 
     /// Makes the scan fail with [`Error::GivenUp`] soon after `is_wanted` returns false, even if it
@@ -122,8 +179,8 @@ impl Scan {
         self
     }
 
-    /// Returns the number of records read so far, hidden and older ones included: the cost of
-    /// the scan.
+    /// Returns the number of records read so far, hidden ones included: the cost of the scan. Going
+    /// forward, the older versions of a key in one table or memtable count as one.
     pub fn passed(&self) -> usize {
         self.passed.records
     }
@@ -159,7 +216,7 @@ impl Scan {
                 decided.clear();
                 decided.extend_from_slice(key);
             }
-            self.merge.advance()?;
+            self.pass_decided()?;
         }
         Ok(())
     }
@@ -169,7 +226,7 @@ impl Scan {
     /// Reads no long value.
     ///
     /// # Panics
-    /// On a scan that runs backward.
+    /// On a scan that runs backward, and on a list.
     ///
     /// # Errors
     /// As the iterator.
@@ -179,6 +236,7 @@ impl Scan {
             Direction::Forward,
             "only a forward scan meets new versions first"
         );
+        assert!(self.list.is_none(), "an outline does not know the lengths of values");
         let mut goes_on = true;
         while let Some(head) = self.merge.head().filter(|_| goes_on) {
             let key = head.key();
@@ -199,7 +257,7 @@ impl Scan {
                 decided.clear();
                 decided.extend_from_slice(key);
             }
-            self.merge.advance()?;
+            self.pass_decided()?;
         }
         Ok(!goes_on)
     }
@@ -212,19 +270,25 @@ impl Scan {
             }
             self.passed.count()?;
             if self.decided.as_deref() == Some(key) {
-                self.merge.advance()?;
+                self.pass_decided()?;
                 continue;
             }
             let decided = self.decided.get_or_insert_default();
             decided.clear();
             decided.extend_from_slice(key);
-            let found = record(head, &self.ranges)?;
-            self.merge.advance()?;
+            let found = record(head, &self.ranges, self.list.as_mut())?;
+            self.pass_decided()?;
             if found.is_some() {
                 return Ok(found);
             }
         }
         Ok(None)
+    }
+
+    /// Moves the source at the head past the key that was decided last, which is its current key.
+    #[inline]
+    fn pass_decided(&mut self) -> Result<()> {
+        self.merge.pass_key(self.decided.as_deref().unwrap_or_default())
     }
 
     fn backward(&mut self) -> Result<Option<(Bytes, Record)>> {
@@ -236,7 +300,7 @@ impl Scan {
             let mut newest = None;
             while let Some(head) = self.merge.head().filter(|head| head.key() == key) {
                 self.passed.count()?;
-                newest = record(head, &self.ranges)?;
+                newest = record(head, &self.ranges, None)?;
                 self.merge.advance()?;
             }
             if newest.is_some() {
@@ -248,13 +312,21 @@ impl Scan {
 }
 
 /// Returns the current record of a source; `None` if it is a tombstone or one of `ranges` hides it.
-fn record(source: &Source, ranges: &Fragments) -> Result<Option<(Bytes, Record)>> {
-    if ranges.hides(source.key(), (source.seq(), source.ordinal()), u64::MAX) {
+#[inline]
+fn record(
+    source: &Source,
+    ranges: &Fragments,
+    list: Option<&mut List>,
+) -> Result<Option<(Bytes, Record)>> {
+    let (seq, ordinal) = (source.seq(), source.ordinal());
+    if ranges.hides(source.key(), (seq, ordinal), u64::MAX) {
         return Ok(None);
     }
-    let Some(value) = source.value_bytes()? else { return Ok(None) };
-    let record = Record { seq: source.seq(), ordinal: source.ordinal(), value };
-    Ok(Some((Bytes::copy_from_slice(source.key()), record)))
+    let found = match list {
+        Some(list) => list.take(source)?,
+        None => source.value_bytes()?.map(|value| (Bytes::copy_from_slice(source.key()), value)),
+    };
+    Ok(found.map(|(key, value)| (key, Record { seq, ordinal, value })))
 }
 
 impl Iterator for Scan {

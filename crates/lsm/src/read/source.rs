@@ -8,7 +8,11 @@ use bytes::Bytes;
 use crate::error::Result;
 use crate::memtable::{Cursor, Entry, Logged};
 use crate::table::{LevelSource, Stored, TableSource};
+use crate::tombstone::successor;
 use crate::types::Family;
+
+/// Versions of a key that a stream steps over before it seeks the next key instead.
+pub(crate) const STEPS_BEFORE_SEEK: usize = 8;
 
 /// The direction of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,16 +69,28 @@ impl Source {
         }
     }
 
-    /// Whether the block of the record, which is of `family`, was read lately, as far as is known.
-    pub(crate) fn is_warm(&self, family: Family) -> bool {
+    /// Whether the key was live before the record, if that is known. Only for the streams of jobs.
+    #[inline]
+    pub(crate) fn existed(&self) -> Option<bool> {
+        self.table().and_then(TableSource::existed)
+    }
+
+    /// Returns the stream of the table that has the record, if it is in a table.
+    #[inline]
+    pub(crate) fn table(&self) -> Option<&TableSource> {
         match self {
-            Self::Memory(_) | Self::Logged(_) => false,
-            Self::Table(s) => s.is_warm(family),
-            Self::Level(s) => s.current().is_some_and(|s| s.is_warm(family)),
+            Self::Memory(_) | Self::Logged(_) => None,
+            Self::Table(s) => Some(s),
+            Self::Level(s) => s.current(),
         }
     }
 
-    /// Returns the value as it is stored, without a copy.
+    /// Whether the block of the record, which is of `family`, was read lately, as far as is known.
+    pub(crate) fn is_warm(&self, family: Family) -> bool {
+        self.table().is_some_and(|s| s.is_warm(family))
+    }
+
+    /// Returns the value as it is stored, without a copy. An outline stores only its head.
     pub(crate) fn stored(&self) -> Result<Stored<'_>> {
         let value = match self {
             Self::Memory(s) => s.entry().and_then(|e| e.value.as_slice()),
@@ -113,6 +129,19 @@ impl Source {
             Self::Level(s) => s.advance(),
         }
     }
+
+    /// Moves a forward stream past all versions of `key`, which is its current key.
+    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
+        match self {
+            Self::Memory(s) => {
+                s.pass_key(key);
+                Ok(())
+            }
+            Self::Logged(_) => self.advance(),
+            Self::Table(s) => s.pass_key(key),
+            Self::Level(s) => s.pass_key(key),
+        }
+    }
 }
 
 /// A memtable's records up to a sequence number.
@@ -135,6 +164,17 @@ impl MemorySource {
 
     fn advance(&mut self) {
         self.step();
+        self.skip_invisible();
+    }
+
+    fn pass_key(&mut self, key: &[u8]) {
+        let is_behind = (0..STEPS_BEFORE_SEEK).any(|_| {
+            self.cursor.next();
+            self.entry().is_none_or(|e| e.key != key)
+        });
+        if !is_behind {
+            self.cursor.seek(&successor(key));
+        }
         self.skip_invisible();
     }
 

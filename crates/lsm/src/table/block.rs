@@ -14,7 +14,7 @@
 //!    8  keys_bytes  u32   bytes of all keys
 //!   12  restarts    u32   records whose key is whole (`shared` is 0); at least one
 //!   16  common      u16   bytes these keys have in common
-//!   18  zero        u16
+//!   18  bits_bytes  u16   bytes of `existed`; 0 before version 3
 //! heads, for every restart:
 //!       head        u32   the four bytes of its key after the common ones, the first byte in the
 //!                         highest place, padded with zeros
@@ -37,6 +37,8 @@
 //!    …  ordinal
 //!    …  key bytes
 //! values, one after another in the order of the records
+//! existed, a bit for every record from the lowest bit of the first byte on (`sum.rs`); zero bytes
+//!       at the end are left out
 //! ```
 
 use std::cmp::Ordering;
@@ -51,6 +53,8 @@ use crate::table::builder::shared_prefix;
 
 /// Bytes of the head.
 pub(crate) const HEAD_BYTES: usize = 20;
+/// Offset of `bits_bytes` in the head.
+const BITS_BYTES_OFFSET: usize = 18;
 /// Bytes of the head of a restart key.
 pub(crate) const RESTART_HEAD_BYTES: usize = 4;
 /// Longest content whose places have 16 bits, bytes.
@@ -165,6 +169,18 @@ impl Block {
     /// Whether `position` is past the last record.
     pub(crate) fn is_end(&self, position: Position) -> bool {
         position.key >= self.keys_end
+    }
+
+    /// Returns the `existed` bit of the record with this number in the block.
+    #[inline]
+    pub(crate) fn existed(&self, number: usize) -> bool {
+        let bits = || {
+            let bytes = u16::from_le_bytes(*self.content.get(BITS_BYTES_OFFSET..)?.first_chunk()?);
+            self.content.get(self.content.len().checked_sub(usize::from(bytes))?..)
+        };
+        bits()
+            .and_then(|bits| bits.get(number / 8))
+            .is_some_and(|byte| byte >> (number % 8) & 1 == 1)
     }
 
     /// Number of restarts; at least one.

@@ -8,6 +8,7 @@ use crate::table::block::{
     FIXED_BYTES_MAX, HEAD_BYTES, NARROW_BYTES_MAX, NO_VALUE, OWN_BASE, RESTART_HEAD_BYTES, Stored,
     WIDE_KEY, restart_head,
 };
+use crate::table::sum::{Sum, weight};
 
 /// Sequence numbers from this one on exist only after a restore or a recovery has advanced the
 /// revision, which requires a cluster version whose nodes all read version 2 of tables.
@@ -34,6 +35,12 @@ pub(crate) struct BlockBuilder {
     records: u32,
     /// Whether any block so far has a record with its own base.
     has_own_bases: bool,
+    /// The `existed` bits, without zero bytes at the end.
+    existed: Vec<u8>,
+    /// The weights of all records but the last, whose bit may still change.
+    sum: Sum,
+    /// The sequence number of the last record, whether it has a value, and its bit.
+    last: (u64, bool, bool),
     content: Vec<u8>,
 }
 
@@ -51,6 +58,9 @@ impl BlockBuilder {
             seq_max: 0,
             records: 0,
             has_own_bases: false,
+            existed: Vec::new(),
+            sum: Sum::default(),
+            last: (0, false, false),
             content: Vec::new(),
         }
     }
@@ -61,7 +71,7 @@ impl BlockBuilder {
 
     /// Returns the bytes of the block if it were finished now.
     pub(crate) fn bytes(&self) -> usize {
-        let bytes = HEAD_BYTES + self.keys.len() + self.values.len();
+        let bytes = HEAD_BYTES + self.keys.len() + self.values.len() + self.existed.len();
         let restart_bytes = RESTART_HEAD_BYTES + 4;
         let narrow = bytes + restart_bytes * self.restarts.len();
         if narrow <= NARROW_BYTES_MAX { narrow } else { narrow + 4 * self.restarts.len() }
@@ -75,6 +85,29 @@ impl BlockBuilder {
     /// Returns the smallest and the largest sequence number added.
     pub(crate) fn seq_bounds(&self) -> (u64, u64) {
         (self.seq_min, self.seq_max)
+    }
+
+    /// Sets the `existed` bit of the last record, which is false at first.
+    #[inline]
+    pub(crate) fn set_existed(&mut self, existed: bool) {
+        self.last.2 = existed;
+    }
+
+    /// Returns the sum of the weights of all records, once the block is finished.
+    pub(crate) fn sum(&self) -> Sum {
+        self.sum
+    }
+
+    /// Stores the bit and the weight of the last record, once.
+    #[inline]
+    fn settle(&mut self) {
+        let (seq, has_value, existed) = std::mem::take(&mut self.last);
+        self.sum.add(Sum::of(weight(has_value, existed), seq));
+        if existed {
+            let number = self.records as usize - 1;
+            self.existed.resize(number / 8 + 1, 0);
+            self.existed[number / 8] |= 1 << (number % 8);
+        }
     }
 
     /// Whether the block can express `seq`. Keys with old and with advanced revisions alternate, so
@@ -97,6 +130,8 @@ impl BlockBuilder {
         if self.is_empty() {
             self.base_seq = seq;
         }
+        self.settle();
+        self.last = (seq, !value.is_tombstone(), false);
         let is_restart = self.restarts.is_empty() || self.since_restart == self.restart_interval;
         let shared = if is_restart { 0 } else { shared_prefix(&self.last_key, key) };
         let suffix = key.get(shared..).unwrap_or_default();
@@ -175,6 +210,7 @@ impl BlockBuilder {
 
     /// Returns the content of the complete block; call [`BlockBuilder::clear`] afterwards.
     pub(crate) fn finish(&mut self) -> &[u8] {
+        self.settle();
         let is_narrow = self.bytes() <= NARROW_BYTES_MAX;
         let key = |r: &Restart| self.keys.get(r.key.clone()).unwrap_or_default();
         let first = self.restarts.first().map(key);
@@ -186,7 +222,7 @@ impl BlockBuilder {
         out.put_u32(u32::try_from(self.keys.len()).expect("blocks are below 1 GiB"));
         out.put_u32(u32::try_from(self.restarts.len()).expect("restarts are few"));
         out.put_u16(u16::try_from(common).expect("keys are at most 16 KiB"));
-        out.put_u16(0);
+        out.put_u16(u16::try_from(self.existed.len()).expect("blocks are closed at 1 MiB"));
         for restart in &self.restarts {
             out.put_u32(restart_head(key(restart).get(common..).unwrap_or_default()));
         }
@@ -195,6 +231,7 @@ impl BlockBuilder {
         }
         out.extend_from_slice(&self.keys);
         out.extend_from_slice(&self.values);
+        out.extend_from_slice(&self.existed);
         out
     }
 
@@ -203,6 +240,8 @@ impl BlockBuilder {
         self.keys.clear();
         self.values.clear();
         self.restarts.clear();
+        self.existed.clear();
+        self.sum = Sum::default();
         self.since_restart = 0;
         self.last_key.clear();
         (self.base_seq, self.seq_min, self.seq_max, self.records) = (0, u64::MAX, 0, 0);

@@ -1,4 +1,4 @@
-//! Streams of records: of one table, or of a level of tables that do not overlap.
+//! The stream of the records of one table.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -6,14 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::error::Result;
-use crate::read::{Direction, KeyRange};
+use crate::read::{Direction, KeyRange, STEPS_BEFORE_SEEK};
 use crate::sink::Pace;
 use crate::table::block::{Block, Stored};
+use crate::table::filter::key_hash;
 use crate::table::format::Handle;
 use crate::table::partition::Partition;
-use crate::table::properties::FamilyProperties;
-use crate::table::reader::{Fill, Table};
+use crate::table::reader::{Fill, Lookup, Table};
 use crate::table::walk::BlockWalk;
+use crate::tombstone::successor;
 use crate::types::Family;
 
 /// Maximum number of bytes read at once by a stream that reads past the cache.
@@ -74,9 +75,17 @@ impl Ahead {
     }
 }
 
+/// The section of a table that a stream reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Family(Family),
+    Outline,
+}
+
 /// The stream of one table.
 pub(crate) struct TableSource {
     table: Arc<Table>,
+    content: Content,
     direction: Direction,
     /// Only blocks that may have these sequence numbers are read.
     seqs: SeqRange,
@@ -118,12 +127,23 @@ impl TableSource {
             }
             _ => {}
         }
-        let mut source = Self::at(table, direction, seqs, Loading::Cached, blocks, edge.clone());
-        source.advance()?;
-        if let Some(edge) = edge {
-            source.pass(&edge)?;
+        let content = Content::Family(family);
+        Self::at(table, content, direction, seqs, Loading::Cached, blocks).entered(edge)
+    }
+
+    /// Creates a forward stream with at least the newest version up to `seq_max` of each data key
+    /// in `range`; the reader checks the far end. It reads the outline if that has these versions.
+    pub(crate) fn newest(table: Arc<Table>, range: &KeyRange, seq_max: u64) -> Result<Self> {
+        let (forward, seqs) = (Direction::Forward, SeqRange::to(seq_max));
+        let Some(outline) = table.outline().filter(|o| o.properties.seq_max <= seq_max) else {
+            return Self::new(table, Family::Data, range, forward, seqs);
+        };
+        let mut blocks = outline.blocks.clone();
+        if let Some(lower) = &range.lower {
+            blocks.start = table.seek_in(outline, lower)?;
         }
-        Ok(source)
+        Self::at(table, Content::Outline, forward, seqs, Loading::Cached, blocks)
+            .entered(range.lower.clone())
     }
 
     /// Creates a forward stream of the records of `family` in `range`, read past the cache in large
@@ -136,13 +156,12 @@ impl TableSource {
     ) -> Result<Self> {
         let blocks = blocks_within(&table, family, range)?;
         let loading = Loading::Ahead(Ahead { pace: Some(pace), ..Ahead::default() });
-        let edge = range.lower.clone();
-        let forward = Direction::Forward;
-        let all = SeqRange::ALL;
-        let mut source = Self::at(table, forward, all, loading, blocks, edge.clone());
-        source.advance()?;
-        if let Some(edge) = edge {
-            source.pass(&edge)?;
+        let content = Content::Family(family);
+        let source = Self::at(table, content, Direction::Forward, SeqRange::ALL, loading, blocks);
+        // From the first record of the block on, since `existed` goes by the number of a record.
+        let mut source = source.entered(None)?;
+        if let Some(lower) = &range.lower {
+            source.pass(lower)?;
         }
         Ok(source)
     }
@@ -152,9 +171,8 @@ impl TableSource {
     pub(crate) fn once(table: Arc<Table>, family: Family, seqs: SeqRange) -> Result<Self> {
         let blocks = table.blocks(family);
         let loading = Loading::Ahead(Ahead::default());
-        let mut source = Self::at(table, Direction::Forward, seqs, loading, blocks, None);
-        source.advance()?;
-        Ok(source)
+        let content = Content::Family(family);
+        Self::at(table, content, Direction::Forward, seqs, loading, blocks).entered(None)
     }
 
     /// Creates a stream of all records of the data blocks of `range` that may have these sequence
@@ -171,27 +189,24 @@ impl TableSource {
             Direction::Backward => range.upper.clone(),
         };
         let loading = Loading::Ahead(Ahead::default());
-        let mut source = Self::at(table, direction, seqs, loading, blocks, edge.clone());
-        source.visible = SeqRange::ALL;
-        source.advance()?;
-        if let Some(edge) = edge {
-            source.pass(&edge)?;
-        }
-        Ok(source)
+        let content = Content::Family(Family::Data);
+        let source = Self::at(table, content, direction, seqs, loading, blocks);
+        Self { visible: SeqRange::ALL, ..source }.entered(edge)
     }
 
     fn at(
         table: Arc<Table>,
+        content: Content,
         direction: Direction,
         seqs: SeqRange,
         loading: Loading,
         blocks: Range<usize>,
-        edge: Option<Bytes>,
     ) -> Self {
         let (partition, handle, walk) = (None, Handle::default(), BlockWalk::new());
         let is_warm = false;
         Self {
             table,
+            content,
             direction,
             seqs,
             visible: seqs,
@@ -201,8 +216,37 @@ impl TableSource {
             handle,
             is_warm,
             walk,
-            edge,
+            edge: None,
         }
+    }
+
+    fn entered(mut self, edge: Option<Bytes>) -> Result<Self> {
+        self.enter(edge)?;
+        Ok(self)
+    }
+
+    /// Moves to the first record of the remaining blocks that is not outside the near `edge`.
+    fn enter(&mut self, edge: Option<Bytes>) -> Result<()> {
+        self.edge.clone_from(&edge);
+        self.advance()?;
+        edge.map_or(Ok(()), |edge| self.pass(&edge))
+    }
+
+    /// Moves a forward stream past all versions of `key`, which is its current key.
+    #[inline]
+    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
+        let Content::Family(family) = self.content else { return self.advance() };
+        for _ in 0..STEPS_BEFORE_SEEK {
+            self.advance()?;
+            if !self.is_valid() || self.key() != key {
+                return Ok(());
+            }
+        }
+        let behind = successor(key);
+        // This may be the current block again.
+        self.blocks.start = self.table.seek(family, &behind)?;
+        self.walk.leave();
+        self.enter(Some(behind))
     }
 
     /// Skips records outside the near end of the range.
@@ -243,7 +287,27 @@ impl TableSource {
         self.is_warm && (family != Family::Data || self.table.is_read())
     }
 
-    /// Returns the value as it is stored.
+    /// Returns the `existed` bit of a record of [`TableSource::whole`], if the table has such bits.
+    #[inline]
+    pub(crate) fn existed(&self) -> Option<bool> {
+        self.table.has_sums().then(|| self.walk.existed())
+    }
+
+    /// Returns the head of the value of a data record, if the outline of the table has it.
+    pub(crate) fn outlined_head(&self) -> Result<Option<Bytes>> {
+        if self.table.outline().is_none() {
+            return Ok(None);
+        }
+        let range = KeyRange { lower: Some(Bytes::copy_from_slice(self.key())), upper: None };
+        let outline = Self::newest(self.table.clone(), &range, u64::MAX)?;
+        let is_same =
+            outline.is_valid() && (outline.key(), outline.seq()) == (self.key(), self.seq());
+        let has_head = is_same && matches!(outline.stored()?, Stored::Inline(_));
+        Ok(has_head.then(|| outline.walk.share()))
+    }
+
+    /// Returns the value as it is stored. An outline stores only its head.
+    #[inline]
     pub(crate) fn stored(&self) -> Result<Stored<'_>> {
         self.walk.stored().ok_or_else(|| self.table.damaged(self.handle))
     }
@@ -252,6 +316,7 @@ impl TableSource {
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
         Ok(match self.stored()? {
             Stored::Tombstone => None,
+            Stored::Inline(_) if self.content == Content::Outline => Some(self.looked_up()?),
             Stored::Inline(_) => Some(self.walk.share()),
             Stored::Blob(reference) => match &self.loading {
                 Loading::Cached => self.table.blob(reference, Fill::FromDisk)?,
@@ -260,6 +325,16 @@ impl TableSource {
                 }
             },
         })
+    }
+
+    /// Returns the value of the data record that the current record of the outline stands for.
+    fn looked_up(&self) -> Result<Bytes> {
+        let (key, seq) = (self.key(), self.seq());
+        let hash = key_hash(Family::Data, key);
+        match self.table.spot(Family::Data, key, hash).get(key, hash, seq, Fill::FromDisk)? {
+            Lookup::Found(Some(record)) if record.seq == seq => Ok(record.value),
+            _ => Err(self.table.damaged(self.handle)),
+        }
     }
 
     /// Moves to the next visible record, or past the end.
@@ -396,161 +471,4 @@ fn blocks_within(table: &Table, family: Family, range: &KeyRange) -> Result<Rang
         blocks.end = blocks.end.min(table.seek(family, upper)? + 1);
     }
     Ok(blocks)
-}
-
-/// Ways to open the tables of a level.
-enum Opening {
-    /// [`TableSource::new`]
-    Cached,
-    /// [`TableSource::whole`]
-    Whole(Pace),
-    /// [`TableSource::once`]
-    Once,
-    /// [`TableSource::blocks`]
-    Blocks,
-}
-
-/// A stream over tables that do not overlap, opened one after another.
-pub(crate) struct LevelSource {
-    tables: Arc<[Arc<Table>]>,
-    /// Tables not visited yet; taken from the front going forward, from the back going backward.
-    waiting: Range<usize>,
-    current: Option<TableSource>,
-    family: Family,
-    range: KeyRange,
-    direction: Direction,
-    seqs: SeqRange,
-    opening: Opening,
-}
-
-impl LevelSource {
-    /// Creates a stream of the records of `family` in `range` of `tables`, which are in key order.
-    pub(crate) fn new(
-        tables: &Arc<[Arc<Table>]>,
-        family: Family,
-        range: &KeyRange,
-        direction: Direction,
-        seqs: SeqRange,
-    ) -> Result<Self> {
-        Self::within(tables, family, range, direction, seqs, Opening::Cached)
-    }
-
-    /// Creates a stream like [`TableSource::blocks`] over `tables`, which are in key order.
-    pub(crate) fn blocks(
-        tables: &Arc<[Arc<Table>]>,
-        range: &KeyRange,
-        direction: Direction,
-        seqs: SeqRange,
-    ) -> Result<Self> {
-        Self::within(tables, Family::Data, range, direction, seqs, Opening::Blocks)
-    }
-
-    fn within(
-        tables: &Arc<[Arc<Table>]>,
-        family: Family,
-        range: &KeyRange,
-        direction: Direction,
-        seqs: SeqRange,
-        opening: Opening,
-    ) -> Result<Self> {
-        let is_before = |t: &Arc<Table>| {
-            let lower = range.lower.as_deref().unwrap_or_default();
-            (t.largest().family, t.largest().key.as_ref()) < (family, lower)
-        };
-        let is_within = |t: &Arc<Table>| match range.upper.as_deref() {
-            Some(upper) => (t.smallest().family, t.smallest().key.as_ref()) < (family, upper),
-            None => t.smallest().family <= family,
-        };
-        let waiting = tables.partition_point(is_before)..tables.partition_point(is_within);
-        let mut source = Self {
-            tables: tables.clone(),
-            waiting,
-            current: None,
-            family,
-            range: range.clone(),
-            direction,
-            seqs,
-            opening,
-        };
-        source.settle()?;
-        Ok(source)
-    }
-
-    /// Creates a forward stream of the records of `family` in `range`, read past the cache in large
-    /// pieces at the `pace` of a job; the reader checks the far end.
-    pub(crate) fn whole(
-        tables: &[Arc<Table>],
-        family: Family,
-        range: &KeyRange,
-        pace: Pace,
-    ) -> Result<Self> {
-        let opening = Opening::Whole(pace);
-        Self::past_cache(tables.into(), family, range.clone(), SeqRange::ALL, opening)
-    }
-
-    /// Creates a stream of the records of `family` with these sequence numbers, read past
-    /// the cache.
-    pub(crate) fn once(tables: &Arc<[Arc<Table>]>, family: Family, seqs: SeqRange) -> Result<Self> {
-        Self::past_cache(tables.clone(), family, KeyRange::default(), seqs, Opening::Once)
-    }
-
-    fn past_cache(
-        tables: Arc<[Arc<Table>]>,
-        family: Family,
-        range: KeyRange,
-        seqs: SeqRange,
-        opening: Opening,
-    ) -> Result<Self> {
-        let waiting = 0..tables.len();
-        let direction = Direction::Forward;
-        let current = None;
-        let mut source = Self { tables, waiting, current, family, range, direction, seqs, opening };
-        source.settle()?;
-        Ok(source)
-    }
-
-    /// Returns the table stream that has the current record, if any is left.
-    pub(crate) fn current(&self) -> Option<&TableSource> {
-        self.current.as_ref()
-    }
-
-    pub(crate) fn advance(&mut self) -> Result<()> {
-        if let Some(current) = &mut self.current {
-            current.advance()?;
-        }
-        self.settle()
-    }
-
-    fn settle(&mut self) -> Result<()> {
-        while self.current.as_ref().is_none_or(|c| !c.is_valid()) {
-            let next = match self.direction {
-                Direction::Forward => self.waiting.next(),
-                Direction::Backward => self.waiting.next_back(),
-            };
-            let Some(table) = next.and_then(|number| self.tables.get(number)) else {
-                self.current = None;
-                return Ok(());
-            };
-            if !table.family(self.family).is_some_and(|f| self.concerns(f)) {
-                continue;
-            }
-            let table = table.clone();
-            let family = self.family;
-            let range = &self.range;
-            self.current = Some(match &self.opening {
-                Opening::Cached => {
-                    TableSource::new(table, family, range, self.direction, self.seqs)?
-                }
-                Opening::Whole(pace) => TableSource::whole(table, family, range, pace.clone())?,
-                Opening::Once => TableSource::once(table, family, self.seqs)?,
-                Opening::Blocks => TableSource::blocks(table, range, self.direction, self.seqs)?,
-            });
-        }
-        Ok(())
-    }
-
-    /// Whether a table with these properties can hold records that the stream returns.
-    fn concerns(&self, family: &FamilyProperties) -> bool {
-        self.range.touches(family) && self.seqs.overlaps(family.seq_min, family.seq_max)
-    }
 }

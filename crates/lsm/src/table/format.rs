@@ -13,7 +13,8 @@
 //!  24   properties  offset u64, bytes u32
 //!  36   file_bytes  u64
 //!  44   birth       u128
-//!  60   version     u32    2 if a record has its own base (`block.rs`), else 1
+//!  60   version     u32    3 with sums (`sum.rs`); else 2 if a record has its own base
+//!                          (`block.rs`); else 1
 //!  64   zero        u32
 //!  68   checksum    u64    xxh3 of [0, 68), seeded by birth id and the footer's offset
 //!  76   magic       8 bytes
@@ -35,7 +36,9 @@ const COVERED_BYTES: usize = 68;
 pub(crate) const TRAILER_BYTES: usize = 16;
 const MAGIC: &[u8; 8] = b"HFTABLE\n";
 /// The newest version of the format.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
+/// The first version with sums and outlines.
+pub(crate) const VERSION_WITH_SUMS: u32 = 3;
 const CODE_NONE: u32 = 0;
 const CODE_LZ4: u32 = 1;
 

@@ -16,6 +16,7 @@ use crate::table::format::{FOOTER_BYTES, Footer, Handle, load_block};
 use crate::table::index::Index;
 use crate::table::partition::{Partition, PartitionBuilder};
 use crate::table::properties::Properties;
+use crate::table::sum::Sum;
 use crate::table::tombstones::TableTombstones;
 use crate::table::top::{Top, TopBuilder};
 use crate::table::walk::BlockWalk;
@@ -34,6 +35,7 @@ fn use_block(content: &[u8]) {
             assert!(block.clone().into_bytes().slice(record.value).len() <= content.len());
         }
     }
+    block.existed(9);
     let (mut forward, mut backward) = (BlockWalk::new(), BlockWalk::new());
     if forward.enter_forward(block.clone(), None).is_some() {
         let steps = (0..RECORDS_MAX).take_while(|_| forward.forward() == Some(true)).count();
@@ -47,9 +49,11 @@ fn use_block(content: &[u8]) {
 
 /// Uses a partition of blocks; returns whether it was accepted.
 fn use_partition(bytes: &[u8]) -> bool {
-    let Ok(partition) = Partition::decode(bytes, 3, 0..1_000) else { return false };
+    let decode = |has_sums| Partition::decode(bytes, 3, 0..1_000, has_sums);
+    let Ok(partition) = decode(false).or_else(|_| decode(true)) else { return false };
     for number in partition.seek(b"key")..partition.blocks().end {
         assert!(partition.block(number).is_some());
+        partition.sum(number);
     }
     true
 }
@@ -85,8 +89,8 @@ pub(crate) const TARGETS: [Target; 10] = [
         Block::new(bytes.into()).is_ok()
     }),
     ("filter", |bytes| Filter::decode(bytes).map(|filter| filter.may_contain(7)).is_ok()),
-    ("index", |bytes| Index::decode(bytes, 0..1_000).is_ok()),
-    ("top", |bytes| Top::decode(bytes, 1_400).is_ok()),
+    ("index", |bytes| [false, true].iter().any(|s| Index::decode(bytes, 0..1_000, *s).is_ok())),
+    ("top", |bytes| [false, true].iter().any(|s| Top::decode(bytes, 1_400, *s).is_ok())),
     ("properties", |bytes| Properties::decode(bytes).is_ok()),
     ("footer", use_footer),
     ("stored_block", use_stored_block),
@@ -116,6 +120,7 @@ fn a_block() -> Vec<u8> {
             _ => Stored::Blob(BlobRef { file: 1, handle, raw: 60, expires_at: None }),
         };
         builder.add(key.as_bytes(), u64::from(n) + 30, n, value);
+        builder.set_existed(n % 2 == 0);
     }
     builder.finish().to_vec()
 }
@@ -125,7 +130,7 @@ fn a_partition_and_top() -> (Vec<u8>, Vec<u8>) {
     for n in 0..10u32 {
         builder.add_key(u64::from(n) << 40);
         let handle = Handle { offset: u64::from(n) * 100, bytes: 100 };
-        builder.add_block(handle, (1, 9), format!("key-{n}").as_bytes());
+        builder.add_block(handle, (1, 9), Some(Sum::of(1, 5)), format!("key-{n}").as_bytes());
     }
     let built = builder.finish(10).unwrap();
     let mut top = TopBuilder::default();
@@ -157,10 +162,10 @@ fn contents() -> Vec<Vec<u8>> {
 #[test]
 fn whole_contents_are_read() {
     let (partition, top) = a_partition_and_top();
-    assert_eq!(Partition::decode(&partition, 3, 0..1_000).unwrap().blocks(), 3..13);
-    assert_eq!(Top::decode(&top, 1_400).unwrap().0.blocks(0), (0..10, 0..1_000));
-    assert!(Top::decode(&top, 1_401).is_err(), "a gap behind the partitions");
-    assert!(Partition::decode(&partition, 3, 0..999).is_err(), "a gap behind the blocks");
+    assert_eq!(Partition::decode(&partition, 3, 0..1_000, true).unwrap().blocks(), 3..13);
+    assert_eq!(Top::decode(&top, 1_400, true).unwrap().0.blocks(0), (0..10, 0..1_000));
+    assert!(Top::decode(&top, 1_401, true).is_err(), "a gap behind the partitions");
+    assert!(Partition::decode(&partition, 3, 0..999, true).is_err(), "a gap behind the blocks");
     let tombstones = some_tombstones();
     assert_eq!(TableTombstones::decode(&tombstones.encode()), Ok(tombstones));
     let block = Block::new(a_block().into()).unwrap();

@@ -5,7 +5,10 @@
 //!   0  bytes      u32   stored, trailer included; blocks follow each other without a gap
 //!   4  seq_min    u64
 //!  12  seq_max    u64
-//!  20  separator  u16 length, then bytes: at or after the block's last key, before the first
+//!  20  only from version 3 on (`sum.rs`):
+//!        keys        i32   creations minus deletions of data
+//!        final_from  u64   the newest of them; 0 if there are none
+//!   …  separator  u16 length, then bytes: at or after the block's last key, before the first
 //!                       key of the next block of the family
 //! ```
 //! A partition is an index of data blocks, the top of a table an index of partitions.
@@ -17,6 +20,7 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::table::builder::shared_prefix;
 use crate::table::fence::Keys;
 use crate::table::format::Handle;
+use crate::table::sum::Sum;
 
 /// Memory that an index takes for one block besides its separator.
 const ENTRY_BYTES: usize = size_of::<IndexEntry>() + size_of::<u64>() + size_of::<u32>();
@@ -28,6 +32,8 @@ struct IndexEntry {
     seq_max: u64,
     /// The offset of its end, counted from the start of the first block.
     end: u32,
+    /// [`Sum::keys`]
+    keys: i32,
 }
 
 const _: () = assert!(size_of::<IndexEntry>() == 24);
@@ -38,6 +44,8 @@ pub(crate) struct Index {
     /// The offset of the first block.
     start: u64,
     entries: Box<[IndexEntry]>,
+    /// [`Sum::final_from`] of each entry, which gets do not need; empty if all are 0.
+    final_from: Box<[u64]>,
 }
 
 impl Index {
@@ -47,43 +55,61 @@ impl Index {
 
     /// Memory held, bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.entries.len() * size_of::<IndexEntry>()
+        size_of_val(&*self.entries) + size_of_val(&*self.final_from)
     }
 
     /// Returns the location of a block and the bounds of its sequence numbers.
     #[inline]
     pub(crate) fn entry(&self, block: usize) -> Option<(Handle, (u64, u64))> {
-        let IndexEntry { seq_min, seq_max, end } = *self.entries.get(block)?;
+        let IndexEntry { seq_min, seq_max, end, .. } = *self.entries.get(block)?;
         let before = block.checked_sub(1).and_then(|before| self.entries.get(before));
         let begin = before.map_or(0, |before| before.end);
         let handle = Handle { offset: self.start + u64::from(begin), bytes: end - begin };
         Some((handle, (seq_min, seq_max)))
     }
 
+    /// Returns the sum of the weights of a block.
+    pub(crate) fn sum(&self, block: usize) -> Sum {
+        let keys = self.entries.get(block).map_or(0, |entry| entry.keys);
+        Sum { keys, final_from: self.final_from.get(block).copied().unwrap_or(0) }
+    }
+
     /// Decodes an index whose blocks fill `place`, and their separators.
-    pub(crate) fn decode(content: &[u8], place: Range<u64>) -> Result<(Self, Keys), &'static str> {
+    pub(crate) fn decode(
+        content: &[u8],
+        place: Range<u64>,
+        has_sums: bool,
+    ) -> Result<(Self, Keys), &'static str> {
         let mut decoder = Decoder::new(content);
         let (mut entries, mut separators) = (Vec::new(), Keys::default());
+        let mut final_from = Vec::new();
         let mut end = 0u32;
         while !decoder.is_empty() {
             let mut fields = || {
                 let bytes = decoder.u32()?;
                 let seqs = (decoder.u64()?, decoder.u64()?);
+                let sum = if has_sums { Sum::decode(&mut decoder)? } else { Sum::default() };
                 let length = usize::from(decoder.u16()?);
-                Some((bytes, seqs, decoder.bytes(length)?))
+                Some((bytes, seqs, sum, decoder.bytes(length)?))
             };
-            let (bytes, (seq_min, seq_max), separator) = fields().ok_or("index is truncated")?;
+            let (bytes, (seq_min, seq_max), sum, separator) =
+                fields().ok_or("index is truncated")?;
             if separator.len() > KEY_BYTES_MAX {
                 return Err("index separator is too long");
             }
             end = end.checked_add(bytes).ok_or("index spans too much")?;
-            entries.push(IndexEntry { seq_min, seq_max, end });
+            entries.push(IndexEntry { seq_min, seq_max, end, keys: sum.keys });
+            final_from.push(sum.final_from);
             separators.push(separator);
         }
         if place.start.checked_add(u64::from(end)) != Some(place.end) {
             return Err("index does not cover the blocks");
         }
-        Ok((Self { start: place.start, entries: entries.into() }, separators))
+        if final_from.iter().all(|seq| *seq == 0) {
+            final_from.clear();
+        }
+        let (entries, final_from) = (entries.into(), final_from.into());
+        Ok((Self { start: place.start, entries, final_from }, separators))
     }
 }
 
@@ -97,11 +123,20 @@ pub(crate) struct IndexBuilder {
 }
 
 impl IndexBuilder {
-    /// Adds a block that directly follows the one before.
-    pub(crate) fn push(&mut self, handle: Handle, seqs: (u64, u64), separator: &[u8]) {
+    /// Adds a block that directly follows the one before. Either all blocks have a `sum` or none.
+    pub(crate) fn push(
+        &mut self,
+        handle: Handle,
+        seqs: (u64, u64),
+        sum: Option<Sum>,
+        separator: &[u8],
+    ) {
         self.content.put_u32(handle.bytes);
         self.content.put_u64(seqs.0);
         self.content.put_u64(seqs.1);
+        if let Some(sum) = sum {
+            sum.encode(&mut self.content);
+        }
         self.content.put_u16(u16::try_from(separator.len()).expect("keys are at most 16 KiB"));
         self.content.extend_from_slice(separator);
         self.last.clear();
@@ -169,16 +204,16 @@ mod tests {
     #[test]
     fn index_is_read_as_it_was_written_and_one_with_a_gap_is_refused() {
         let mut builder = IndexBuilder::default();
-        builder.push(Handle { offset: 7, bytes: 100 }, (1, 2), b"m");
-        builder.push(Handle { offset: 107, bytes: 50 }, (3, 4), b"z");
+        builder.push(Handle { offset: 7, bytes: 100 }, (1, 2), None, b"m");
+        builder.push(Handle { offset: 107, bytes: 50 }, (3, 4), None, b"z");
         let content = builder.content();
-        let (index, separators) = Index::decode(content, 7..157).unwrap();
+        let (index, separators) = Index::decode(content, 7..157, false).unwrap();
         assert_eq!((index.len(), separators.len(), separators.get(1)), (2, 2, &b"z"[..]));
         assert_eq!(index.entry(0), Some((Handle { offset: 7, bytes: 100 }, (1, 2))));
         assert_eq!(index.entry(1), Some((Handle { offset: 107, bytes: 50 }, (3, 4))));
         assert_eq!(index.entry(2), None);
-        assert!(Index::decode(content, 7..158).is_err());
-        assert!(Index::decode(content, 8..157).is_err());
-        assert!(Index::decode(&content[..content.len() - 1], 7..157).is_err());
+        assert!(Index::decode(content, 7..158, false).is_err());
+        assert!(Index::decode(content, 8..157, false).is_err());
+        assert!(Index::decode(&content[..content.len() - 1], 7..157, false).is_err());
     }
 }

@@ -1,11 +1,13 @@
 //! Reads every part of a table file to show it to people, and finds parts that contradict
 //! each other.
 //!
-//! Owns: the walk over all parts, the comparison of records with indexes, filters and properties.
+//! Owns: the walk over all parts, the comparison of records with indexes, filters, sums, the
+//! outline and properties.
 //! Invariants:
 //! * Nothing is written, and damage ends only the part it is in.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_env::{Disk, File, OpenMode};
@@ -17,12 +19,15 @@ use crate::inspect::{
 use crate::table::block::{Block, Stored};
 use crate::table::filter::key_hash;
 use crate::table::format::{FOOTER_BYTES, Footer, Handle};
+use crate::table::inspect_summary::{Digest, Implied};
 use crate::table::missing_is_corrupt;
 use crate::table::partition::Partition;
-use crate::table::parts::{Parts, load_partition, read_block};
+use crate::table::parts::{self, Parts, load_partition, read_block};
 use crate::table::properties::FamilyProperties;
+use crate::table::sum::Sum;
 use crate::table::walk::BlockWalk;
 use crate::table::writer::FileDescriptor;
+use crate::types::Family;
 
 /// Receives records; returns whether it wants more.
 pub(crate) type Visit<'a> = &'a mut dyn FnMut(InspectedRecord) -> bool;
@@ -65,6 +70,8 @@ struct Counts {
     records: u64,
     tombstones: u64,
     last: Option<(Bytes, u64)>,
+    /// Set for the data of a table with sums.
+    implied: Option<Implied>,
 }
 
 impl Walk<'_> {
@@ -111,22 +118,20 @@ impl Walk<'_> {
             self.wrong(parts.footer.properties.offset, "blocks of families do not add up");
             return;
         };
-        for section in sections.iter().flatten() {
-            let mut counts = Counts::default();
+        let mut newest = None;
+        for section in sections.families.iter().flatten() {
+            let is_weighted = parts.top.has_sums() && section.properties.family == Family::Data;
+            let mut counts =
+                Counts { implied: is_weighted.then(Implied::default), ..<_>::default() };
             let mut is_whole = true;
             for part in section.parts.clone() {
-                let Some((handle, _)) = parts.top.entry(part) else { continue };
-                match load_partition(self.file, self.path, &self.descriptor, &parts.top, part) {
-                    Ok(partition) => {
-                        self.section("partition", handle, true);
-                        is_whole &=
-                            self.blocks(&partition, &section.properties, deep, &mut counts, visit);
-                    }
-                    Err(error) => {
-                        is_whole = false;
-                        self.wrong(handle.offset, error.to_string());
-                    }
-                }
+                let partition = self.partition(parts, part);
+                is_whole &= partition.is_some_and(|partition| {
+                    self.blocks(&partition, &section.properties, deep, &mut counts, visit)
+                });
+            }
+            if let Some(implied) = counts.implied.as_ref().filter(|_| is_whole) {
+                newest = Some(implied.newest.value());
             }
             let told = &section.properties;
             let same = counts.records == told.records && counts.tombstones == told.tombstones;
@@ -135,7 +140,62 @@ impl Walk<'_> {
                 self.wrong(parts.footer.properties.offset, what);
             }
         }
+        if let Some(outline) = &sections.outline {
+            let found = self.outline(parts, outline, deep);
+            if deep && found.zip(newest).is_some_and(|(found, newest)| found != newest) {
+                self.wrong(parts.footer.properties.offset, "the outline differs from the data");
+            }
+        }
         self.found.sections.sort_by_key(|section| section.offset);
+    }
+
+    /// Reads a partition, and compares its sums with the one in the top.
+    fn partition(&mut self, parts: &Parts, part: usize) -> Option<Arc<Partition>> {
+        let (handle, _) = parts.top.entry(part)?;
+        let loaded = load_partition(self.file, self.path, &self.descriptor, &parts.top, part);
+        let partition =
+            loaded.map_err(|error| self.wrong(handle.offset, error.to_string())).ok()?;
+        self.section("partition", handle, true);
+        let mut sum = Sum::default();
+        partition.blocks().for_each(|number| sum.add(partition.sum(number)));
+        if sum != parts.top.sum(part) {
+            self.wrong(handle.offset, "the sum of a partition differs from those of its blocks");
+        }
+        Some(partition)
+    }
+
+    /// Reads a block of the section called `name`.
+    fn block(&mut self, name: &'static str, handle: Handle) -> Option<Block> {
+        let decode = |content: &[u8]| Block::new(content.into()).map_err(str::to_owned);
+        let read = read_block(self.file, self.path, &self.descriptor, handle, decode);
+        let block = read.unwrap_or_else(|error| Err(error.to_string()));
+        let block = block.map_err(|what| self.wrong(handle.offset, what)).ok()?;
+        self.section(name, handle, true);
+        Some(block)
+    }
+
+    /// Returns the digest of the records of the outline, if all of them can be read.
+    fn outline(&mut self, parts: &Parts, outline: &parts::Section, deep: bool) -> Option<u64> {
+        let (mut digest, mut is_whole) = (Digest::default(), true);
+        for part in outline.parts.clone() {
+            let Some(partition) = self.partition(parts, part) else {
+                is_whole = false;
+                continue;
+            };
+            for (handle, _) in partition.blocks().filter_map(|number| partition.block(number)) {
+                if !deep {
+                    self.section("outline", handle, false);
+                    continue;
+                }
+                let mut walk = BlockWalk::new();
+                let block = self.block("outline", handle);
+                is_whole &= block.and_then(|block| walk.enter_forward(block, None)).is_some();
+                while walk.forward() == Some(true) {
+                    digest.add(&walk);
+                }
+            }
+        }
+        is_whole.then(|| digest.value())
     }
 
     fn describe(&mut self, parts: &Parts) {
@@ -149,6 +209,7 @@ impl Walk<'_> {
         self.section("footer", Handle { offset, bytes: FOOTER_BYTES as u32 }, true);
         let properties = &parts.properties;
         self.found.floor = properties.floor;
+        self.found.format = footer.version;
         self.found.garbage = properties.garbage;
         self.found.span_epoch = properties.span_epoch;
         self.found.range_tombstones = properties.ranges;
@@ -172,25 +233,17 @@ impl Walk<'_> {
                 self.section("data", handle, false);
                 continue;
             }
-            let read = read_block(self.file, self.path, &self.descriptor, handle, |content| {
-                Block::new(content.into())
-            });
-            let block = match read {
-                Ok(Ok(block)) => block,
-                Ok(Err(what)) => {
-                    is_whole = false;
-                    self.wrong(handle.offset, what);
-                    continue;
-                }
-                Err(error) => {
-                    is_whole = false;
-                    self.wrong(handle.offset, error.to_string());
-                    continue;
-                }
+            let Some(block) = self.block("data", handle) else {
+                // The next record is not the next older one.
+                (is_whole, counts.implied) = (false, None);
+                continue;
             };
-            self.section("data", handle, true);
             let mut place = BlockContext { partition, told, seqs, offset: handle.offset, counts };
             is_whole &= self.records(block, &mut place, visit);
+            let implied = counts.implied.as_mut().map(|implied| std::mem::take(&mut implied.sum));
+            if implied.is_some_and(|sum| sum != partition.sum(number)) {
+                self.wrong(handle.offset, "the sum of a block differs from its records");
+            }
         }
         is_whole
     }
@@ -207,6 +260,9 @@ impl Walk<'_> {
             let ordinal = parsed.ordinal;
             if let Some(what) = place.contradiction(walk.key(), seq) {
                 self.wrong(place.offset, what);
+            }
+            if place.counts.implied.as_mut().is_some_and(|implied| !implied.add(&walk)) {
+                self.wrong(place.offset, "a record contradicts the `existed` bit of the next one");
             }
             place.counts.records += 1;
             place.counts.tombstones += u64::from(stored.is_tombstone());

@@ -10,6 +10,7 @@
 //!
 //! ```text
 //! offset 0   data blocks            all of a family before the next family
+//!            outline blocks         keys and heads of the data, maybe          (`outline.rs`)
 //!            partition blocks       index and filter of a run of data blocks   (`partition.rs`)
 //!            top block              one entry per partition                    (`top.rs`)
 //!            tombstones block       range tombstones, if there are any         (`tombstones.rs`)
@@ -36,12 +37,16 @@ mod format;
 pub(crate) mod fuzz;
 mod index;
 mod inspect;
+mod inspect_summary;
 mod leftover;
 mod level;
+mod level_cursor;
+mod outline;
 mod partition;
 mod parts;
 mod properties;
 mod reader;
+mod sum;
 mod tombstones;
 mod top;
 mod verify;
@@ -49,17 +54,19 @@ mod walk;
 mod writer;
 
 pub(crate) use block::Stored;
-pub(crate) use cursor::{LevelSource, SeqRange, TableSource};
+pub(crate) use cursor::{SeqRange, TableSource};
 pub(crate) use file::{Home, TableFile};
 pub(crate) use filter::key_hash;
 pub(crate) use format::{FOOTER_BYTES, Footer, Handle, store_block};
 pub(crate) use inspect::inspect;
 pub(crate) use leftover::Leftover;
 pub(crate) use level::LevelMap;
+pub(crate) use level_cursor::LevelSource;
 pub(crate) use partition::Partition;
 pub(crate) use parts::{missing_is_corrupt, read_block};
 pub(crate) use properties::{FamilyKey, FamilyProperties};
 pub(crate) use reader::{Cold, Fill, Lookup, Spot, Table};
+pub(crate) use sum::{Tally, weight};
 pub(crate) use tombstones::PIECES_MAX;
 pub(crate) use verify::{Verifier, verify_file};
 pub(crate) use writer::{FileDescriptor, TableWriter, WriterOptions, Written};

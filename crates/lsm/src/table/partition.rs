@@ -17,6 +17,7 @@ use crate::table::fence::Fence;
 use crate::table::filter::Filter;
 use crate::table::format::Handle;
 use crate::table::index::{Index, IndexBuilder};
+use crate::table::sum::Sum;
 
 /// A partition in memory.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ impl Partition {
         content: &[u8],
         first: usize,
         data: Range<u64>,
+        has_sums: bool,
     ) -> Result<Self, &'static str> {
         let mut decoder = Decoder::new(content);
         let mut split = || {
@@ -43,7 +45,7 @@ impl Partition {
         };
         let (filter, index) = split().ok_or("partition is truncated")?;
         let filter = Filter::decode(filter)?;
-        let (index, separators) = Index::decode(index, data)?;
+        let (index, separators) = Index::decode(index, data, has_sums)?;
         let fence = Fence::new(&separators, 0..separators.len());
         Ok(Self { first, filter, fence, index })
     }
@@ -65,6 +67,11 @@ impl Partition {
     /// Returns the location and the sequence bounds of the block with this number in the table.
     pub(crate) fn block(&self, number: usize) -> Option<(Handle, (u64, u64))> {
         self.index.entry(number.checked_sub(self.first)?)
+    }
+
+    /// Returns the sum of the weights of the block with this number in the table.
+    pub(crate) fn sum(&self, number: usize) -> Sum {
+        self.index.sum(number.wrapping_sub(self.first))
     }
 
     /// Whether the separator of the block with this number is `key`: then versions of the key may
@@ -138,6 +145,7 @@ pub(crate) struct PartitionBuilder {
     index: IndexBuilder,
     hashes: Vec<u64>,
     seqs: Option<(u64, u64)>,
+    sum: Option<Sum>,
 }
 
 impl PartitionBuilder {
@@ -152,8 +160,17 @@ impl PartitionBuilder {
     }
 
     /// Adds a block whose keys were added.
-    pub(crate) fn add_block(&mut self, handle: Handle, seqs: (u64, u64), separator: &[u8]) {
-        self.index.push(handle, seqs, separator);
+    pub(crate) fn add_block(
+        &mut self,
+        handle: Handle,
+        seqs: (u64, u64),
+        sum: Option<Sum>,
+        separator: &[u8],
+    ) {
+        self.index.push(handle, seqs, sum, separator);
+        if let Some(sum) = sum {
+            self.sum.get_or_insert_default().add(sum);
+        }
         let (min, max) = self.seqs.unwrap_or(seqs);
         self.seqs = Some((min.min(seqs.0), max.max(seqs.1)));
     }
@@ -170,7 +187,7 @@ impl PartitionBuilder {
 
     /// Returns the complete partition and empties the builder; `None` if it has no blocks.
     pub(crate) fn finish(&mut self, bits_per_key: usize) -> Option<BuiltPartition> {
-        let Self { index, hashes, seqs } = std::mem::take(self);
+        let Self { index, hashes, seqs, sum } = std::mem::take(self);
         let seqs = seqs?;
         let filter = Filter::build(&hashes, bits_per_key).encode();
         let mut content = Vec::with_capacity(4 + filter.len() + index.content().len());
@@ -178,7 +195,7 @@ impl PartitionBuilder {
         content.extend_from_slice(&filter);
         content.extend_from_slice(index.content());
         let separator = index.last_separator().to_vec();
-        Some(BuiltPartition { content, seqs, separator, blocks: index.len() })
+        Some(BuiltPartition { content, seqs, sum, separator, blocks: index.len() })
     }
 }
 
@@ -186,6 +203,7 @@ impl PartitionBuilder {
 pub(crate) struct BuiltPartition {
     pub(crate) content: Vec<u8>,
     pub(crate) seqs: (u64, u64),
+    pub(crate) sum: Option<Sum>,
     pub(crate) separator: Vec<u8>,
     pub(crate) blocks: usize,
 }

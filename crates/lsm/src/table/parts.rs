@@ -10,7 +10,7 @@ use holdfast_env::File;
 use crate::error::{Error, Result};
 use crate::limits::{BLOCK_BYTES_MAX, TABLE_BYTES_MAX};
 use crate::table::fence::{Fence, Keys};
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, load_block, room};
+use crate::table::format::{FOOTER_BYTES, Footer, Handle, VERSION_WITH_SUMS, load_block, room};
 use crate::table::partition::Partition;
 use crate::table::properties::{FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
@@ -18,7 +18,7 @@ use crate::table::top::Top;
 use crate::table::writer::FileDescriptor;
 use crate::types::Family;
 
-/// The part of a table that belongs to one family.
+/// The part of a table that belongs to one family, or its outline.
 #[derive(Debug)]
 pub(super) struct Section {
     pub(super) parts: Range<usize>,
@@ -26,6 +26,14 @@ pub(super) struct Section {
     pub(super) fence: Fence,
     pub(super) blocks: Range<usize>,
     pub(super) properties: FamilyProperties,
+}
+
+/// The sections of a table.
+#[derive(Debug)]
+pub(super) struct Sections {
+    pub(super) families: [Option<Section>; Family::COUNT],
+    /// It has the properties of the data. Boxed, because most small tables have none.
+    pub(super) outline: Option<Box<Section>>,
 }
 
 /// The parts of a table that are read when it is opened.
@@ -54,8 +62,9 @@ impl Parts {
         })?;
         let load = |handle| read_block(file, path, descriptor, handle, <[u8]>::to_vec);
         let damaged = |handle: Handle| move |what| Error::corrupt(path, handle.offset, what);
-        let (top, separators) =
-            Top::decode(&load(footer.top)?, footer.top.offset).map_err(damaged(footer.top))?;
+        let has_sums = footer.version >= VERSION_WITH_SUMS;
+        let (top, separators) = Top::decode(&load(footer.top)?, footer.top.offset, has_sums)
+            .map_err(damaged(footer.top))?;
         let properties =
             Properties::decode(&load(footer.properties)?).map_err(damaged(footer.properties))?;
         let tombstones = match footer.tombstones.bytes {
@@ -96,29 +105,36 @@ impl Parts {
         Ok(partitions)
     }
 
-    /// Returns the partitions and blocks of each family; `None` if the counts contradict
-    /// each other.
-    pub(super) fn sections(&self) -> Option<[Option<Section>; Family::COUNT]> {
-        let mut sections = [const { None }; Family::COUNT];
+    /// Returns the partitions and blocks of each family and of the outline; `None` if the counts
+    /// contradict each other.
+    pub(super) fn sections(&self) -> Option<Sections> {
         let (mut block, mut part) = (0, 0);
-        for properties in &self.properties.families {
+        let mut next = |blocks: u32, properties: &FamilyProperties| {
             let (first_block, first_part) = (block, part);
-            block += properties.blocks as usize;
+            block += blocks as usize;
             while part < self.top.len() && self.top.blocks(part).0.end <= block {
                 part += 1;
             }
-            // A partition never holds blocks of two families.
+            // A partition never holds blocks of two sections.
             if part == first_part || self.top.blocks(part - 1).0.end != block {
                 return None;
             }
             let parts = first_part..part;
             let fence = Fence::new(&self.separators, parts.clone());
-            let slot = sections.get_mut(properties.family.index())?;
-            let blocks = first_block..block;
             let properties = properties.clone();
-            *slot = Some(Section { parts, fence, blocks, properties });
+            Some(Section { parts, fence, blocks: first_block..block, properties })
+        };
+        let mut families = [const { None }; Family::COUNT];
+        for properties in &self.properties.families {
+            *families.get_mut(properties.family.index())? =
+                Some(next(properties.blocks, properties)?);
         }
-        (part == self.top.len()).then_some(sections)
+        let data = self.properties.families.first().filter(|f| f.family == Family::Data);
+        let outline = match self.properties.outline_blocks {
+            0 => None,
+            blocks => Some(Box::new(next(blocks, data?)?)),
+        };
+        (part == self.top.len()).then_some(Sections { families, outline })
     }
 }
 
@@ -140,7 +156,7 @@ pub(super) fn load_partition(
 fn decode_partition(content: &[u8], path: &Path, top: &Top, part: usize) -> Result<Arc<Partition>> {
     let offset = top.entry(part).map_or(0, |(handle, _)| handle.offset);
     let (blocks, data) = top.blocks(part);
-    match Partition::decode(content, blocks.start, data) {
+    match Partition::decode(content, blocks.start, data, top.has_sums()) {
         Ok(partition) if partition.blocks() == blocks => Ok(Arc::new(partition)),
         Ok(_) => Err(Error::corrupt(path, offset, "partition has the wrong blocks")),
         Err(what) => Err(Error::corrupt(path, offset, what)),

@@ -18,6 +18,7 @@
 //!   …  per blob file the table refers to, in order:
 //!        file, bytes   u64 each   its number, bytes of the values referred to, as stored
 //!   …  expiry histogram   (`expiry.rs`)
+//!   …  outline_blocks  u32   only if the table has an outline (`outline.rs`)
 //! ```
 
 use bytes::Bytes;
@@ -69,6 +70,8 @@ pub(crate) struct Properties {
     pub(crate) blobs: Vec<BlobUse>,
     /// Expiry times of the data, values in blob files included.
     pub(crate) expiry: ExpiryHistogram,
+    /// Number of the blocks of the outline, which follow those of all families.
+    pub(crate) outline_blocks: u32,
 }
 
 impl Properties {
@@ -122,6 +125,9 @@ impl Properties {
             out.put_u64(*bytes);
         }
         self.expiry.encode(&mut out);
+        if self.outline_blocks > 0 {
+            out.put_u32(self.outline_blocks);
+        }
         out
     }
 
@@ -147,6 +153,7 @@ impl Properties {
             families: Vec::new(),
             blobs: Vec::new(),
             expiry: ExpiryHistogram::default(),
+            outline_blocks: 0,
         };
         let count = decoder.u32()? as usize;
         for _ in 0..count.min(Family::COUNT) {
@@ -166,6 +173,9 @@ impl Properties {
             properties.blobs.push(BlobUse { file: decoder.u64()?, bytes: decoder.u64()? });
         }
         properties.expiry = ExpiryHistogram::decode(decoder)?;
+        if !decoder.is_empty() {
+            properties.outline_blocks = decoder.u32().filter(|blocks| *blocks > 0)?;
+        }
         Some(properties)
     }
 }

@@ -22,7 +22,9 @@ use crate::table::filter::Filter;
 use crate::table::format::{Handle, load_block};
 use crate::table::leftover::Leftover;
 use crate::table::partition::{KeptPartition, PartRef, Partition};
-use crate::table::parts::{Parts, Section, load_partition, missing_is_corrupt, read_block};
+use crate::table::parts::{
+    Parts, Section, Sections, load_partition, missing_is_corrupt, read_block,
+};
 use crate::table::properties::{FamilyKey, FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
 use crate::table::top::Top;
@@ -78,7 +80,7 @@ pub(crate) struct Table {
     kept: Box<[OnceLock<KeptPartition>]>,
     /// Bytes charged for the kept partitions.
     kept_bytes: AtomicU64,
-    sections: [Option<Section>; Family::COUNT],
+    sections: Sections,
     properties: Properties,
     tombstones: TableTombstones,
     /// The blob files its records refer to, by their numbers.
@@ -287,7 +289,7 @@ impl Table {
     /// Returns the end of each partition, and the bytes of the data it describes.
     pub(crate) fn partition_ends(&self) -> Vec<(FamilyKey, u64)> {
         let mut ends = Vec::with_capacity(self.top.len());
-        for section in self.sections.iter().flatten() {
+        for section in self.sections.families.iter().flatten() {
             for (number, part) in section.parts.clone().enumerate() {
                 let key = Bytes::from(section.fence.key(number));
                 let (_, data) = self.top.blocks(part);
@@ -334,7 +336,20 @@ impl Table {
 
     /// Returns the first block of `family` that may hold `key` or a greater key.
     pub(crate) fn seek(&self, family: Family, key: &[u8]) -> Result<usize> {
-        let Some(section) = self.section(family) else { return Ok(0) };
+        self.section(family).map_or(Ok(0), |section| self.seek_in(section, key))
+    }
+
+    /// Whether its data has weights, and its indexes their sums.
+    pub(crate) fn has_sums(&self) -> bool {
+        self.top.has_sums()
+    }
+
+    pub(super) fn outline(&self) -> Option<&Section> {
+        self.sections.outline.as_deref()
+    }
+
+    /// Like [`Table::seek`], for any section.
+    pub(super) fn seek_in(&self, section: &Section, key: &[u8]) -> Result<usize> {
         let part = section.parts.start + section.fence.seek(key);
         if part >= section.parts.end {
             return Ok(section.blocks.end);
@@ -366,7 +381,7 @@ impl Table {
     }
 
     fn section(&self, family: Family) -> Option<&Section> {
-        self.sections.get(family.index())?.as_ref()
+        self.sections.families.get(family.index())?.as_ref()
     }
 
     /// Marks the file to be deleted when the last version that names it is gone.

@@ -16,6 +16,7 @@ use crate::table::fence::Keys;
 use crate::table::format::Handle;
 use crate::table::index::{Index, IndexBuilder};
 use crate::table::partition::BuiltPartition;
+use crate::table::sum::Sum;
 
 /// The top of an open table.
 #[derive(Debug, Default)]
@@ -23,6 +24,7 @@ pub(crate) struct Top {
     index: Index,
     /// Number and offset of the first block of every partition; then the ends of the last one.
     starts: Vec<(usize, u64)>,
+    has_sums: bool,
 }
 
 impl Top {
@@ -41,6 +43,16 @@ impl Top {
         self.index.entry(part)
     }
 
+    /// Whether the indexes of the table have sums, and its blocks `existed` bits.
+    pub(crate) fn has_sums(&self) -> bool {
+        self.has_sums
+    }
+
+    /// Returns the sum of the weights of a partition.
+    pub(crate) fn sum(&self, part: usize) -> Sum {
+        self.index.sum(part)
+    }
+
     /// Returns the numbers of the blocks that a partition describes, and their range in the file.
     pub(crate) fn blocks(&self, part: usize) -> (Range<usize>, Range<u64>) {
         match self.starts.get(part..part + 2) {
@@ -56,7 +68,11 @@ impl Top {
 
     /// Decodes the top of a table, and the separators of its partitions. The partitions begin where
     /// the data ends, and end at `end`.
-    pub(crate) fn decode(content: &[u8], end: u64) -> Result<(Self, Keys), &'static str> {
+    pub(crate) fn decode(
+        content: &[u8],
+        end: u64,
+        has_sums: bool,
+    ) -> Result<(Self, Keys), &'static str> {
         const CUT: &str = "top-level index is truncated";
         let mut decoder = Decoder::new(content);
         let mut starts = vec![(0, 0)];
@@ -68,12 +84,12 @@ impl Top {
             at = (at.0 + blocks, at.1.checked_add(bytes).ok_or(CUT)?);
             starts.push(at);
         }
-        let (index, separators) = Index::decode(decoder.rest(), at.1..end)?;
+        let (index, separators) = Index::decode(decoder.rest(), at.1..end, has_sums)?;
         // A table that has only range tombstones has no partitions.
         if index.len() + 1 != starts.len() {
             return Err("top-level index has the wrong number of partitions");
         }
-        Ok((Self { index, starts }, separators))
+        Ok((Self { index, starts, has_sums }, separators))
     }
 }
 
@@ -91,7 +107,7 @@ impl TopBuilder {
     pub(crate) fn push(&mut self, partition: &BuiltPartition, handle: Handle, data_end: u64) {
         self.parts.push((partition.blocks, data_end - self.data_end));
         self.data_end = data_end;
-        self.index.push(handle, partition.seqs, &partition.separator);
+        self.index.push(handle, partition.seqs, partition.sum, &partition.separator);
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -17,6 +17,8 @@ pub(crate) struct BlockWalk {
     record: Option<Parsed>,
     /// Going forward: the position of the next record.
     next: Position,
+    /// Going forward: the number of records read since the block was entered.
+    steps: usize,
     /// Going backward: the records of the current interval that come before this one, with their
     /// keys in `keys`; and the number of intervals not visited yet.
     before: Vec<(Range<usize>, Parsed)>,
@@ -33,6 +35,7 @@ impl BlockWalk {
             key: Vec::new(),
             record: None,
             next: Position::default(),
+            steps: 0,
             before: Vec::new(),
             keys: Vec::new(),
             intervals: 0,
@@ -44,7 +47,7 @@ impl BlockWalk {
     pub(crate) fn enter_forward(&mut self, block: Block, from: Option<&[u8]>) -> Option<()> {
         let restart = from.map_or(Some(0), |key| block.seek_restart(key, u64::MAX))?;
         self.key.clear();
-        self.next = block.restart(restart)?;
+        (self.next, self.steps) = (block.restart(restart)?, 0);
         (self.block, self.bytes) = (Some(block), OnceCell::new());
         Some(())
     }
@@ -75,6 +78,13 @@ impl BlockWalk {
         self.record.as_ref()
     }
 
+    /// Returns the `existed` bit of the record. The block must have been entered forward before its
+    /// first record.
+    #[inline]
+    pub(crate) fn existed(&self) -> bool {
+        self.block.as_ref().is_some_and(|block| block.existed(self.steps.wrapping_sub(1)))
+    }
+
     /// The value as it is stored; `None` if there is no record or its reference is damaged.
     pub(crate) fn stored(&self) -> Option<Stored<'_>> {
         let (record, block) = (self.record.as_ref()?, self.block.as_ref()?);
@@ -101,7 +111,7 @@ impl BlockWalk {
         }
         self.key.truncate(record.shared);
         self.key.extend_from_slice(block.slice(record.key.clone()));
-        self.next = record.next();
+        (self.next, self.steps) = (record.next(), self.steps + 1);
         self.record = Some(record);
         Some(true)
     }

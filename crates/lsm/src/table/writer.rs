@@ -16,13 +16,15 @@ use crate::table::backoff::Backoff;
 use crate::table::block::Stored;
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::key_hash;
-use crate::table::format::{FOOTER_BYTES, Footer, Handle, TRAILER_BYTES};
+use crate::table::format::{FOOTER_BYTES, Footer, Handle, TRAILER_BYTES, VERSION_WITH_SUMS};
 use crate::table::index::separator;
+use crate::table::outline::OutlineBuilder;
 use crate::table::partition::{BuiltPartition, PartitionBuilder};
 use crate::table::properties::{FamilyProperties, Properties};
+use crate::table::sum::Sum;
 use crate::table::tombstones::TableTombstones;
 use crate::table::top::TopBuilder;
-use crate::tombstone::{Fragments, RangeTombstone};
+use crate::tombstone::{Fragments, RangeTombstone, Stamp};
 use crate::types::Family;
 
 /// A partition is closed when it describes this many bytes of blocks: places in it have 32 bits.
@@ -37,6 +39,9 @@ pub(crate) struct WriterOptions {
     pub(crate) bloom_bits_per_key: usize,
     pub(crate) partition_bytes: usize,
     pub(crate) compression: Compression,
+    /// Whether the table has sums, and may have an outline. The caller then sets the `existed` bit
+    /// of each data record.
+    pub(crate) has_sums: bool,
 }
 
 /// The watermark and the span by which the records of a table were chosen, and whether it can wait.
@@ -60,6 +65,14 @@ pub(crate) struct FileDescriptor {
     pub(crate) checksum: u64,
 }
 
+/// The index entry of a block, with its last key in place of the separator.
+struct OpenEntry {
+    handle: Handle,
+    seqs: (u64, u64),
+    sum: Option<Sum>,
+    last_key: Vec<u8>,
+}
+
 /// Writes a table file from records sorted by family, key, then sequence number descending.
 pub(crate) struct TableWriter {
     sink: Sink,
@@ -75,7 +88,13 @@ pub(crate) struct TableWriter {
     /// Complete partitions, each with the end of the data it describes; written after all data.
     partitions: Vec<(BuiltPartition, u64)>,
     /// A finished block whose separator waits for the next key.
-    open_entry: Option<(Handle, (u64, u64), Vec<u8>)>,
+    open_entry: Option<OpenEntry>,
+    /// Finished blocks of the family or outline that is being written.
+    section_blocks: u32,
+    /// Whether the records that are being added have weights.
+    is_weighted: bool,
+    /// `None` if the table gets no outline.
+    outline: Option<OutlineBuilder>,
     properties: Properties,
     /// Range tombstones, cut and in order.
     ranges: Vec<(Family, Vec<RangeTombstone>)>,
@@ -105,6 +124,9 @@ impl TableWriter {
             partition: PartitionBuilder::default(),
             partitions: Vec::new(),
             open_entry: None,
+            section_blocks: 0,
+            is_weighted: false,
+            outline: options.has_sums.then(OutlineBuilder::default),
             properties: Properties::default(),
             ranges: Vec::new(),
             last_key: Vec::new(),
@@ -134,13 +156,7 @@ impl TableWriter {
         } else {
             self.begin_family(family, key)?;
         }
-        let full = self.block.bytes() + BlockBuilder::record_bytes(key, value)
-            > self.options.block_bytes
-            && !self.block.is_empty();
-        if full || !self.block.fits(seq) {
-            self.finish_block()?;
-        }
-        self.close_entry(Some(key));
+        self.make_room(key, seq, value)?;
         if !same_key || self.partition.has_no_keys() {
             self.partition.add_key(key_hash(family, key));
         }
@@ -152,11 +168,72 @@ impl TableWriter {
         Ok(())
     }
 
-    fn begin_family(&mut self, family: Family, key: &[u8]) -> Result<()> {
+    /// Sets the `existed` bit of the last record.
+    #[inline]
+    pub(crate) fn set_existed(&mut self, existed: bool) {
+        self.block.set_existed(existed);
+    }
+
+    /// Whether [`TableWriter::outline`] still has an effect.
+    #[inline]
+    pub(crate) fn has_outline(&self) -> bool {
+        self.outline.is_some()
+    }
+
+    /// Adds the last record, which is the newest one of a data key, to the outline, with `head` as
+    /// its value. Call it for all keys or for none.
+    pub(crate) fn outline(&mut self, key: &[u8], stamp: Stamp, head: Stored<'_>) {
+        let data_bytes = self.data_bytes();
+        self.outline.take_if(|outline| !outline.is_worth_continuing(data_bytes));
+        if let Some(outline) = &mut self.outline {
+            outline.add(key, stamp, head);
+        }
+    }
+
+    /// Bytes of the keys and values of the data so far.
+    fn data_bytes(&self) -> u64 {
+        let data = self.properties.families.first().filter(|f| f.family == Family::Data);
+        data.map_or(0, |data| data.raw_bytes)
+    }
+
+    /// Finishes the block if this record does not fit into it.
+    #[inline]
+    fn make_room(&mut self, key: &[u8], seq: u64, value: Stored<'_>) -> Result<()> {
+        let full = self.block.bytes() + BlockBuilder::record_bytes(key, value)
+            > self.options.block_bytes
+            && !self.block.is_empty();
+        if full || !self.block.fits(seq) {
+            self.finish_block()?;
+        }
+        self.close_entry(Some(key));
+        Ok(())
+    }
+
+    /// Ends the blocks and partitions of a family or of the outline; returns the number of blocks.
+    fn end_section(&mut self) -> Result<u32> {
         self.finish_block()?;
         self.close_entry(None);
         self.finish_partition();
-        self.end_family();
+        self.is_weighted = false;
+        Ok(std::mem::take(&mut self.section_blocks))
+    }
+
+    fn write_outline(&mut self) -> Result<()> {
+        let data_bytes = self.data_bytes();
+        let outline = self.outline.take().filter(|outline| outline.is_worth_writing(data_bytes));
+        let Some(outline) = outline else { return Ok(()) };
+        self.backoff = Backoff::default();
+        for (key, (seq, ordinal), head) in outline.records() {
+            self.make_room(key, seq, head)?;
+            self.block.add(key, seq, ordinal, head);
+        }
+        self.properties.outline_blocks = self.end_section()?;
+        Ok(())
+    }
+
+    fn begin_family(&mut self, family: Family, key: &[u8]) -> Result<()> {
+        self.end_family()?;
+        self.is_weighted = family == Family::Data;
         let last = self.properties.families.last();
         assert!(last.is_none_or(|f| f.family < family), "families of a table are sorted");
         self.properties.families.push(FamilyProperties {
@@ -173,10 +250,13 @@ impl TableWriter {
         Ok(())
     }
 
-    fn end_family(&mut self) {
+    fn end_family(&mut self) -> Result<()> {
+        let blocks = self.end_section()?;
         if let Some(family) = self.properties.families.last_mut() {
+            family.blocks = blocks;
             family.key_max = Bytes::copy_from_slice(&self.last_key);
         }
+        Ok(())
     }
 
     fn count(&mut self, same_key: bool, key: &[u8], seq: u64, value: Stored<'_>) {
@@ -247,19 +327,21 @@ impl TableWriter {
             self.shared.cache_written(key, content);
         }
         let last_key = self.block.last_key().to_vec();
-        self.open_entry = Some((handle, self.block.seq_bounds(), last_key));
+        let sum = if self.is_weighted { self.block.sum() } else { Sum::default() };
+        let sum = self.options.has_sums.then_some(sum);
+        self.open_entry = Some(OpenEntry { handle, seqs: self.block.seq_bounds(), sum, last_key });
         self.block.clear();
-        if let Some(family) = self.properties.families.last_mut() {
-            family.blocks += 1;
-        }
+        self.section_blocks += 1;
         self.sink.write_if_full()
     }
 
     /// Gives the last finished block its separator, now that the next key is known.
     fn close_entry(&mut self, next: Option<&[u8]>) {
-        let Some((handle, seqs, last)) = self.open_entry.take() else { return };
-        let separator = next.map_or(last.as_slice(), |next| separator(&last, next));
-        self.partition.add_block(handle, seqs, separator);
+        let Some(OpenEntry { handle, seqs, sum, last_key }) = self.open_entry.take() else {
+            return;
+        };
+        let separator = next.map_or(last_key.as_slice(), |next| separator(&last_key, next));
+        self.partition.add_block(handle, seqs, sum, separator);
         let bytes = self.partition.bytes(self.options.bloom_bits_per_key);
         if bytes >= self.options.partition_bytes
             || self.partition.data_bytes() >= PARTITION_DATA_BYTES
@@ -276,10 +358,8 @@ impl TableWriter {
 
     /// Writes the rest and syncs the file; the caller syncs the directory.
     pub(crate) fn finish(mut self, written: Written) -> Result<FileDescriptor> {
-        self.finish_block()?;
-        self.close_entry(None);
-        self.finish_partition();
-        self.end_family();
+        self.end_family()?;
+        self.write_outline()?;
         self.properties.floor = written.floor;
         self.properties.span_epoch = written.span_epoch;
         let mut top = TopBuilder::default();
@@ -294,7 +374,11 @@ impl TableWriter {
         let properties = sink.append_block(&self.properties.encode(), Compression::None);
         let birth = sink.birth();
         let file_bytes = properties.end() + FOOTER_BYTES as u64;
-        let version = if self.block.has_own_bases() { 2 } else { 1 };
+        let version = match (self.options.has_sums, self.block.has_own_bases()) {
+            (true, _) => VERSION_WITH_SUMS,
+            (false, true) => 2,
+            (false, false) => 1,
+        };
         let footer = Footer { top, tombstones, properties, file_bytes, birth, version };
         sink.append(&footer.encode());
         sink.finish()

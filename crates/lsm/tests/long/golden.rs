@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use holdfast_env::sim::SimDisk;
 use holdfast_env::{Disk, OpenMode};
-use holdfast_lsm::{Compression, EngineOptions, Error, Family, check_formats};
+use holdfast_lsm::{Compression, EngineOptions, Error, Family, check_formats, inspect};
 use holdfast_model::Revision;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::harness::{World, check, open_engine};
+use crate::harness::{HEAD, World, check, open_engine};
 
 fn options(compression: Compression) -> EngineOptions {
     EngineOptions {
@@ -115,9 +115,31 @@ fn a_table_with_advanced_revisions_is_written_and_read_in_version_2() {
     check(&open_engine(&disk, &world.dir, &world.durable, &options, 3).unwrap(), &world.model);
 }
 
+#[test]
+fn a_table_with_sums_and_an_outline_is_written_and_read_in_version_3() {
+    let options = EngineOptions { head_bytes: Some(HEAD), ..options(Compression::None) };
+    let mut world = World::new(options.clone());
+    for n in 0..40u8 {
+        let value = vec![b'0' + n % 10; if n % 9 == 0 { 120 } else { 70 }];
+        let value = (n % 7 != 4).then(|| Bytes::from(value));
+        let applied = (Family::Meta, Bytes::from("applied"), Some(Bytes::from(n.to_string())));
+        world.write(&[(Family::Data, Bytes::from(format!("user/{}", n % 6)), value), applied]);
+    }
+    world.set_watermark(9);
+    world.flush();
+    bless("v3", &world);
+    for (name, bytes) in files(&world) {
+        assert!(bytes == stored("v3", name), "{name} is written differently");
+    }
+    let disk = stored_disk("v3", &world.dir);
+    let table = inspect::table(&disk, &world.dir.join(FILES[2]), true, &mut |_| false).unwrap();
+    assert!(table.format == 3 && table.sections.iter().any(|section| section.name == "outline"));
+    check(&open_engine(&disk, &world.dir, &world.durable, &options, 3).unwrap(), &world.model);
+}
+
 /// Returns the newest version of a file's format.
 fn newest_version(name: &str) -> u8 {
-    if name.ends_with(".tbl") { 2 } else { 1 }
+    if name.ends_with(".tbl") { 3 } else { 1 }
 }
 
 /// A disk with the stored files of an engine in `dir`.

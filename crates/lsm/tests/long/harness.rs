@@ -1,7 +1,7 @@
 //! An engine on a simulated disk, and a model that keeps every version in maps.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -12,7 +12,8 @@ use holdfast_env::Disk;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_lsm::{
     Batch, Cached, CompactionStyle, Completed, Compression, Durable, Engine, EngineOptions, Error,
-    Family, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging, Verified,
+    Family, HeadBytes, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging, Values,
+    Verified,
 };
 use holdfast_model::{LogIndex, Revision};
 
@@ -21,6 +22,9 @@ const JOBS_MAX: usize = 10_000;
 
 /// The directory in which a snapshot arrives.
 pub const STAGED: &str = "/data/staging";
+
+/// An engine whose options have heads is allowed to write sums and outlines.
+pub const HEAD: HeadBytes = HeadBytes(|_| 4);
 
 type Versions = BTreeMap<u64, (u32, Option<Bytes>)>;
 
@@ -129,6 +133,7 @@ pub struct World {
     pub dir: PathBuf,
     pub options: EngineOptions,
     pub engine: Engine,
+    pub shared: Arc<Shared>,
     pub model: Model,
     /// The position up to which the simulated journal is durable.
     pub durable: Arc<AtomicU64>,
@@ -168,6 +173,7 @@ pub fn small_options() -> EngineOptions {
         level_multiplier: 3,
         compaction_part_bytes: 12 << 10,
         expires_at: None,
+        head_bytes: Some(HEAD),
         manifest_bytes_max: 1 << 10,
     }
 }
@@ -179,7 +185,7 @@ pub fn open_engine(
     options: &EngineOptions,
     seed: u64,
 ) -> Result<Engine, Error> {
-    open_with_rows(disk, dir, durable, options, seed, 0)
+    open_with_rows(disk, dir, durable, options, seed, 0).map(|(engine, _)| engine)
 }
 
 fn open_with_rows(
@@ -189,7 +195,7 @@ fn open_with_rows(
     options: &EngineOptions,
     seed: u64,
     row_bytes: u64,
-) -> Result<Engine, Error> {
+) -> Result<(Engine, Arc<Shared>), Error> {
     let durable = durable.clone();
     let durable: Durable = Arc::new(move || durable.load(Ordering::Relaxed));
     // A cache of a few blocks: most reads go to the disk, some do not.
@@ -200,14 +206,13 @@ fn open_with_rows(
         open_files_max: 8,
         ..Default::default()
     };
-    Engine::open(
-        Arc::new(disk.clone()),
-        Arc::new(SimEntropy::new(seed)),
-        dir,
-        Arc::new(Shared::new(shared).unwrap()),
-        durable,
-        options.clone(),
-    )
+    let shared = Arc::new(Shared::new(shared).unwrap());
+    if options.head_bytes.is_some() {
+        shared.allow_summaries();
+    }
+    let (disk, entropy) = (Arc::new(disk.clone()), Arc::new(SimEntropy::new(seed)));
+    let engine = Engine::open(disk, entropy, dir, shared.clone(), durable, options.clone())?;
+    Ok((engine, shared))
 }
 
 impl World {
@@ -228,9 +233,20 @@ impl World {
             .and_then(|()| disk.sync_dir(Path::new("/")))
             .unwrap();
         let durable = Arc::new(AtomicU64::new(u64::MAX));
-        let engine = open_engine(&disk, &dir, &durable, &options, 1)?;
+        let (engine, shared) = open_with_rows(&disk, &dir, &durable, &options, 1, 0)?;
         let model = Model { point: engine.read_point(), ..Model::default() };
-        Ok(Self { disk, dir, options, engine, model, durable, gate: 0, row_bytes: 0, seed: 1 })
+        Ok(Self {
+            disk,
+            dir,
+            options,
+            engine,
+            shared,
+            model,
+            durable,
+            gate: 0,
+            row_bytes: 0,
+            seed: 1,
+        })
     }
 
     /// Writes one batch of `(family, key, value)`: data gets the next revision, the rest the next
@@ -268,6 +284,7 @@ impl World {
                 }
             };
             let seq = point.seq_max(*family);
+            let existed = self.model.get(*family, key, point).is_some();
             let versions =
                 self.model.families.entry(*family).or_default().entry(key.clone()).or_default();
             if *family == Family::Data && versions.contains_key(&seq) {
@@ -275,6 +292,9 @@ impl World {
             }
             versions.insert(seq, (ordinal, value.clone()));
             match value {
+                _ if *family == Family::Data => {
+                    batch.change(key.clone(), seq, ordinal, value.clone(), existed);
+                }
                 Some(value) => batch.put(*family, key.clone(), seq, ordinal, value.clone()),
                 None => batch.delete(*family, key.clone(), seq, ordinal),
             }
@@ -381,7 +401,8 @@ impl World {
         self.seed += 1;
         self.disk = image;
         let Self { disk, dir, durable, options, seed, row_bytes, .. } = self;
-        self.engine = open_with_rows(disk, dir, durable, options, *seed, *row_bytes)?;
+        (self.engine, self.shared) =
+            open_with_rows(disk, dir, durable, options, *seed, *row_bytes)?;
         let point = self.engine.durable_point();
         assert!(point.index >= known_durable.index, "durable state was lost");
         assert_eq!(self.engine.read_point(), point);
@@ -454,6 +475,9 @@ fn check_family(
     let mut backward = scan(true)?;
     backward.reverse();
     assert_eq!(backward, expected, "{family:?} backward at {at:?}");
+    if family == Family::Data {
+        check_lists(engine, model, at, &expected)?;
+    }
     let keys = model.families.get(&family).into_iter().flatten().map(|(key, _)| key.as_ref());
     let keys: Vec<&[u8]> = keys.filter(|key| family != Family::Data || model.owns(key)).collect();
     let cached = keys.iter().map(|key| engine.get_cached(family, key, at));
@@ -477,6 +501,45 @@ fn check_family(
         }
     }
     assert_eq!(engine.get(family, b"never written", at)?, None);
+    Ok(())
+}
+
+/// Compares lists and counts of several intervals with the `live` data at `at`.
+fn check_lists(
+    engine: &Engine,
+    model: &Model,
+    at: ReadPoint,
+    live: &[(Bytes, Record)],
+) -> Result<(), Error> {
+    let keys: Vec<_> = model.families.get(&Family::Data).into_iter().flatten().collect();
+    let key = |salt: usize| {
+        let number = (at.revision.0 as usize + at.index.0 as usize).wrapping_mul(salt);
+        keys.get(number % keys.len().max(1)).map_or_else(Bytes::new, |(key, _)| (*key).clone())
+    };
+    let ranges = [
+        (Bound::Unbounded, Bound::Unbounded),
+        (Bound::Included(key(3)), Bound::Excluded(key(11))),
+        (Bound::Excluded(key(5)), Bound::Included(key(7))),
+        (Bound::Included(key(13)), Bound::Included(key(13))),
+    ];
+    let cut = |(key, mut record): (Bytes, Record), values| {
+        if values == Values::Heads {
+            record.value.truncate(HEAD.0(&record.value));
+        }
+        (key, record)
+    };
+    let ways = [Values::Whole, Values::Heads].into_iter().cycle();
+    for (range, values) in ranges.into_iter().zip(ways.skip(at.index.0 as usize % 2)) {
+        let expected = live.iter().filter(|(key, _)| range.contains(key));
+        let expected: Vec<_> = expected.map(|found| cut(found.clone(), values)).collect();
+        let listed = engine.list(range.clone(), at, values)?.collect::<Result<Vec<_>, _>>()?;
+        let stored = listed.len() as u64;
+        let listed = listed.into_iter().filter(|(key, _)| model.owns(key));
+        let listed: Vec<_> = listed.map(|found| cut(found, values)).collect();
+        assert_eq!(listed, expected, "list of {range:?} at {at:?}");
+        let count = engine.count(range.clone(), at, None)?;
+        assert!(count.is_none_or(|n| n == stored), "{count:?} keys in {range:?} at {at:?}");
+    }
     Ok(())
 }
 

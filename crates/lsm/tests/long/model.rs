@@ -1,14 +1,15 @@
 //! Random operations under random options give the same results as the model.
 
+use std::ops::Bound;
 use std::path::Path;
 
 use bytes::Bytes;
 use holdfast_lsm::{
-    CompactionStyle, Completed, Compression, EngineOptions, ExpiresAt, Family, Staging,
+    CompactionStyle, Completed, Compression, EngineOptions, ExpiresAt, Family, Staging, inspect,
 };
 use proptest::prelude::*;
 
-use crate::harness::{Op, STAGED, World, check};
+use crate::harness::{HEAD, Op, STAGED, World, check, files_of};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -21,6 +22,7 @@ enum Step {
     Restart,
     Crash { keep_percent: u8, seed: u64 },
     Transfer,
+    AllowSummaries,
     Check,
 }
 
@@ -84,6 +86,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Restart),
         1 => crash(),
         1 => Just(Step::Transfer),
+        1 => Just(Step::AllowSummaries),
         3 => Just(Step::Check),
     ]
 }
@@ -115,6 +118,7 @@ fn options() -> impl Strategy<Value = EngineOptions> {
         compaction_part_bytes: 1 << blobs.1,
         // Any result is allowed, because it must not affect reads.
         expires_at: Some(ExpiresAt(|value| value.first().map(|byte| u64::from(*byte) * 8))),
+        head_bytes: None,
         manifest_bytes_max: 1 << counts.4,
         compression: std::array::from_fn(|level| compression[level.min(1)]),
     })
@@ -149,7 +153,17 @@ fn run(world: &mut World, step: &Step) {
             world.check();
         }
         Step::Transfer => transfer(world),
+        Step::AllowSummaries => world.shared.allow_summaries(),
         Step::Check => world.check(),
+    }
+}
+
+/// Removes the deletions of intervals of data, under which there are no counts.
+fn key_by_key(step: &mut Step) {
+    match step {
+        Step::Write(ops) => ops.retain(|op| !matches!(op, Op::DeleteRange(Family::Data, ..))),
+        Step::Interrupted(_, steps) => steps.iter_mut().for_each(key_by_key),
+        _ => {}
     }
 }
 
@@ -200,15 +214,28 @@ proptest! {
     fn any_operations_under_any_options_answer_like_the_model(
         options in options(),
         row_bytes in prop_oneof![Just(0u64), Just(2 << 10), Just(1 << 20)],
-        steps in prop::collection::vec(step(), 1..150),
+        (has_heads, has_ranges) in any::<(bool, bool)>(),
+        mut steps in prop::collection::vec(step(), 1..150),
     ) {
+        let options = EngineOptions { head_bytes: has_heads.then_some(HEAD), ..options };
         let mut world = World::with_rows(options, row_bytes);
-        for step in &steps {
+        for step in &mut steps {
+            if !has_ranges {
+                key_by_key(step);
+            }
             run(&mut world, step);
         }
         world.check();
+        world.shared.allow_summaries();
         world.flush();
         world.check();
+        let everything = (Bound::Unbounded, Bound::Unbounded);
+        let count = world.engine.count(everything, world.model.point, None).unwrap();
+        prop_assert!(has_ranges || count.is_some());
+        for path in files_of(&world.disk, &world.dir, ".tbl") {
+            let table = inspect::table(&world.disk, &path, true, &mut |_| false).unwrap();
+            prop_assert_eq!(table.problems, []);
+        }
         world.restart();
         world.check();
     }

@@ -71,6 +71,8 @@ pub(crate) struct Plan {
     pub(crate) collected_blobs: BTreeSet<u64>,
     /// Bytes of these values.
     pub(crate) moved_bytes: u64,
+    /// Whether the output has sums and outlines.
+    pub(crate) summarizes: bool,
     /// The version it was picked from, used to look up what is below the output.
     pub(crate) below: Arc<Version>,
 }
@@ -285,9 +287,16 @@ impl Picker<'_> {
             span,
             collected_blobs,
             moved_bytes,
+            summarizes: self.summarizes(),
             below,
         };
         (is_move || self.has_room(plan.bytes())).then_some(plan)
+    }
+
+    /// Whether compactions write sums. A range tombstone hides records without a weight, so sums
+    /// are derived again once it is gone.
+    fn summarizes(&self) -> bool {
+        self.claims.allows_summaries && !self.version.hides_data_ranges()
     }
 
     /// Returns the blob files that a compaction of these tables collects, and the bytes of values
@@ -413,6 +422,13 @@ impl Picker<'_> {
             .or_else(|| self.rewrite_where(|t| self.is_foreign(t)))
             .or_else(|| self.tombstones_of_level0())
             .or_else(|| self.merge_down_where(|level, t| self.may_hide(level, t)))
+            .or_else(|| self.without_sums())
+    }
+
+    /// Plans to rewrite a table whose data has no sums: counts have to scan as long as one is left.
+    fn without_sums(&self) -> Option<Plan> {
+        let lacks_sums = |t: &Table| !t.has_sums() && t.family(Family::Data).is_some();
+        self.summarizes().then(|| self.rewrite_where(lacks_sums)).flatten()
     }
 
     /// Whether space is wanted and `table` may hide enough of what it overlaps in the next level.

@@ -1,0 +1,88 @@
+//! A memtable's part of a count: the sum of the weights of its data (`table/sum.rs`).
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::memtable::Memtable;
+use crate::read::{Direction, KeyRange};
+use crate::types::{Batch, Family};
+
+/// A step along the list costs about as much as this many along the log, whose nodes are
+/// prefetched.
+const STEP_COST: usize = 8;
+
+/// The reasons why the weights of a memtable may not add up to its keys. They are set before the
+/// read point that they concern is published.
+#[derive(Default)]
+pub(super) struct Doubts {
+    has_unweighted: AtomicBool,
+    has_foreign: AtomicBool,
+}
+
+impl Doubts {
+    pub(super) fn note_unweighted(&self) {
+        self.has_unweighted.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Memtable {
+    /// Whether all its changes of data have a weight.
+    pub(crate) fn has_weights(&self) -> bool {
+        !self.doubts.has_unweighted.load(Ordering::Relaxed)
+            && self.ranges[Family::Data.index()].is_empty()
+    }
+
+    /// Whether [`Memtable::sum`] may be part of a count.
+    pub(crate) fn can_count(&self) -> bool {
+        self.has_weights() && !self.doubts.has_foreign.load(Ordering::Relaxed)
+    }
+
+    /// Notes whether it holds a data key outside a new span. Cost: a walk over all its data.
+    pub(crate) fn note_span(&self, owns: &dyn Fn(&[u8]) -> bool) {
+        let mut cursor = self.forward(Family::Data, None);
+        while cursor.entry().is_some_and(|entry| owns(entry.key)) {
+            cursor.next();
+        }
+        self.doubts.has_foreign.fetch_or(cursor.entry().is_some(), Ordering::Relaxed);
+    }
+
+    /// Notes whether a batch that was inserted has a data key outside the span.
+    pub(crate) fn note_batch(&self, batch: &Batch, owns: &dyn Fn(&[u8]) -> bool) {
+        let mut data = batch.operations().iter().filter(|o| o.family == Family::Data);
+        self.doubts.has_foreign.fetch_or(data.any(|o| !owns(&o.key)), Ordering::Relaxed);
+    }
+
+    /// Returns the sum of the weights of the data in `range` up to `seq_max`.
+    ///
+    /// Cost: the records in the range, or about twice the creations and deletions of all keys if
+    /// that is less. So neither a narrow range nor a long history is expensive.
+    pub(crate) fn sum(&self, range: &KeyRange, seq_max: u64) -> i64 {
+        let list = self.list(Family::Data);
+        if let Some(keys) = self.sum_in_order(range, seq_max, list.weighted_len() / STEP_COST) {
+            return keys;
+        }
+        let mut weighted = list.weighted(seq_max);
+        let mut keys = 0;
+        while let Some(entry) = weighted.entry() {
+            if range.contains(entry.key) {
+                keys += i64::from(entry.weight());
+            }
+            weighted.next();
+        }
+        keys
+    }
+
+    /// Returns the same sum; `None` if the range has at least `records_max` records.
+    fn sum_in_order(&self, range: &KeyRange, seq_max: u64, records_max: usize) -> Option<i64> {
+        let mut cursor = self.forward(Family::Data, range.lower.as_deref().map(|k| (k, u64::MAX)));
+        let mut keys = 0;
+        for _ in 0..records_max {
+            let entry = cursor.entry().filter(|e| !range.is_passed(e.key, Direction::Forward));
+            let Some(entry) = entry else { return Some(keys) };
+            if entry.seq <= seq_max {
+                keys += i64::from(entry.weight());
+            }
+            cursor.next();
+        }
+        None
+    }
+}

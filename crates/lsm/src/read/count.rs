@@ -1,0 +1,37 @@
+//! The number of live data keys in an interval, from the weights of records (`table/sum.rs`).
+
+use crate::error::Result;
+use crate::read::scan::{IsWanted, KeyRange, Passed};
+use crate::table::{Table, Tally};
+use crate::tree::TreeState;
+use crate::types::Family;
+
+/// Returns the number of keys of `range` that are live at `seq_max`; `None` if the weights do not
+/// add up to it. `span_epoch` is that of the tree's span.
+pub(crate) fn count_keys(
+    state: &TreeState,
+    range: &KeyRange,
+    seq_max: u64,
+    span_epoch: u64,
+    is_wanted: Option<IsWanted>,
+) -> Result<Option<u64>> {
+    if range.is_empty() {
+        return Ok(Some(0));
+    }
+    let is_touched = |table: &&Table| table.family(Family::Data).is_some_and(|f| range.touches(f));
+    let tables = || state.version.tables().map(AsRef::as_ref).filter(is_touched);
+    // Range tombstones have no weight, and foreign keys are dropped table by table.
+    let is_known = state.memtables().all(|memtable| memtable.can_count())
+        && !state.version.hides_data_ranges()
+        && tables().all(|table| table.has_sums() && table.properties().span_epoch == span_epoch);
+    if !is_known {
+        return Ok(None);
+    }
+    let mut keys: i64 = state.memtables().map(|memtable| memtable.sum(range, seq_max)).sum();
+    let mut passed = Passed { records: 0, is_wanted };
+    let mut tally = Tally { range, seq_max, passed: &mut passed };
+    for table in tables() {
+        keys += tally.table(table)?;
+    }
+    Ok(u64::try_from(keys).ok())
+}

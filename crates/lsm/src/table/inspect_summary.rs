@@ -1,0 +1,52 @@
+//! Compares the sums and the outline of a table with its records, for `inspect.rs`.
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::table::sum::{Sum, weight};
+use crate::table::walk::BlockWalk;
+
+/// What the data records of a table that were read so far imply.
+#[derive(Default)]
+pub(super) struct Implied {
+    /// The sum of the current block.
+    pub(super) sum: Sum,
+    /// The digest of the newest record of each key, which the outline must have as well.
+    pub(super) newest: Digest,
+    /// The key and the `existed` bit of the last record.
+    last: Option<(Vec<u8>, bool)>,
+}
+
+impl Implied {
+    /// Adds the record at `walk`; returns whether the bit of the record before it agrees.
+    pub(super) fn add(&mut self, walk: &BlockWalk) -> bool {
+        let Some(record) = walk.record() else { return true };
+        self.sum.add(Sum::of(weight(!record.is_tombstone, walk.existed()), record.seq));
+        let newer = self.last.replace((walk.key().to_vec(), walk.existed()));
+        match newer.filter(|(key, _)| key == walk.key()) {
+            Some((_, existed)) => existed != record.is_tombstone,
+            None => {
+                self.newest.add(walk);
+                true
+            }
+        }
+    }
+}
+
+/// A digest of records without their values.
+#[derive(Default)]
+pub(super) struct Digest(Xxh3);
+
+impl Digest {
+    pub(super) fn add(&mut self, walk: &BlockWalk) {
+        let Some(record) = walk.record() else { return };
+        self.0.update(walk.key());
+        let fields = [walk.key().len() as u64, record.seq, record.ordinal.into()];
+        for field in fields.into_iter().chain([record.is_tombstone.into()]) {
+            self.0.update(&field.to_le_bytes());
+        }
+    }
+
+    pub(super) fn value(&self) -> u64 {
+        self.0.digest()
+    }
+}

@@ -1,0 +1,93 @@
+//! The outline of a table: the newest record of each data key, with only the head of its value.
+//!
+//! Versions are stored side by side with their values, so a scan reads all history, and also every
+//! table whose records newer tables hide. A list merges the outlines instead, and then looks up the
+//! one value that it returns for a key, if it needs values at all.
+//!
+//! The outline is stored like a further family, after all others, and has no filter. A table has
+//! one only if it is small beside the data: otherwise, scanning the data costs little more.
+//!
+//! Storing values apart from their keys was the alternative. Every get would then read two blocks.
+
+use std::ops::Range;
+
+use crate::blob::BlobRef;
+use crate::table::block::Stored;
+use crate::tombstone::Stamp;
+
+/// An outline has at most one in this many bytes of the data.
+const DATA_SHARE: u64 = 8;
+/// Bytes by which it may exceed that share meanwhile, since short records may come first.
+const ADVANCE_BYTES: u64 = 64 << 10;
+/// Usual length of a record in a block, without its key and value.
+const FIXED_BYTES: u64 = 8;
+
+/// The outline of a table that is being written. It is kept in memory until the data is complete.
+#[derive(Default)]
+pub(super) struct OutlineBuilder {
+    records: Vec<Outlined>,
+    /// Keys and heads.
+    bytes: Vec<u8>,
+    /// References to long values whose heads are not known.
+    references: Vec<BlobRef>,
+}
+
+struct Outlined {
+    key: Range<usize>,
+    stamp: Stamp,
+    value: Value,
+}
+
+#[derive(Clone, Copy)]
+enum Value {
+    Tombstone,
+    /// The head follows the key, and has this length.
+    Head(usize),
+    Reference(usize),
+}
+
+impl OutlineBuilder {
+    /// Adds the newest record of the next key.
+    pub(super) fn add(&mut self, key: &[u8], stamp: Stamp, head: Stored<'_>) {
+        let place = self.bytes.len()..self.bytes.len() + key.len();
+        self.bytes.extend_from_slice(key);
+        let value = match head {
+            Stored::Tombstone => Value::Tombstone,
+            Stored::Inline(head) => {
+                self.bytes.extend_from_slice(head);
+                Value::Head(head.len())
+            }
+            Stored::Blob(reference) => {
+                self.references.push(reference);
+                Value::Reference(self.references.len() - 1)
+            }
+        };
+        self.records.push(Outlined { key: place, stamp, value });
+    }
+
+    /// Whether it is small enough beside `data_bytes` of keys and values.
+    pub(super) fn is_worth_writing(&self, data_bytes: u64) -> bool {
+        self.stored_bytes() <= data_bytes / DATA_SHARE
+    }
+
+    /// Whether it may still turn out small enough.
+    pub(super) fn is_worth_continuing(&self, data_bytes: u64) -> bool {
+        self.stored_bytes() <= data_bytes / DATA_SHARE + ADVANCE_BYTES
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.bytes.len() as u64 + self.records.len() as u64 * FIXED_BYTES
+    }
+
+    /// Iterates over the records in order.
+    pub(super) fn records(&self) -> impl Iterator<Item = (&[u8], Stamp, Stored<'_>)> {
+        self.records.iter().map(|Outlined { key, stamp, value }| {
+            let value = match *value {
+                Value::Tombstone => Stored::Tombstone,
+                Value::Head(bytes) => Stored::Inline(&self.bytes[key.end..key.end + bytes]),
+                Value::Reference(number) => Stored::Blob(self.references[number]),
+            };
+            (&self.bytes[key.clone()], *stamp, value)
+        })
+    }
+}

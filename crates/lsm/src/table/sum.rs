@@ -1,0 +1,143 @@
+//! Counts the live keys of an interval without visiting them.
+//!
+//! Every data record has a bit, `existed`: whether the next older record of its key, in any table,
+//! has a value. The *weight* of a record is +1 if it creates its key, −1 if it deletes it, and 0
+//! otherwise. The weights of a key up to a revision add up to 1 if it is live then, and to 0 if it
+//! is not. So a count is a sum over records in any order: tables need not be merged, and the sums
+//! of blocks and partitions can be stored in the indexes.
+//!
+//! A number of live keys per block would not do, because a block does not know what hides its keys.
+
+use std::ops::Range;
+
+use crate::codec::{Decoder, Encode};
+use crate::error::Result;
+use crate::read::{KeyRange, Passed};
+use crate::table::format::Handle;
+use crate::table::reader::{Fill, Table};
+use crate::table::walk::BlockWalk;
+use crate::types::Family;
+
+/// Returns the weight of a record.
+#[inline]
+pub(crate) fn weight(has_value: bool, existed: bool) -> i32 {
+    i32::from(has_value) - i32::from(existed)
+}
+
+/// The weights of a block or a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sum {
+    /// Creations minus deletions.
+    pub(crate) keys: i32,
+    /// The sequence number from which on readers see all of them; 0 if there are none.
+    pub(crate) final_from: u64,
+}
+
+impl Sum {
+    /// Returns the sum of one record.
+    #[inline]
+    pub(crate) fn of(weight: i32, seq: u64) -> Self {
+        Self { keys: weight, final_from: if weight == 0 { 0 } else { seq.max(1) } }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, other: Self) {
+        self.keys = self.keys.wrapping_add(other.keys);
+        self.final_from = self.final_from.max(other.final_from);
+    }
+
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        out.put_u32(self.keys.cast_unsigned());
+        out.put_u64(self.final_from);
+    }
+
+    pub(crate) fn decode(decoder: &mut Decoder<'_>) -> Option<Self> {
+        Some(Self { keys: decoder.u32()?.cast_signed(), final_from: decoder.u64()? })
+    }
+}
+
+/// The records whose weights are added up.
+pub(crate) struct Tally<'a> {
+    pub(crate) range: &'a KeyRange,
+    pub(crate) seq_max: u64,
+    pub(crate) passed: &'a mut Passed,
+}
+
+impl Tally<'_> {
+    /// Returns the sum of the weights in a table that has sums.
+    ///
+    /// Cost: the blocks at both ends of the range, and those with a weight after `seq_max`.
+    pub(crate) fn table(&mut self, table: &Table) -> Result<i64> {
+        let Some(data) = table.family(Family::Data).filter(|data| data.seq_min <= self.seq_max)
+        else {
+            return Ok(0);
+        };
+        let mut blocks = table.blocks(Family::Data);
+        // The blocks that have only keys of the range.
+        let mut inner = blocks.clone();
+        if let Some(lower) = self.range.lower.as_ref().filter(|lower| **lower > data.key_min) {
+            blocks.start = table.seek(Family::Data, lower)?;
+            inner.start = blocks.start + 1;
+        }
+        if let Some(upper) = self.range.upper.as_ref().filter(|upper| **upper <= data.key_max) {
+            inner.end = table.seek(Family::Data, upper)?;
+            blocks.end = blocks.end.min(inner.end + 1);
+        }
+        let mut keys = 0;
+        let mut part = table.top().part_of(blocks.start);
+        while !blocks.is_empty() && part < table.top().len() {
+            let (described, _) = table.top().blocks(part);
+            let end = described.end.min(blocks.end);
+            let is_inner = inner.start <= described.start && described.end <= inner.end;
+            keys += match self.stored(table.top().sum(part), is_inner) {
+                Some(keys) => keys,
+                None => self.partition(table, part, blocks.start..end, &inner)?,
+            };
+            (blocks.start, part) = (end, part + 1);
+        }
+        Ok(keys)
+    }
+
+    /// Returns a stored sum if it is the answer for its block or partition.
+    fn stored(&self, sum: Sum, is_inner: bool) -> Option<i64> {
+        let applies = sum.final_from == 0 || is_inner && sum.final_from <= self.seq_max;
+        applies.then_some(i64::from(sum.keys))
+    }
+
+    fn partition(
+        &mut self,
+        table: &Table,
+        part: usize,
+        blocks: Range<usize>,
+        inner: &Range<usize>,
+    ) -> Result<i64> {
+        let Some(partition) = table.partition(part, Fill::FromDisk)? else { return Ok(0) };
+        let mut keys = 0;
+        for number in blocks {
+            let Some((handle, (seq_min, _))) = partition.block(number) else { break };
+            keys += match self.stored(partition.sum(number), inner.contains(&number)) {
+                Some(keys) => keys,
+                None if seq_min > self.seq_max => 0,
+                None => self.block(table, handle)?,
+            };
+        }
+        Ok(keys)
+    }
+
+    fn block(&mut self, table: &Table, handle: Handle) -> Result<i64> {
+        let damaged = || table.damaged(handle);
+        let block = table.block(handle, Fill::FromDisk)?.ok_or_else(damaged)?;
+        let mut walk = BlockWalk::new();
+        walk.enter_forward(block, None).ok_or_else(damaged)?;
+        let mut keys = 0;
+        while walk.forward().ok_or_else(damaged)? {
+            self.passed.count()?;
+            let Some(record) = walk.record() else { break };
+            let weight = weight(!record.is_tombstone, walk.existed());
+            if weight != 0 && record.seq <= self.seq_max && self.range.contains(walk.key()) {
+                keys += i64::from(weight);
+            }
+        }
+        Ok(keys)
+    }
+}
