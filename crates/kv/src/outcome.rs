@@ -75,6 +75,8 @@ pub enum Outcome {
         /// `Suspend` examines this. It gives up after some 250,000 records of deleted keys, which
         /// replicas drop at different times.
         is_empty: bool,
+        /// The revision up to which history is compacted.
+        compacted: Revision,
     },
     /// The operation was a no-op.
     Noop,

@@ -346,6 +346,7 @@ impl<'a> Look<'a> {
         self.again.keys += import.versions.len();
         self.known.data.reserve(import.versions.len().min(WALK_MAX));
         import.leases.iter().try_for_each(|lease| self.lease_of(lease.id))?;
+        import.removed_leases.iter().try_for_each(|id| self.lease_of(*id))?;
         import.versions.iter().try_for_each(|version| {
             self.version(&version.key, false)?;
             self.lease_of(version.lease_id)

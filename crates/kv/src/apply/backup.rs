@@ -160,6 +160,7 @@ impl Applier<'_> {
             revision: self.work.revision,
             clock_ms: self.work.clock_ms,
             is_empty,
+            compacted: self.compacted,
         }
     }
 

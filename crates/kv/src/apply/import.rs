@@ -14,6 +14,7 @@ use holdfast_model::{LeaseId, Revision};
 
 use super::data::lease_of;
 use super::{Applier, OrStop};
+use crate::auth::{AuthPart, AuthStore};
 use crate::command::{Import, KeyVersion};
 use crate::validate::Limits;
 use crate::{Entry, EventKind, Outcome, Refusal};
@@ -35,11 +36,14 @@ impl Applier<'_> {
         }
         let malformed = |_| Refusal::Malformed { what: "import breaks a limit or a rule" };
         Limits::default().import(import).map_err(malformed)?;
+        let highest = import.versions.iter().map(|version| version.revision).max().unwrap_or(0);
+        let newest = self.work.revision.max(Revision(highest.max(import.revision)));
+        let compacted = Revision(import.compact_revision);
+        if compacted > newest {
+            return Err(Refusal::FutureRevision { newest }.into());
+        }
         let mut touched = BTreeSet::new();
-        let auth = match import.auth.is_empty() {
-            true => None,
-            false => Some(self.auth.with_saved(&import.auth, &import.token_key, &mut touched)?),
-        };
+        let auth = self.imported_auth(import, &mut touched)?;
         let had_no_deletions = self.backup.has_no_deletions(self.work.revision);
         let savepoint = self.work.savepoint();
         if let Err(stop) = self.import_records(import, had_no_deletions) {
@@ -47,6 +51,10 @@ impl Applier<'_> {
             return Err(stop);
         }
         self.work.keep(savepoint);
+        self.work.revision = newest;
+        if compacted > self.compacted {
+            self.compact_to(compacted);
+        }
         if let Some(auth) = auth {
             self.auth = Arc::new(auth);
             touched.iter().for_each(|part| self.store_auth(part));
@@ -56,12 +64,27 @@ impl Applier<'_> {
         let backup = self.backup_mut();
         // A copy, which does not keep the log entry in memory.
         backup.cursor = Bytes::copy_from_slice(&import.cursor);
-        backup.has_imported_users |= !import.auth.is_empty();
+        backup.has_imported_users |= import.has_users();
         // No range reaches the highest revision, whereas an import may leave it at revision 1.
         backup.undeleted_revision =
             if had_no_deletions && !has_deletions { revision } else { u64::MAX };
         self.has_imported = true;
         Ok(self.filled(false))
+    }
+
+    /// Returns the users after the import, if it changes them.
+    fn imported_auth(
+        &self,
+        import: &Import,
+        touched: &mut BTreeSet<AuthPart>,
+    ) -> Result<Option<AuthStore>, Refusal> {
+        let Import { auth, auth_set, token_key, .. } = import;
+        let has_served = !self.backup.has_imported_users;
+        match auth_set {
+            Some(set) => self.auth.replaced_by(set, token_key, has_served, touched).map(Some),
+            None if auth.is_empty() => Ok(None),
+            None => self.auth.with_saved(auth, token_key, touched).map(Some),
+        }
     }
 
     fn import_records(&mut self, import: &Import, had_no_deletions: bool) -> OrStop<()> {
@@ -71,7 +94,7 @@ impl Applier<'_> {
         for version in &import.versions {
             self.import_version(version, had_no_deletions)?;
         }
-        Ok(())
+        import.removed_leases.iter().try_for_each(|id| self.remove_unused_lease(LeaseId(*id)))
     }
 
     fn import_version(&mut self, version: &KeyVersion, had_no_deletions: bool) -> OrStop<()> {
@@ -100,13 +123,14 @@ impl Applier<'_> {
             lease: LeaseId(version.lease_id),
             expires_at_ms: version.expires_at_ms,
         };
+        let existed = old.is_some();
         let old_lease = lease_of(old.as_ref());
         let old_expiry = old.map_or(0, |old| old.entry.expires_at_ms);
         self.check_lease(entry.lease, old_lease)?;
         self.reindex(key, (old_expiry, old_lease), (entry.expires_at_ms, entry.lease));
         self.reattach(key, old_lease, entry.lease)?;
         let kind = if version.is_deletion() { EventKind::Delete } else { EventKind::Put };
-        self.work.import(kind, entry);
+        self.work.import(kind, entry, version.ordinal, existed);
         Ok(())
     }
 }

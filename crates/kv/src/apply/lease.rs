@@ -68,6 +68,18 @@ impl Applier<'_> {
         Ok(())
     }
 
+    /// Removes a lease for an import, if it exists. This never makes a revision.
+    pub(super) fn remove_unused_lease(&mut self, id: LeaseId) -> OrStop<()> {
+        let Some(record) = self.lease(id)? else { return Ok(()) };
+        if record.attached > 0 {
+            let what = "a lease to remove still has keys or locks; import their deletions first";
+            return Err(Refusal::Malformed { what }.into());
+        }
+        self.work.unindex(&Due::new(record.indexed_ms, Subject::Lease(id)));
+        self.set_lease(id, None);
+        Ok(())
+    }
+
     pub(super) fn renew(&mut self, renew: &Renew) -> OrStop<Outcome> {
         self.configured()?;
         let mut renewals = Vec::with_capacity(renew.leases.len());

@@ -280,7 +280,7 @@ fn place_of(permissions: &[AuthPermission], key: &Bytes, end: &Bytes) -> Result<
 }
 
 /// Whether a permission is for keys that can exist.
-pub(super) fn is_for_some_key(permission: &AuthPermission) -> bool {
+fn is_for_some_key(permission: &AuthPermission) -> bool {
     let AuthPermission { key, range_end, .. } = permission;
     !key.is_empty() && (range_end.is_empty() || range_end.as_ref() == [0] || key < range_end)
 }

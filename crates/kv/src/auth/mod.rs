@@ -6,7 +6,8 @@
 //! * The revision starts at 1, grows by one with every change of users and roles, and never
 //!   otherwise: a command that was authorized at the current revision was authorized by the current
 //!   rules. Enabling does not change it, as in etcd; no command was authorized before that. For
-//!   the same reason an import, which precedes enabling, only raises it to the saved one.
+//!   the same reason an import, which precedes enabling, only raises it to the saved one. An
+//!   import that replaces rules under which clients were served raises it by at least one.
 //! * A refused change changes nothing.
 //! * While authentication is enabled, `root` keeps existing and keeps its role, so that there is
 //!   always an administrator.
@@ -17,6 +18,7 @@ mod change;
 mod keys;
 mod refusal;
 mod saved;
+mod set;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -264,7 +266,9 @@ impl AuthUser {
 impl AuthRole {
     /// Returns a role with permissions that are sorted by key and range end.
     pub fn new(permissions: Vec<AuthPermission>) -> Self {
-        let (reads, writes) = KeySet::of(&permissions);
+        // An imported permission can have an empty key, with which it allows nothing in etcd.
+        let keyless = permissions.partition_point(|permission| permission.key.is_empty());
+        let (reads, writes) = KeySet::of(&permissions[keyless..]);
         Self { permissions, reads, writes }
     }
 

@@ -105,7 +105,7 @@ impl AuthStore {
         Ok(store)
     }
 
-    fn check_limits(&self) -> Result<(), Refusal> {
+    pub(super) fn check_limits(&self) -> Result<(), Refusal> {
         let sizes = [
             ("users", AUTH_USERS_MAX as u64, self.users.len() as u64),
             ("roles", AUTH_ROLES_MAX as u64, self.roles.len() as u64),
@@ -126,9 +126,8 @@ fn name_from(bytes: &[u8]) -> Result<&str, Refusal> {
 
 fn role_from(content: Bytes) -> Result<AuthRole, Refusal> {
     let AuthRoleRecord { permissions } = unseal("meta", content).map_err(|_| INVALID)?;
-    let is_known = |permission: &AuthPermission| {
-        AuthVerb::try_from(permission.verb).is_ok() && super::change::is_for_some_key(permission)
-    };
+    // A role that came from etcd can have permissions for no key.
+    let is_known = |permission: &AuthPermission| AuthVerb::try_from(permission.verb).is_ok();
     let is_valid = permissions.len() <= AUTH_ROLE_PERMISSIONS_MAX
         && permissions.iter().all(is_known)
         && permissions.is_sorted_by(|a, b| (&a.key, &a.range_end) < (&b.key, &b.range_end));

@@ -13,13 +13,15 @@ use std::fmt;
 use bytes::Bytes;
 use prost::Message;
 
+use super::AuthSet;
+
 /// Longest time for which a mark is kept, milliseconds: one day.
 pub const MARK_KEEP_MS_MAX: u64 = 24 * 3_600 * 1_000;
 /// Longest name of the holder of a mark, bytes.
 pub const MARK_HOLDER_BYTES_MAX: usize = 255;
 /// Maximum number of kept marks of a range. A further one evicts the oldest.
 pub const KEPT_MARKS_MAX: usize = 128;
-/// Maximum number of leases, versions and auth records of one [`Import`] together.
+/// Maximum number of leases, versions, auth records and removed leases of one [`Import`] together.
 pub const IMPORT_RECORDS_MAX: usize = 10_000;
 /// Longest cursor of an [`Import`], bytes.
 pub const IMPORT_CURSOR_BYTES_MAX: usize = 8 << 10;
@@ -111,10 +113,42 @@ pub struct Import {
     /// the record that enables it comes last.
     #[prost(message, repeated, tag = "6")]
     pub auth: Vec<SavedAuthRecord>,
-    /// [`AUTH_TOKEN_KEY_BYTES`](super::AUTH_TOKEN_KEY_BYTES) random bytes unless `auth` is empty.
-    /// They become the key that signs tokens if `auth` enables authentication.
+    /// [`AUTH_TOKEN_KEY_BYTES`](super::AUTH_TOKEN_KEY_BYTES) random bytes if the import has users.
+    /// They become the key that signs tokens if it enables authentication.
     #[prost(bytes = "bytes", tag = "7")]
     pub token_key: Bytes,
+    /// Replaces all users, roles and authentication settings, even while authentication is enabled.
+    /// `auth` must be empty then.
+    #[prost(message, optional, tag = "8")]
+    pub auth_set: Option<AuthSet>,
+    /// Leases that are removed after the versions are stored. Nothing may be attached to them by
+    /// then. Unknown IDs are ignored.
+    #[prost(uint64, repeated, tag = "9")]
+    pub removed_leases: Vec<u64>,
+    /// The range's revision rises to at least this one.
+    #[prost(uint64, tag = "10")]
+    pub revision: u64,
+    /// Finally, the compacted revision rises to at least this one. It must not exceed the range's
+    /// revision after the import.
+    #[prost(uint64, tag = "11")]
+    pub compact_revision: u64,
+}
+
+impl Import {
+    /// Returns the number of records that count toward [`IMPORT_RECORDS_MAX`].
+    pub fn records(&self) -> usize {
+        self.leases.len() + self.versions.len() + self.auth.len() + self.removed_leases.len()
+    }
+
+    /// Whether it changes users, roles or authentication settings.
+    pub fn has_users(&self) -> bool {
+        !self.auth.is_empty() || self.auth_set.is_some()
+    }
+
+    /// Whether it can change nothing but the cursor.
+    pub fn is_blank(&self) -> bool {
+        self.records() == 0 && !self.has_users() && self.revision == 0 && self.compact_revision == 0
+    }
 }
 
 /// One version of a key.
@@ -141,6 +175,9 @@ pub struct KeyVersion {
     /// Range time at which the key expires, milliseconds; 0 for never.
     #[prost(uint64, tag = "7")]
     pub expires_at_ms: u64,
+    /// The place of the change within its revision, which orders events. A backup has 0 here.
+    #[prost(uint32, tag = "8")]
+    pub ordinal: u32,
 }
 
 impl KeyVersion {
@@ -185,6 +222,10 @@ impl fmt::Debug for Import {
             .field("leases", &self.leases.len())
             .field("versions", &self.versions.len())
             .field("auth", &self.auth.len())
+            .field("auth_set", &self.auth_set)
+            .field("removed_leases", &self.removed_leases.len())
+            .field("revision", &self.revision)
+            .field("compact_revision", &self.compact_revision)
             .finish_non_exhaustive()
     }
 }

@@ -12,6 +12,7 @@
 
 mod alarm;
 mod auth;
+mod auth_set;
 mod backup;
 mod data;
 mod etcd;
@@ -30,6 +31,7 @@ pub use auth::{
     AUTH_TOKEN_KEY_BYTES, AuthEnable, AuthName, AuthPermission, AuthRoleGrant, AuthRoleRevoke,
     AuthUserAdd, AuthUserChangePassword, AuthUserRole, AuthVerb, EtcdAuth, EtcdAuthChange,
 };
+pub use auth_set::{AuthSet, AuthSetRole, AuthSetUser};
 pub use backup::{
     Advance, IMPORT_CURSOR_BYTES_MAX, IMPORT_RECORDS_MAX, Import, KEPT_MARKS_MAX, KeyVersion,
     MARK_HOLDER_BYTES_MAX, MARK_KEEP_MS_MAX, Mark, REVISION_MAX, ReleaseMarks, Resume,

@@ -14,10 +14,11 @@ use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::{Change, ReadPoint, VersionPosition, VersionQuery};
 use holdfast_model::{History, LeaseId, RangeEpoch, Revision, Span, position as position_of};
+use prost::Message;
 
 use super::{Published, Reader};
 use crate::backup_state::KeptMark;
-use crate::command::{KeyVersion, SavedAuthRecord, SavedLease};
+use crate::command::{AuthSet, KeyVersion, SavedAuthRecord, SavedLease};
 use crate::{Entry, Error, Result};
 
 /// The size at which a page ends at the latest, bytes.
@@ -41,6 +42,8 @@ pub enum BackupPart {
     Leases = 2,
     /// The roles, users and authentication settings that an etcd keyspace has now.
     Auth = 3,
+    /// The same in one page of any size, as an [`AuthSet`].
+    AuthSet = 4,
 }
 
 /// The parameters of a [`BackupPage`].
@@ -94,6 +97,8 @@ pub struct BackupPage {
     pub leases: Vec<SavedLease>,
     /// By name.
     pub auth: Vec<SavedAuthRecord>,
+    /// Set for [`BackupPart::AuthSet`].
+    pub auth_set: Option<AuthSet>,
     /// The cursor of the next page; empty after the last page. Other pages can have no records.
     pub next: Bytes,
     /// The `since` that was used.
@@ -193,6 +198,11 @@ impl Reader {
             }
             BackupPart::Leases => self.fill_leases(&mut page, position, bytes_max)?,
             BackupPart::Auth => fill_auth(&mut page, &published, position, bytes_max),
+            BackupPart::AuthSet if position.is_some() => return Err(BAD_CURSOR),
+            BackupPart::AuthSet => {
+                page.bytes = page.auth_set.insert(published.auth.to_set()).encoded_len();
+                None
+            }
         };
         if let Some(next) = next {
             page.next = [&[request.part as u8], next.as_slice()].concat().into();
@@ -284,8 +294,8 @@ fn empty_page(
         return Err(Error::Future { newest: point.revision });
     }
     let (versions, leases, auth) = (Vec::new(), Vec::new(), Vec::new());
-    let next = Bytes::new();
-    Ok(BackupPage { versions, leases, auth, next, since, upto, span, point, bytes: 0 })
+    let (auth_set, next) = (None, Bytes::new());
+    Ok(BackupPage { versions, leases, auth, auth_set, next, since, upto, span, point, bytes: 0 })
 }
 
 /// Refuses a read from `since` on unless the replicated state says that its history is kept.
@@ -340,5 +350,6 @@ fn key_version(change: Change) -> Result<KeyVersion> {
         version: entry.version,
         lease_id: entry.lease.0,
         expires_at_ms: entry.expires_at_ms,
+        ordinal: 0,
     })
 }

@@ -1,12 +1,16 @@
 //! Checks of operations on users before they are proposed. Apply checks everything for which etcd
 //! has an error of its own.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use holdfast_model::limits::NAME_BYTES_MAX;
 
 use super::{Checked, Limits, at_least, at_most, rule};
-use crate::auth::AUTH_HASH_BYTES_MAX;
-use crate::command::{AUTH_TOKEN_KEY_BYTES, AuthPermission, AuthVerb, EtcdAuth, EtcdAuthChange};
+use crate::auth::{AUTH_HASH_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX, AUTH_ROLES_MAX, AUTH_USERS_MAX};
+use crate::command::{
+    AUTH_TOKEN_KEY_BYTES, AuthPermission, AuthSet, AuthVerb, EtcdAuth, EtcdAuthChange,
+};
 
 impl Limits {
     pub(super) fn etcd_auth(&self, auth: &EtcdAuth) -> Checked {
@@ -53,6 +57,22 @@ impl Limits {
         }
     }
 
+    pub(super) fn auth_set(&self, set: &AuthSet) -> Checked {
+        at_most("number of users", AUTH_USERS_MAX, set.users.len())?;
+        at_most("number of roles", AUTH_ROLES_MAX, set.roles.len())?;
+        distinct(set.users.iter().map(|user| &user.name))?;
+        distinct(set.roles.iter().map(|role| &role.name))?;
+        for user in &set.users {
+            hash(&user.password_hash)?;
+            user.roles.iter().try_for_each(|role| stored_name(role))?;
+        }
+        set.roles.iter().try_for_each(|role| {
+            let given = role.permissions.len();
+            at_most("number of permissions in the role", AUTH_ROLE_PERMISSIONS_MAX, given)?;
+            role.permissions.iter().try_for_each(|permission| self.permission(permission))
+        })
+    }
+
     fn permission(&self, permission: &AuthPermission) -> Checked {
         if AuthVerb::try_from(permission.verb).is_err() {
             return rule("permission type must be read, write or both");
@@ -68,6 +88,19 @@ impl Limits {
 
 fn name(name: &str) -> Checked {
     at_most("user or role name size in bytes", NAME_BYTES_MAX, name.len())
+}
+
+fn stored_name(stored: &str) -> Checked {
+    if stored.is_empty() { rule("user or role name must not be empty") } else { name(stored) }
+}
+
+/// Checks the names of all users, or of all roles.
+fn distinct<'a>(mut names: impl Iterator<Item = &'a String>) -> Checked {
+    let mut seen = BTreeSet::new();
+    names.try_for_each(|name| match seen.insert(name) {
+        true => stored_name(name),
+        false => rule("two users or two roles to import have the same name"),
+    })
 }
 
 fn hash(hash: &Bytes) -> Checked {

@@ -11,13 +11,21 @@ use crate::command::{
 impl Limits {
     /// Checks everything about an import that does not depend on the state of the range.
     pub(crate) fn import(&self, import: &Import) -> Checked {
-        let records = import.leases.len() + import.versions.len() + import.auth.len();
-        at_most("number of records to import", IMPORT_RECORDS_MAX, records)?;
+        at_most("number of records to import", IMPORT_RECORDS_MAX, import.records())?;
         at_most("import cursor size in bytes", IMPORT_CURSOR_BYTES_MAX, import.cursor.len())?;
         if import.cursor <= import.after {
             return rule("the cursor of an import must sort after the previous cursor");
         }
-        if !import.auth.is_empty() {
+        bounded("revision", import.revision)?;
+        bounded("compact revision", import.compact_revision)?;
+        if let Some(set) = &import.auth_set {
+            bounded("auth revision", set.revision)?;
+            self.auth_set(set)?;
+            if !import.auth.is_empty() {
+                return rule("an import cannot both add auth records and replace all users");
+            }
+        }
+        if import.has_users() {
             at_least("token key size in bytes", AUTH_TOKEN_KEY_BYTES, import.token_key.len())?;
             at_most("token key size in bytes", AUTH_TOKEN_KEY_BYTES, import.token_key.len())?;
         }
@@ -56,7 +64,12 @@ pub(super) fn mark(mark: &Mark) -> Checked {
 }
 
 pub(super) fn floor(floor: u64) -> Checked {
-    if floor > REVISION_MAX { too_large("revision floor", REVISION_MAX, floor) } else { Ok(()) }
+    bounded("revision floor", floor)
+}
+
+/// Checks a revision for which 0 is allowed.
+fn bounded(what: &'static str, revision: u64) -> Checked {
+    if revision > REVISION_MAX { too_large(what, REVISION_MAX, revision) } else { Ok(()) }
 }
 
 /// Checks a number from 1 to `limit`.

@@ -66,6 +66,7 @@ fn version_of(event: &Event) -> KeyVersion {
         version: entry.version,
         lease_id: entry.lease.0,
         expires_at_ms: entry.expires_at_ms,
+        ordinal: 0,
     }
 }
 

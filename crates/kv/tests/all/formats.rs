@@ -113,6 +113,7 @@ fn backups() -> Vec<(&'static str, Operation)> {
         version: 2,
         lease_id: 7,
         expires_at_ms: 6_000,
+        ordinal: 0,
     };
     let import = Import {
         after: "a".into(),
@@ -121,6 +122,7 @@ fn backups() -> Vec<(&'static str, Operation)> {
         versions: vec![version],
         auth: vec![SavedAuthRecord { name: "role/r".into(), content: "\x01".into() }],
         token_key: Bytes::from_static(&[7; AUTH_TOKEN_KEY_BYTES]),
+        ..Import::default()
     };
     vec![
         ("mark", Mark { holder: "daily".into(), cut: 3, keep_ms: 1_000, retain_cut: 2 }.into()),

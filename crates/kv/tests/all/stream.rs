@@ -58,6 +58,7 @@ fn restore_step() -> impl Strategy<Value = Step> {
                 version,
                 lease_id: lease,
                 expires_at_ms: expires * revision * 1_000,
+                ordinal: 0,
             },
         },
     );

@@ -139,6 +139,7 @@ fn import(args: &[&str]) -> Import {
             version,
             lease_id: number("lease"),
             expires_at_ms: number("until"),
+            ordinal: 0,
         });
     }
     import
