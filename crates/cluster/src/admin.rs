@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_gateway::api::{ApiError, Call, ClusterAdmin, Items, Reply};
 use holdfast_gateway::roles::UserChange;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
@@ -189,6 +189,15 @@ impl ClusterAdmin for Admin {
             let changed = self.0.keyspaces.alter(&request, call.deadline).await?;
             Ok(v1::AlterKeyspaceResponse { keyspace: Some(changed) })
         })
+    }
+
+    fn mark_suspended<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: KeyspaceId,
+        is_suspended: bool,
+    ) -> Reply<'a, ()> {
+        Box::pin(self.0.keyspaces.mark_suspended(keyspace, is_suspended, call.deadline))
     }
 
     fn replace_keyspace<'a>(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_model::{ClusterMap, NodeId, RangeId};
+use holdfast_model::{ClusterMap, ETCD_KEYSPACE, KeyspaceKind, NodeId, RangeId};
 use holdfast_wire::v1::{Availability, StatusResponse};
 
 use crate::assessment::{Assessment, Observation, Observations, Presence};
@@ -61,6 +61,7 @@ pub(crate) fn of(
     add(Kind::Growth, growth(assessment));
     let late = assessment.backups.iter().filter(|schedule| schedule.late);
     add(Kind::Warning, late.map(describe_backups).collect());
+    add(Kind::Warning, suspended(map));
     add(Kind::Warning, without_third_node(map, assessment).into_iter().collect());
     add(Kind::Warning, relayed(observations).into_iter().collect());
     findings.sort_by_key(|finding| finding.kind);
@@ -95,6 +96,15 @@ fn outages(observations: &Observations<'_>, assessment: &Assessment) -> Vec<Stri
         sentence(Availability::Unspecified, unknown, "most replicas did not respond"),
     ];
     sentences.into_iter().flatten().collect()
+}
+
+/// Returns a sentence for each suspended etcd keyspace, except those that a replacement has set
+/// aside under another name.
+fn suspended(map: &ClusterMap) -> Vec<String> {
+    let all = map.keyspaces.values().filter(|one| one.suspended && one.kind == KeyspaceKind::Etcd);
+    let awaited = all.filter(|one| one.original_name.is_none() || one.name == ETCD_KEYSPACE);
+    let state = "is suspended: it rejects clients until its import or restore is complete";
+    awaited.map(|one| format!("keyspace {:?} {state}", one.name)).collect()
 }
 
 /// Returns a sentence for each keyspace that rejects writes because of its quota or an alarm.

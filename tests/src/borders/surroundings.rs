@@ -138,6 +138,8 @@ impl Surroundings {
             ("holdfast.v1.ReplaceKeyspaceRequest", "with") => text("team-restored"),
             ("holdfast.v1.ReplaceKeyspaceRequest", "with_id") => Some(Value::U64(1_000)),
             ("holdfast.v1.ImportRequest", "cursor") => bytes(&[u8::MAX]),
+            ("holdfast.v1.EtcdUser" | "holdfast.v1.EtcdRole", "name") => text(NEW_NAME),
+            ("holdfast.v1.EtcdPermission", "read") => Some(Value::Bool(true)),
             ("holdfast.v1.KeyVersion", "revision" | "create_revision" | "version")
             | ("holdfast.v1.SavedLease", "id" | "ttl_ms") => Some(Value::U64(60_000)),
             ("holdfast.v1.ClaimScheduleRequest", "runner_id") => bytes(OWNER),

@@ -11,6 +11,7 @@ mod first_leader;
 mod ranges;
 mod reconciler;
 mod replacement;
+mod suspension;
 
 use std::sync::Arc;
 

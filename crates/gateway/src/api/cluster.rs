@@ -1,6 +1,6 @@
 //! The cluster: founding, map, status, keyspaces, leadership.
 
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{KeyspaceId, NodeId, RangeId};
 use holdfast_wire::system::v1::AuthRecord;
 use holdfast_wire::v1;
 
@@ -89,6 +89,15 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         call: &'a Call,
         request: v1::AlterKeyspaceRequest,
     ) -> Reply<'a, v1::AlterKeyspaceResponse>;
+
+    /// Sets whether the map shows a keyspace as suspended. It does not affect its ranges, and
+    /// leaves a keyspace alone that takes part in a replacement.
+    fn mark_suspended<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: KeyspaceId,
+        is_suspended: bool,
+    ) -> Reply<'a, ()>;
 
     /// Gives a keyspace the name of another one, and puts it into service.
     fn replace_keyspace<'a>(

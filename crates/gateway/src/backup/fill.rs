@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_env::defect;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Advance, Resume, Suspend};
-use holdfast_model::RangeId;
+use holdfast_model::{KeyspaceKind, RangeId};
 use holdfast_wire::v1;
 
 use super::{BackupService, messages, system_range};
@@ -29,6 +29,10 @@ impl BackupService {
         self.topology.local.admit()?;
         self.allow_fill(call, range).await?;
         self.topology.require_backups("suspending or filling a range")?;
+        // The mark goes first, so that a keyspace never serves clients while backups leave it out.
+        if matches!(fill, Fill::Resume) {
+            self.mark_keyspace(call, range, false).await?;
+        }
         let operation: kv::Operation = match fill {
             Fill::Suspend => Suspend { order: 0 }.into(),
             Fill::Import(request) => {
@@ -40,12 +44,42 @@ impl BackupService {
         let place = Locator::Id(range);
         let (mut header, outcome) =
             self.router.execute_operation(call, place, None, operation).await?;
-        let kv::Outcome::Filled { suspended, cursor, revision, clock_ms, .. } = outcome else {
+        let kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted } =
+            outcome
+        else {
             return Err(ApiError::unexpected("fill", &outcome));
         };
+        if suspended && is_empty {
+            self.mark_keyspace(call, range, true).await?;
+        }
         (header.revision, header.clock_ms) = (revision, clock_ms);
         let wall_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
-        Ok(v1::FillResponse { header: Some(convert::header(&header)), suspended, cursor, wall_ms })
+        Ok(v1::FillResponse {
+            header: Some(convert::header(&header)),
+            suspended,
+            cursor,
+            wall_ms,
+            empty: is_empty,
+            compact_revision: compacted.0,
+        })
+    }
+
+    /// Sets whether the keyspace of `range` is marked as suspended, if it is an etcd keyspace. Only
+    /// those have always one range, and are filled under their final name.
+    ///
+    /// Without the mark, every backup of the cluster would fail while a migration fills the range.
+    /// A keyspace with contents must not get it: its users would no longer protect it from a drop.
+    async fn mark_keyspace(
+        &self,
+        call: &Call,
+        range: RangeId,
+        is_suspended: bool,
+    ) -> Result<(), ApiError> {
+        let known = self.topology.map.peek().keyspace_of_range(range).cloned();
+        match known.filter(|known| known.kind == KeyspaceKind::Etcd) {
+            Some(known) => self.cluster.mark_suspended(call, known.id, is_suspended).await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that `range` exists, and that the rules of the cluster let the caller administer it.

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Import, KeyVersion, SavedAuthRecord, SavedLease};
-use holdfast_model::limits::KEY_BYTES_MAX;
+use holdfast_model::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX};
 use holdfast_model::{KeyspaceId, NodeId, Revision, Span};
 use holdfast_wire::v1;
+use prost::Message;
 
+use super::etcd_auth;
 use super::fill::REVISION_MAX;
 use crate::api::{ApiError, Header};
 use crate::convert;
@@ -33,6 +35,7 @@ impl PageQuery {
             Ok(v1::BackupPart::Unspecified | v1::BackupPart::Versions) => kv::BackupPart::Versions,
             Ok(v1::BackupPart::Leases) => kv::BackupPart::Leases,
             Ok(v1::BackupPart::Auth) => kv::BackupPart::Auth,
+            Ok(v1::BackupPart::EtcdAuth) => kv::BackupPart::AuthSet,
             Err(_) => return invalid(format!("part has the unknown value {}", message.part)),
         };
         let Some(span) = Span::new(start, end) else {
@@ -82,10 +85,16 @@ impl PageQuery {
 /// Converts a page that was read from the replica with `header`.
 pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadResponse {
     let header = Header { revision: page.point.revision, clock_ms: page.point.clock_ms, ..header };
-    let version = |one: KeyVersion| {
-        let KeyVersion { key, value, revision, create_revision, version, lease_id, expires_at_ms } =
-            one;
-        v1::KeyVersion { key, value, revision, create_revision, version, lease_id, expires_at_ms }
+    let version = |one: KeyVersion| v1::KeyVersion {
+        key: one.key,
+        value: one.value,
+        revision: one.revision,
+        create_revision: one.create_revision,
+        version: one.version,
+        lease_id: one.lease_id,
+        expires_at_ms: one.expires_at_ms,
+        // Backups store these messages, and their format has no ordinals.
+        ordinal: 0,
     };
     let lease = |SavedLease { id, ttl_ms, owner }| v1::SavedLease { id, ttl_ms, owner };
     let record = |SavedAuthRecord { name, content }| v1::SavedAuthRecord { name, content };
@@ -98,15 +107,23 @@ pub(crate) fn page(header: Header, page: kv::BackupPage) -> v1::BackupReadRespon
         since: page.since.0,
         upto: page.upto.0,
         end: page.span.end,
+        etcd_auth: page.auth_set.map(etcd_auth::message),
     }
 }
 
-/// Converts an import. `token_key` is called only if it has auth records.
+/// Checks that a page fits into a message. Only a page with all users at once can be too large.
+pub(crate) fn check_sendable(page: &v1::BackupReadResponse) -> Result<(), ApiError> {
+    let bytes = page.etcd_auth.as_ref().map_or(0, Message::encoded_len);
+    at_most("total size of users and roles in bytes", REQUEST_BYTES_MAX, bytes)
+}
+
+/// Converts an import. `token_key` is called only if it has users.
 pub(super) fn import(
     request: v1::ImportRequest,
     token_key: impl FnOnce() -> Bytes,
 ) -> Result<Import, ApiError> {
-    let highest = request.versions.iter().map(|version| version.revision).max();
+    let highest = request.versions.iter().map(|version| version.revision);
+    let highest = highest.chain([request.revision, request.compact_revision]).max();
     if let Some(given) = highest.filter(|highest| *highest >= REVISION_MAX) {
         return Err(ApiError::TooLarge { what: "revision".into(), limit: REVISION_MAX - 1, given });
     }
@@ -118,16 +135,22 @@ pub(super) fn import(
         version: one.version,
         lease_id: one.lease_id,
         expires_at_ms: one.expires_at_ms,
+        ordinal: one.ordinal,
     };
     let lease = |v1::SavedLease { id, ttl_ms, owner }| SavedLease { id, ttl_ms, owner };
     let record = |v1::SavedAuthRecord { name, content }| SavedAuthRecord { name, content };
+    let has_users = !request.auth.is_empty() || request.etcd_auth.is_some();
     Ok(Import {
         after: request.after,
         cursor: request.cursor,
-        token_key: if request.auth.is_empty() { Bytes::new() } else { token_key() },
+        token_key: if has_users { token_key() } else { Bytes::new() },
         leases: request.leases.into_iter().map(lease).collect(),
         versions: request.versions.into_iter().map(version).collect(),
         auth: request.auth.into_iter().map(record).collect(),
+        auth_set: request.etcd_auth.map(etcd_auth::set).transpose()?,
+        removed_leases: request.removed_lease_ids,
+        revision: request.revision,
+        compact_revision: request.compact_revision,
     })
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Requests name keyspaces and ranges by ID, because a replacement changes names.
 
+mod etcd_auth;
 mod fill;
 pub(crate) mod messages;
 
@@ -61,6 +62,7 @@ impl BackupService {
         let late = |_| ApiError::Deadline("other pages of backups are still being read".into());
         let _permit = call.deadline.limit(self.pages.acquire()).await.map_err(late)?;
         let page = self.router.read_page(call, &query).await?;
+        messages::check_sendable(&page)?;
         let held = self.memory.hold_answer(page.encoded_len(), call.deadline).await?;
         Ok(BackupPage { page, held })
     }

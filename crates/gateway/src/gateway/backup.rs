@@ -21,6 +21,23 @@ impl Gateway {
         self.services.backup.read(call, request).recorded(noted, read)
     }
 
+    /// Returns all users, roles and authentication settings of an etcd keyspace, with the hashes of
+    /// passwords, for a snapshot. The read is linearizable, and lists are sorted by name.
+    ///
+    /// The caller needs what etcd requires for a snapshot: the role `root` if the keyspace has
+    /// authentication enabled, and otherwise the cluster's `admin` permission. It does not need the
+    /// `backup` permission. If this node has no replica of the keyspace, the request also requires
+    /// cluster version 5, and fails if the result exceeds 16 MiB.
+    pub fn etcd_auth_set<'a>(
+        &'a self,
+        call: &'a Call,
+        keyspace: &'a str,
+    ) -> Reply<'a, v1::EtcdAuth> {
+        let steps = || Steps::Whole(Class::Admin, "read_backup", "users".into());
+        let noted = self.shared.auditor.note(call, keyspace, steps);
+        self.services.backup.etcd_auth(call, keyspace).recorded(noted, exported)
+    }
+
     /// Suspends, fills, advances or resumes a range, as the service `Backup` does.
     pub fn fill<'a>(
         &'a self,
@@ -59,7 +76,7 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
     let part = match request.part() {
         v1::BackupPart::Unspecified | v1::BackupPart::Versions => "versions",
         v1::BackupPart::Leases => "leases",
-        v1::BackupPart::Auth => "users",
+        v1::BackupPart::Auth | v1::BackupPart::EtcdAuth => "users",
     };
     let target = format!("{part} from position {:016x}", request.start);
     let Interval { start, end } = Interval::prefix(&request.prefix);
@@ -71,6 +88,10 @@ fn steps_of_read(request: &v1::BackupReadRequest) -> Steps {
 
 fn read(read: &BackupPage) -> Ended<'_> {
     Ended::Done { revision: read.page.upto, has_changed: true }
+}
+
+fn exported(_: &v1::EtcdAuth) -> Ended<'_> {
+    Ended::Done { revision: 0, has_changed: true }
 }
 
 fn filled(response: &v1::FillResponse) -> Ended<'_> {

@@ -64,10 +64,7 @@ impl Authorizer {
     ) -> Result<(), ApiError> {
         let asks_for_cursor = |item: &kv::Item| match &item.operation {
             // No import can follow a cursor while there is none.
-            Some(kv::Operation::Import(import)) => {
-                !import.after.is_empty()
-                    && import.leases.len() + import.versions.len() + import.auth.len() == 0
-            }
+            Some(kv::Operation::Import(import)) => !import.after.is_empty() && import.is_blank(),
             _ => false,
         };
         if self.rules_of_cluster(who)?.is_none() && command.items.iter().all(asks_for_cursor) {

@@ -120,7 +120,12 @@ impl Authorizer {
             // Clients present their expired token even when they ask for another one.
             return Ok(());
         }
-        let Some(caller) = self.checked_caller(range, auth, who)? else { return Ok(()) };
+        // The users of an unfinished import cannot log in yet, and must not lock out its author.
+        let caller = match matches!(query, Query::Role(_)) && reader.has_imported_users() {
+            true if !who.is_system() => self.caller_of_cluster(range, who)?,
+            _ => self.checked_caller(range, auth, who)?,
+        };
+        let Some(caller) = caller else { return Ok(()) };
         // Some queries name no keys.
         caller.may_in_cluster(Verb::Any, Keys::None)?;
         match query {

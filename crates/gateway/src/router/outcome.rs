@@ -68,9 +68,16 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
         kv::Outcome::Marked { revision, clock_ms, span: Span { start, end } } => {
             Kind::Marked(peer::ForwardMarked { revision: revision.0, clock_ms, start, end })
         }
-        kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty } => {
-            let revision = revision.0;
-            Kind::Filled(peer::ForwardFilled { suspended, cursor, revision, clock_ms, is_empty })
+        kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted } => {
+            let (revision, compacted) = (revision.0, compacted.0);
+            Kind::Filled(peer::ForwardFilled {
+                suspended,
+                cursor,
+                revision,
+                clock_ms,
+                is_empty,
+                compacted,
+            })
         }
         kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
             let text = "the result of a range's internal operation was forwarded";
@@ -126,9 +133,10 @@ pub(super) fn from_message(message: peer::ForwardOutcome) -> ItemResult {
             let span = Span { start, end };
             kv::Outcome::Marked { revision: Revision(revision), clock_ms, span }
         }
-        Kind::Filled(peer::ForwardFilled { suspended, cursor, revision, clock_ms, is_empty }) => {
-            let revision = Revision(revision);
-            kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty }
+        Kind::Filled(filled) => {
+            let peer::ForwardFilled { suspended, cursor, clock_ms, is_empty, .. } = filled;
+            let (revision, compacted) = (Revision(filled.revision), Revision(filled.compacted));
+            kv::Outcome::Filled { suspended, cursor, revision, clock_ms, is_empty, compacted }
         }
         Kind::Refused(info) => return Err(ApiError::from_info(info)),
     })

@@ -14,7 +14,7 @@ use prost::Message;
 use super::{Backoff, Destination, Router, answer_by};
 use crate::api::{ApiError, Call, ReadLevel};
 use crate::auth::Identity;
-use crate::backup::messages::PageQuery;
+use crate::backup::messages::{self, PageQuery};
 use crate::convert;
 use crate::topology::Target;
 
@@ -104,11 +104,12 @@ impl Router {
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
         let page = self.page_here(RangeId(request.range_id), &who, &query, deadline).await?;
+        messages::check_sendable(&page)?;
         Ok(ForwardResponse { backup: page.encode_to_vec().into(), ..ForwardResponse::default() })
     }
 
     /// Reads a page from this node's replica. For a salvage, that need not be a voter.
-    async fn page_here(
+    pub(crate) async fn page_here(
         &self,
         range: RangeId,
         who: &Identity,

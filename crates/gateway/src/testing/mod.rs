@@ -117,6 +117,10 @@ impl ClusterAdmin for SystemRange {
         Box::pin(async { Ok(()) })
     }
 
+    fn mark_suspended<'a>(&'a self, _: &'a Call, _: KeyspaceId, _: bool) -> Reply<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn users<'a>(&'a self, _: &'a Call) -> Reply<'a, AuthRecord> {
         Box::pin(async { Ok(users()) })
     }

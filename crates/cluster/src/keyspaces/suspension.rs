@@ -1,0 +1,53 @@
+//! The mark of a keyspace that is suspended and resumed under its own name, as in a migration.
+//!
+//! Backups leave a marked keyspace out, and the map shows it as suspended.
+
+use holdfast_gateway::api::ApiError;
+use holdfast_model::KeyspaceId;
+use holdfast_runtime::Deadline;
+use prost::Message;
+
+use super::dropping::id_of;
+use super::replacement::check_settled;
+use super::{Keyspaces, read_keyspace};
+use crate::system_range::layout::{self, Versioned};
+use crate::system_range::store::{at_revision, put_step};
+use crate::system_range::{ATTEMPTS_MAX, BUSY};
+
+impl Keyspaces {
+    /// Sets or clears the mark of keyspace `id`, and waits until the nodes show that. A replacement
+    /// manages the marks of its keyspaces itself, so they stay unchanged.
+    pub(crate) async fn mark_suspended(
+        &self,
+        id: KeyspaceId,
+        is_suspended: bool,
+        deadline: Deadline,
+    ) -> Result<(), ApiError> {
+        let store = self.system_range.store()?;
+        for _ in 0..ATTEMPTS_MAX {
+            self.follower.catch_up(deadline).await?;
+            let name = self.map.peek().keyspace_with_id(id).map(|known| known.name.clone());
+            // It was dropped, which a request to its range reports.
+            let Some(name) = name else { return Ok(()) };
+            let Versioned { value: mut record, revision } =
+                read_keyspace(&store, &name, deadline).await?;
+            if id_of(&record) != id.0 {
+                continue;
+            }
+            let mark = &mut record.keyspace.get_or_insert_default().suspended;
+            let is_unchanged = std::mem::replace(mark, is_suspended) == is_suspended;
+            if is_unchanged || check_settled(&record).is_err() {
+                return Ok(());
+            }
+            let key = layout::keyspace_key(&name);
+            let compares = vec![at_revision(key.clone(), revision)];
+            let steps = vec![put_step(key, record.encode_to_vec())];
+            if store.transact(compares, steps, deadline).await? {
+                self.follower.catch_up(deadline).await?;
+                self.follower.await_others(deadline).await;
+                return Ok(());
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+}
