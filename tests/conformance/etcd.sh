@@ -24,3 +24,22 @@ build_old_etcdctl() {
     GOBIN="$work/bin-3.4" go install "$old_etcdctl" 2>"$work/etcdctl-3.4.log" ||
     { echo "etcdctl 3.4 cannot be built here: see $work/etcdctl-3.4.log" >&2; return 1; }
 }
+
+# Prints the path of an etcd 3.4 with its etcdctl beside it: $OLD_ETCD, the one on the PATH, or
+# conda-forge's, which is installed into $work if necessary.
+find_old_etcd() {
+  local prefix=$work/etcd-3.4 etcd
+  for etcd in "${OLD_ETCD:-}" "$(command -v etcd)" "$prefix/bin/etcd"; do
+    if [ -x "$etcd" ] && [ -x "$(dirname "$etcd")/etcdctl" ] &&
+      [[ $("$etcd" --version) == "etcd Version: 3.4."* ]]; then
+      echo "$etcd"
+      return
+    elif [ -n "${OLD_ETCD:-}" ]; then
+      echo "OLD_ETCD must be the path of etcd 3.4, with etcdctl beside it: $OLD_ETCD" >&2
+      return 1
+    fi
+  done
+  command -v micromamba >/dev/null &&
+    micromamba create --yes --quiet -p "$prefix" -c conda-forge 'etcd=3.4' >&2 &&
+    echo "$prefix/bin/etcd"
+}

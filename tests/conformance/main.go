@@ -5,6 +5,7 @@
 // (recipes), the pages for operators (pages), a quota that is used up (space), sessions of etcdctl
 // (ctl), programs on the Python, Node, Java and Rust clients (clients). Each is a suite; what is
 // compared after which mask is written beside the comparison.
+// The suites of package migration move data between the two, on servers of their own.
 // The last line sums up; the exit code is 1 if anything differs, 2 if the run itself could not be
 // made.
 package main
@@ -38,6 +39,7 @@ type options struct {
 	etcd, etcdctl, etcdctlOld, holdfast string
 	scripts, session, clients, folder   string
 	python, node, java, rust            string
+	etcdutl, etcdOld                    string
 	seeds, steps                        int
 	only                                string
 	isEncrypted                         bool
@@ -54,6 +56,8 @@ func main() {
 	flag.StringVar(&o.etcd, "etcd", "", "etcd's server")
 	flag.StringVar(&o.etcdctl, "etcdctl", "", "etcdctl of the same version")
 	flag.StringVar(&o.etcdctlOld, "etcdctl-old", "", "etcdctl of version 3.4; may be missing")
+	flag.StringVar(&o.etcdutl, "etcdutl", "", "etcdutl of the same version as the server")
+	flag.StringVar(&o.etcdOld, "etcd-old", "", "etcd 3.4, with etcdctl beside it; may be missing")
 	flag.StringVar(&o.holdfast, "holdfast", "", "the holdfast command, with holdfastd beside it")
 	flag.StringVar(&o.scripts, "scripts", "scripts", "folder of scripts")
 	flag.StringVar(&o.session, "session", "ctl/session.jsonl", "session of etcdctl")
@@ -97,6 +101,10 @@ func run(o *options, r *report) (err error) {
 		if err := access.Encrypt(filepath.Join(o.folder, "certs")); err != nil {
 			return err
 		}
+	}
+	runMigrations(o, r)
+	if strings.HasPrefix(o.only, migrationPrefix) {
+		return nil
 	}
 	expected, err := recordPrograms(o, r)
 	if err != nil {

@@ -1,0 +1,67 @@
+// Command kubernetes runs a real kube-apiserver on Holdfast, and moves a running one from etcd to
+// Holdfast. It uses the Kubernetes API over plain HTTP requests, and listens only on loopback.
+//
+// The exit code is 1 if a case fails, or if none is selected.
+package main
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"holdfast/conformance/rig"
+)
+
+const (
+	// The servers listen on the ports above these.
+	etcdPorts     = 2700
+	holdfastPorts = 2740
+	eventPorts    = 2770
+	// apiPort is the port of kube-apiserver.
+	apiPort = 2780
+	// nodes is the size of both clusters.
+	nodes = 3
+	// A light load, which a slow machine sustains.
+	writers, writesPerSecond = 4, 30
+)
+
+// binaries are the paths of the servers.
+type binaries struct{ apiserver, etcd, holdfast string }
+
+func main() {
+	var b binaries
+	flag.StringVar(&b.apiserver, "apiserver", "", "kube-apiserver")
+	flag.StringVar(&b.etcd, "etcd", "", "etcd's server")
+	flag.StringVar(&b.holdfast, "holdfast", "", "the holdfast command, with holdfastd beside it")
+	directory := flag.String("directory", "", "directory for the data; it is deleted")
+	only := flag.String("only", "", "run the cases whose name contains this")
+	flag.Parse()
+	ran, failed := 0, 0
+	for _, c := range []struct {
+		name string
+		body func(*rig.T)
+	}{{"everyday", b.everyday}, {"migration", b.migration}} {
+		if !strings.Contains(c.name, *only) {
+			continue
+		}
+		begun := time.Now()
+		outcome := rig.Run(*directory, c.body)
+		ran++
+		verdict := "ok"
+		if len(outcome.Failures) > 0 {
+			verdict = "FAIL"
+			failed++
+		}
+		fmt.Printf("  %-4s %-10s %5d checks (%.1f s)\n",
+			verdict, c.name, outcome.Checks, time.Since(begun).Seconds())
+		for _, line := range append(outcome.Failures, outcome.Notes...) {
+			fmt.Printf("    %s\n", line)
+		}
+	}
+	fmt.Printf("kubernetes: %d cases, %d failed\n", ran, failed)
+	if ran == 0 || failed > 0 {
+		os.Exit(1)
+	}
+}
