@@ -205,6 +205,10 @@ impl File for Defended {
         self.file.read_at(buffer, offset)
     }
 
+    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+        self.file.read_resident(buffer, offset)
+    }
+
     fn will_read(&self, offset: u64, length: u64) {
         self.file.will_read(offset, length);
     }

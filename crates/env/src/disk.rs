@@ -56,6 +56,13 @@ pub trait File: Send + Sync + Debug {
         Ok(())
     }
 
+    /// Fills `buffer` with the bytes at `offset` if all of them are in the page cache, and never
+    /// waits for the device. Returns false otherwise, and after any error: an ordinary read then
+    /// has to follow, and the content of `buffer` means nothing.
+    fn read_resident(&self, _buffer: &mut [u8], _offset: u64) -> bool {
+        false
+    }
+
     /// Announces that `length` bytes at `offset` will be read soon, so that they can be fetched
     /// while the caller does something else. Only advice, so it cannot fail.
     fn will_read(&self, _offset: u64, _length: u64) {}

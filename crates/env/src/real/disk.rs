@@ -2,13 +2,14 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
+use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags};
+use rustix::io::ReadWriteFlags;
 
 use crate::write_out::write_out;
 use crate::{Disk, DiskSpace, File, FileLock, OpenMode};
@@ -29,6 +30,13 @@ impl FileLock for RealLock {}
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.0.read_at(buffer, offset)
+    }
+
+    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let length = buffer.len();
+        // Some file systems refuse the flag, and some kernels return too few bytes with it.
+        let buffers = &mut [IoSliceMut::new(buffer)];
+        rustix::io::preadv2(&self.0, buffers, offset, ReadWriteFlags::NOWAIT) == Ok(length)
     }
 
     fn will_read(&self, offset: u64, length: u64) {
@@ -119,7 +127,13 @@ impl Disk for RealDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
             OpenMode::CreateOrOpen => options.write(true).create(true).truncate(false),
         };
-        Ok(Arc::new(RealFile(options.open(path)?)))
+        let file = options.open(path)?;
+        if mode == OpenMode::Read {
+            // An update of the access time may wait for the file system's journal, even in
+            // `read_resident`. Only the owner of a file may turn it off.
+            let _ = rustix::fs::fcntl_setfl(&file, OFlags::NOATIME);
+        }
+        Ok(Arc::new(RealFile(file)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

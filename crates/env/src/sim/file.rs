@@ -59,6 +59,17 @@ impl File for SimFile {
         Ok(count)
     }
 
+    /// There is no page cache, except in simulations that squeeze: there, it holds what begins at
+    /// an even offset. Faults of the device do not reach it.
+    fn read_resident(&self, buffer: &mut [u8], offset: u64) -> bool {
+        if !crate::squeezed!("page cache", false, true) || !offset.is_multiple_of(2) {
+            return false;
+        }
+        let mut state = self.disk.state.lock();
+        let Ok(content) = state.tree.content(self.inode) else { return false };
+        content.read(buffer, offset).is_ok_and(|count| count == buffer.len())
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.check_writable()?;
         self.disk.announce(Operation::Write, &self.path, offset, bytes.len());

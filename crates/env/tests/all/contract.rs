@@ -34,6 +34,19 @@ fn what_is_written_is_read_back_at_any_offset() {
 }
 
 #[test]
+fn resident_read_returns_all_bytes_or_declines() {
+    on_both(|disk, dir| {
+        let path = dir.join("a");
+        disk.replace(&path, b"content").unwrap();
+        let file = disk.open(&path, OpenMode::Read).unwrap();
+        let mut bytes = [0; 5];
+        // Not every file system supports it.
+        assert!(!file.read_resident(&mut bytes, 2) || bytes == *b"ntent");
+        assert!(!file.read_resident(&mut bytes, 4) && !file.read_resident(&mut bytes, 8));
+    });
+}
+
+#[test]
 fn open_modes_create_and_refuse_as_they_say() {
     on_both(|disk, dir| {
         let path = dir.join("a");
