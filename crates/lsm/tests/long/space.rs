@@ -262,7 +262,8 @@ fn overwritten_data_goes_although_a_little_is_written_all_the_time() {
 
 #[test]
 fn where_space_is_wanted_few_deletions_free_it_and_the_work_ends() {
-    let mut world = World::new(small_options());
+    // Without sums, which beside blocks this small take as much space as the deleted keys.
+    let mut world = World::new(EngineOptions { head_bytes: None, ..small_options() });
     fill(&mut world, 3_000, 100);
     for round in 0..10 {
         // Tables of all levels have some tombstones, far fewer than would justify a rewriting.
