@@ -39,7 +39,8 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
-        coverage bench-profile bench-lists bench-report dist check-platforms test-s3 test-kubernetes bench-footprint
+        coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
+        test-kubernetes bench-footprint
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -229,6 +230,11 @@ bench-report: ### measure one build, and update the figures and charts of the be
 
 bench-engine: ### compare the storage engine with RocksDB and fjall (ONLY= SCALE= ROUNDS= REPORT=)
 	@CARGO="$(CARGO)" bench/engine/run --keys $(KEYS) --report "$(REPORT)"
+
+bench-scale: ### measure reads, writes, memory and restarts of a large node (KEYS=10000000 NODES=1)
+	@test -n "$(HOLDFAST_BINARY)" || $(PROGRAMS)
+	@"$(or $(HOLDFAST_BINARY),$(BIN)/holdfast)" bench scale --keys $(KEYS) --seconds $(SECONDS) \
+		$(if $(NODES),--nodes $(NODES)) $(if $(CACHE),--cache-bytes $(CACHE))
 
 bench-profile: ### profile puts and measure the cost of a log entry (SECONDS=10 ROUNDS=3)
 	@CARGO="$(CARGO)" bench/profile/run $(SECONDS) $(or $(ROUNDS),3)

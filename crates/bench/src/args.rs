@@ -45,6 +45,16 @@ pub struct BenchArgs {
     /// Run only these parts of the suite (comma-separated).
     #[arg(long, value_enum, value_name = "PART", value_delimiter = ',')]
     pub only: Vec<SuitePart>,
+    /// Number of nodes for `scale`; each holds all keys [default: 1].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=3))]
+    pub nodes: Option<u16>,
+    /// Size of each node's read cache for `scale`, such as 64MiB [default: 256MiB].
+    #[arg(long, value_parser = cache_bytes)]
+    pub cache_bytes: Option<u64>,
+    /// Number of batched overwrites at each checkpoint of `scale` [default: 4 per key, at most
+    /// 5000000].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    pub overwrites: Option<u64>,
     /// Internal: run the echo server that the suite uses as its baseline.
     #[arg(long, hide = true, value_name = "ADDRESS")]
     pub serve_echo: Option<String>,
@@ -53,7 +63,7 @@ pub struct BenchArgs {
 impl BenchArgs {
     /// Whether the measurement does not use the cluster of the command line.
     pub fn has_own_nodes(&self) -> bool {
-        let starts_nodes = [Workload::Suite, Workload::Restart, Workload::Expiry];
+        let starts_nodes = [Workload::Suite, Workload::Restart, Workload::Expiry, Workload::Scale];
         self.serve_echo.is_some() || starts_nodes.contains(&self.workload)
     }
 }
@@ -72,6 +82,13 @@ fn bytes(text: &str, range: RangeInclusive<u32>) -> Result<u32, String> {
     let bytes = parse_size(text.trim_start_matches('+')).map_err(|error| error.to_string())?;
     let bytes = u32::try_from(bytes).ok().filter(|bytes| range.contains(bytes));
     bytes.ok_or_else(|| format!("must be between {} and {} bytes", range.start(), range.end()))
+}
+
+/// Parses the size of a node's cache.
+fn cache_bytes(text: &str) -> Result<u64, String> {
+    let bytes = parse_size(text).map_err(|error| error.to_string())?;
+    let is_valid = (1 << 20..=1 << 40).contains(&bytes);
+    is_valid.then_some(bytes).ok_or_else(|| "must be between 1 MiB and 1 TiB".to_owned())
 }
 
 /// The workloads of `bench`.
@@ -98,6 +115,9 @@ pub enum Workload {
     /// Start a separate cluster, and let `--keys` keys expire within one second while other clients
     /// keep working.
     Expiry,
+    /// Start a separate node, load `--keys` keys, and measure reads, writes, memory, disk space and
+    /// restarts as the data grows.
+    Scale,
 }
 
 /// The parts of `bench suite`, in the order in which they are measured.

@@ -23,6 +23,7 @@ mod records;
 mod report;
 mod rest;
 mod restart;
+mod scale;
 mod scratch;
 mod steady;
 mod suite;
@@ -86,6 +87,7 @@ async fn on_own_nodes(form: Output, arguments: &BenchArgs) -> Result<Exit> {
     let report = match arguments.workload {
         Workload::Restart => restart::run(arguments).await?,
         Workload::Expiry => expiry::run(arguments).await?,
+        Workload::Scale => scale::run(arguments).await?,
         _ => suite::run(arguments).await?,
     };
     print(&report, form, arguments)
@@ -106,6 +108,14 @@ fn print(report: &Report, form: Output, arguments: &BenchArgs) -> Result<Exit> {
 fn check(arguments: &BenchArgs) -> Result<()> {
     if arguments.keep_keys && arguments.has_own_nodes() {
         return Err(refused("--keep-keys applies only to workloads that run on your cluster"));
+    }
+    let is_scaled = arguments.nodes.is_some()
+        || arguments.cache_bytes.is_some()
+        || arguments.overwrites.is_some();
+    if is_scaled && arguments.workload != Workload::Scale {
+        return Err(refused(
+            "--nodes, --cache-bytes and --overwrites apply only to `holdfast bench scale`",
+        ));
     }
     if arguments.only.is_empty() || arguments.workload == Workload::Suite {
         return Ok(());
@@ -132,6 +142,8 @@ mod tests {
         assert!(check(&suite).is_ok() && check(&read("bench put")).is_ok());
         assert!(check(&read("bench put --only idle")).is_err());
         assert!(check(&read("bench suite --keep-keys")).is_err());
+        assert!(check(&read("bench scale --nodes 3 --cache-bytes 8GiB")).is_ok());
+        assert!(check(&read("bench put --nodes 3")).is_err());
         let units = read("bench put --seconds 2m --value-bytes 4KiB --key-bytes 32");
         assert_eq!((units.seconds, units.value_bytes, units.key_bytes), (120, 4096, 32));
     }

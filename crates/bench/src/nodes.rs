@@ -1,4 +1,4 @@
-//! The nodes of a measurement: three, separate from a running local cluster.
+//! The nodes of a measurement: usually three, separate from a running local cluster.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,16 @@ impl Nodes {
     /// # Errors
     /// The nodes do not start or do not become healthy.
     pub async fn start(settings: Vec<String>) -> Result<Self> {
+        Self::start_some(3, settings).await
+    }
+
+    /// Does the same for `count` nodes.
+    ///
+    /// # Errors
+    /// Those of [`Nodes::start`].
+    pub async fn start_some(count: u16, settings: Vec<String>) -> Result<Self> {
         let mut nodes = Self::at(ADDRESS, FOLDER)?;
+        nodes.0.nodes = count;
         nodes.0.settings = settings;
         nodes.launch()?;
         lifecycle::found_and_wait(&nodes.0).await?;
@@ -67,6 +76,16 @@ impl Nodes {
     /// A port is taken, or the binary is missing.
     pub fn launch(&self) -> Result<()> {
         lifecycle::launch_missing(&self.0).map(|_| ())
+    }
+
+    /// Replaces the settings with which nodes are launched.
+    pub fn configure(&mut self, settings: Vec<String>) {
+        self.0.settings = settings;
+    }
+
+    /// Stops all nodes gracefully.
+    pub fn stop(&self) {
+        lifecycle::stop_all(&self.0);
     }
 
     /// Sends SIGKILL to all nodes at once.
@@ -134,8 +153,16 @@ impl Nodes {
 
     /// Returns the size of all range files on the node where it is largest, in bytes.
     pub fn range_bytes_max(&self) -> u64 {
-        let ranges = |i| self.0.folder(i).join("data").join("ranges");
-        self.0.numbers().map(|i| bytes_of(&ranges(i))).max().unwrap_or(0)
+        self.0.numbers().map(|i| bytes_of(&self.ranges(i))).max().unwrap_or(0)
+    }
+
+    /// Drops the files of all ranges from the page cache.
+    pub fn evict_ranges(&self) {
+        self.0.numbers().for_each(|i| evict(&self.ranges(i)));
+    }
+
+    fn ranges(&self, i: u16) -> PathBuf {
+        self.0.folder(i).join("data").join("ranges")
     }
 }
 
@@ -149,6 +176,18 @@ impl Drop for Nodes {
 /// Returns the total processor time of these processes, in seconds.
 pub fn cpu_of(pids: &[i32]) -> f64 {
     pids.iter().filter_map(|pid| cpu_seconds(*pid)).sum()
+}
+
+/// Drops the files at or below `path` from the page cache; files that vanish are skipped.
+fn evict(path: &Path) {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.flatten().for_each(|entry| evict(&entry.path()));
+    }
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = std::fs::File::open(path) {
+        // The bytes that are then read from the disk show whether the advice was taken.
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    }
 }
 
 /// Returns the size of all files below `folder`; files that vanish meanwhile count as 0.

@@ -147,7 +147,8 @@ impl Finding {
         Some(self.value <= self.most?)
     }
 
-    fn sentence(&self) -> String {
+    /// Returns the figure and its verdict as one line.
+    pub fn sentence(&self) -> String {
         let Self { what, value, unit, .. } = self;
         let spread = self.spread.map(|(low, high)| format!(", {low:.2} to {high:.2}"));
         let spread = spread.unwrap_or_default();

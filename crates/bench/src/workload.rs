@@ -78,6 +78,7 @@ pub fn name(workload: Workload) -> &'static str {
         Workload::Suite => "suite",
         Workload::Restart => "restart",
         Workload::Expiry => "expiry",
+        Workload::Scale => "scale",
     }
 }
 
