@@ -18,8 +18,7 @@ const CONVERT: &str = "use `iconv -f UTF-32 -t UTF-8 FILE | holdfast load -`";
 /// Advice for the files of databases. Most of them hold bytes that look like TABs and line feeds.
 const EXPORT: &str = "export its keys and values as CSV, TSV or JSON";
 /// Advice for snapshots of etcd.
-const EXPORT_ETCD: &str = "export the keys from a running etcd instead, with `etcdctl get \"\" \
-                           --prefix -w json | holdfast load -`";
+const IMPORT_ETCD: &str = "use `holdfast etcd import FILE` instead";
 
 /// Files that cannot be read: the position of their mark, the mark, their kind, advice.
 const MARKS: [(usize, &[u8], &str, &str); 16] = [
@@ -34,13 +33,8 @@ const MARKS: [(usize, &[u8], &str, &str); 16] = [
     (257, b"ustar\0", "a tar archive", UNPACK),
     (257, b"ustar  \0", "a tar archive", UNPACK),
     (9, b"\xfa\x09redis-ver", "a Redis snapshot", EXPORT),
-    (16, b"\xed\xda\x0c\xed", "an etcd snapshot", EXPORT_ETCD),
-    (
-        0,
-        b"HFETCDKS\x01\0",
-        "an etcd snapshot of Holdfast",
-        "copy the keys with `holdfast dump` instead",
-    ),
+    (16, b"\xed\xda\x0c\xed", "an etcd snapshot", IMPORT_ETCD),
+    (0, b"HFETCDKS\x01\0", "an etcd snapshot of Holdfast", IMPORT_ETCD),
     (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
     (0, b"\xff\xfe\0\0", "UTF-32 text", CONVERT),
     (0, b"\0\0\xfe\xff", "UTF-32 text", CONVERT),
