@@ -107,6 +107,8 @@ table! {
             "The filter denies one key in sixty-four that was added to it.";
         TOMBSTONE_DROPPED_EARLY = "tombstone-dropped-early":
             "A compaction drops a tombstone although an older version lies beneath it.";
+        SURVIVOR_KEEPS_ITS_BIT = "survivor-keeps-its-bit":
+            "A version whose older versions are dropped does not take over their weight.";
         HISTORY_DROPPED_EARLY = "history-dropped-early":
             "Old versions are dropped before the entry that gave them up is durable.";
         VOID_JOB_COMMITS = "void-job-commits":
@@ -137,6 +139,10 @@ table! {
             "History that was compacted away is told as if nothing had happened in it.";
         EXPIRY_INDEX_KEPT = "expiry-index-kept":
             "A later put leaves the earlier expiry of its key in the index.";
+        EXPIRED_KEY_STILL_COUNTED = "expired-key-still-counted":
+            "The removal of an expired key is stored as if the key had not existed.";
+        HIDDEN_KEYS_COUNTED = "hidden-keys-counted":
+            "A count uses the engine's sums although expired keys are hidden.";
     }
     Replica {
         VOTER_FORGETS_LEASE = "voter-forgets-lease":

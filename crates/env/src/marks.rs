@@ -104,6 +104,8 @@ table! {
         "A node that was removed from the cluster wanted to take part again.";
     REPLICAS_COMPARED = "replicas compared":
         "The contents of all replicas of a range were equal after one entry.";
+    COUNTED_BY_SUMS = "counted by sums":
+        "Keys were counted without visiting them.";
     JOB_VOID = "job found its engine void":
         "A flush or a compaction came to nothing because its engine was destroyed or replaced.";
 }

@@ -12,7 +12,7 @@
 //! ```
 //! A deleted key is the engine's tombstone and has no record.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use holdfast_model::{LeaseId, Revision};
 
 use crate::{Error, Result};
@@ -54,6 +54,14 @@ pub fn record_expires_at_ms(record: &[u8]) -> Option<u64> {
     let at = if format & HAS_LEASE == 0 { 17 } else { 25 };
     let field = record.get(at..)?.first_chunk::<8>()?;
     Some(u64::from_le_bytes(*field))
+}
+
+/// Returns the length of the part of a record of the `data` family that precedes its value, at most
+/// that of the record. The engine stores these parts apart, for reads that need no values.
+pub fn record_head_bytes(record: &[u8]) -> usize {
+    let format = record.first().copied().unwrap_or(0);
+    let optional = (format & (HAS_LEASE | HAS_EXPIRY)).count_ones() as usize;
+    record.len().min(HEADER_BYTES_MIN + optional * size_of::<u64>())
 }
 
 /// Returns the record of an entry that was not read, because its value is long and is not needed.
@@ -120,7 +128,7 @@ impl Entry {
         let version = reader.word()?;
         let lease = if format & HAS_LEASE == 0 { 0 } else { reader.word()? };
         let expires_at_ms = if format & HAS_EXPIRY == 0 { 0 } else { reader.word()? };
-        let value = reader.record.slice(reader.at..);
+        let value = reader.into_rest();
         let lease = LeaseId(lease);
         Ok(Self { key, value, revision, create_revision, version, lease, expires_at_ms })
     }
@@ -134,6 +142,13 @@ struct Fields {
 
 impl Fields {
     const SHORT: Error = Error::MalformedRecord { family: "data", what: "record too short" };
+
+    /// Returns the bytes after the fields. Unlike a slice, this changes no reference count.
+    fn into_rest(mut self) -> Bytes {
+        self.record.advance(self.at);
+        // An empty value must not keep its block in memory.
+        if self.record.is_empty() { Bytes::new() } else { self.record }
+    }
 
     fn byte(&mut self) -> Result<u8> {
         let byte = *self.record.get(self.at).ok_or(Self::SHORT)?;
@@ -175,6 +190,7 @@ mod tests {
                 assert_eq!(read, (expires > 0).then_some(expires));
                 assert!(buffer.len() <= entry.record_bytes_max());
                 assert_eq!(buffer.len(), entry.record_bytes(value.len()));
+                assert_eq!(record_head_bytes(&buffer), buffer.len() - value.len());
                 let decoded = Entry::decode("k".into(), Revision(9), buffer.into());
                 assert_eq!(decoded.unwrap(), entry);
             }

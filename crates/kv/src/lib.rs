@@ -47,7 +47,7 @@ pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
 pub use command::{Command, Envelope, Item, Operation};
 pub use digest::{Digester, StatePart, differing_parts};
-pub use entry::{Entry, record_expires_at_ms};
+pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
 pub use event::{Event, EventKind, Previous, RevisionEvents};
 pub use holdfast_lsm::{Cached, ReadPoint};

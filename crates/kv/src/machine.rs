@@ -79,6 +79,7 @@ impl StateMachine {
     /// snapshot's state.
     pub fn withdraw(&self) {
         self.shared.published.store(Arc::new(Published::withdrawn()));
+        self.shared.indexed_since.store(u64::MAX, Ordering::SeqCst);
     }
 
     /// Loads the engine's state after the caller has replaced it ([`Engine::switch_to`]).
@@ -139,6 +140,7 @@ impl StateMachine {
         self.unindexed = 0;
         self.swept = Swept::default();
         self.publish_counters();
+        self.shared.indexed_since.store(point.revision.0, Ordering::SeqCst);
         self.shared.live.set(self.progress.tally.known());
         Ok(())
     }
@@ -355,6 +357,10 @@ impl StateMachine {
                 self.shared.is_suspended.store(true, Ordering::Release);
             }
             self.shared.published.store(published.clone());
+        }
+        // Before the floors and the batch, in which a reader no longer finds these keys.
+        if changes.has_unindexed_keys {
+            self.shared.indexed_since.store(changes.point.revision.0, Ordering::SeqCst);
         }
         self.publish_counters();
         // Before the write: a reader that sees these entries must not see an older count.

@@ -161,6 +161,9 @@ struct Order {
     ordinal: u32,
     /// Whether it was imported, and so has no event.
     is_imported: bool,
+    /// Whether the key's newest version before it is a put, expired or not. The engine counts keys
+    /// by it, and never corrects it.
+    existed: bool,
     /// The preceding write of the same key in this call.
     before: Option<usize>,
 }
@@ -216,6 +219,8 @@ pub(crate) struct Working<'a> {
     pub earliest_urgent_ms: u64,
     /// Number of entries removed from the expiry index; each leaves a tombstone for a while.
     pub unindexed: u64,
+    /// Whether one of those was the entry of a key.
+    pub has_unindexed_keys: bool,
     /// Memory for keys and records that are set.
     pub arena: Arena,
     /// The newest version of keys at `base`.
@@ -269,6 +274,7 @@ impl<'a> Working<'a> {
             earliest_due_ms: u64::MAX,
             earliest_urgent_ms: u64::MAX,
             unindexed: 0,
+            has_unindexed_keys: false,
             arena: Arena::default(),
             fetched: known.data,
             held: ValueBudget::default(),
@@ -427,28 +433,37 @@ impl<'a> Working<'a> {
     }
 
     /// Records a version under its own revision, without an event. It must be newer than all
-    /// versions of its key.
-    pub fn import(&mut self, kind: EventKind, entry: Entry) {
+    /// versions of its key. `existed` is whether [`Working::newest`] finds the key.
+    pub fn import(&mut self, kind: EventKind, entry: Entry, ordinal: u32, existed: bool) {
         self.revision = self.revision.max(entry.revision);
-        self.push(Event { kind, entry, previous: Previous::OnDemand }, 0, true);
+        let order = Order { ordinal, is_imported: true, existed, before: None };
+        self.push(Event { kind, entry, previous: Previous::OnDemand }, order);
     }
 
     /// Records one change of a key under `entry.revision`. A removal needs only the key and
-    /// revision of `entry`.
-    pub fn write(&mut self, kind: EventKind, entry: Entry, ordinal: u32, previous: Previous) {
+    /// revision of `entry`. `existed` is whether [`Working::newest`] finds the key.
+    pub fn write(
+        &mut self,
+        kind: EventKind,
+        entry: Entry,
+        ordinal: u32,
+        previous: Previous,
+        existed: bool,
+    ) {
         assert!(entry.revision > self.base.revision, "a change is newer than what is applied");
         let previous = self.held_in_events.previous(previous);
-        self.push(Event { kind, entry, previous }, ordinal, false);
+        let order = Order { ordinal, is_imported: false, existed, before: None };
+        self.push(Event { kind, entry, previous }, order);
     }
 
     #[inline]
-    fn push(&mut self, write: Event, ordinal: u32, is_imported: bool) {
+    fn push(&mut self, write: Event, order: Order) {
         if write.kind == EventKind::Put {
             self.swept.fill(&write.entry.key);
         }
         let before = self.latest.insert(write.entry.key.clone(), self.writes.len());
         self.writes.push(write);
-        self.orders.push(Order { ordinal, is_imported, before });
+        self.orders.push(Order { before, ..order });
     }
 
     /// Returns the change of the live data by this call; nothing if it is not counted. Reads the
@@ -593,6 +608,7 @@ impl<'a> Working<'a> {
     /// Removes `due` from the expiry index.
     pub fn unindex(&mut self, due: &Due) {
         self.unindexed += 1;
+        self.has_unindexed_keys |= due.class() == Class::Keys;
         self.set(Family::Expiry, due.key(), None);
     }
 
@@ -637,16 +653,11 @@ impl<'a> Working<'a> {
         assert!(self.undo.is_none(), "changes that may be rolled back are never stored");
         let mut batch = Batch::with_capacity(self.writes.len() + self.internal.len());
         self.arena.reserve(self.writes.iter().filter_map(live).map(Entry::record_bytes_max));
-        for (write, &Order { ordinal, .. }) in self.writes.iter().zip(&self.orders) {
-            let entry = &write.entry;
-            let seq = entry.revision.0;
-            match live(write) {
-                Some(live) => {
-                    let record = self.arena.cut(live.record_bytes_max(), |to| live.encode(to));
-                    batch.put(Family::Data, entry.key.clone(), seq, ordinal, record);
-                }
-                None => batch.delete(Family::Data, entry.key.clone(), seq, ordinal),
-            }
+        for (write, &Order { ordinal, existed, .. }) in self.writes.iter().zip(&self.orders) {
+            let Entry { key, revision, .. } = &write.entry;
+            let record = live(write)
+                .map(|live| self.arena.cut(live.record_bytes_max(), |to| live.encode(to)));
+            batch.change(key.clone(), revision.0, ordinal, record, existed);
         }
         // A range tombstone does not hide records of the same index and ordinal.
         for Interval { family, start, end } in &self.cleared {

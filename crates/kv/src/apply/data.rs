@@ -193,7 +193,8 @@ impl Applier<'_> {
         self.remove(&entry, revision, 0, version.into_previous())
     }
 
-    /// Writes a version that replaces `old`. The lease must have been checked.
+    /// Writes a version that replaces `old`. The lease must have been checked, and an expired
+    /// version buried.
     pub(super) fn store(
         &mut self,
         stored: Stored<'_>,
@@ -216,8 +217,9 @@ impl Applier<'_> {
         };
         let create_revision = entry.create_revision;
         let version = entry.version;
+        let existed = old.is_some();
         let previous = old.map_or(Previous::Loaded(None), Version::into_previous);
-        self.work.write(EventKind::Put, entry, ordinal, previous);
+        self.work.write(EventKind::Put, entry, ordinal, previous, existed);
         Ok(Mutation { revision, create_revision, version, count: 1, ..Mutation::default() })
     }
 
@@ -232,7 +234,7 @@ impl Applier<'_> {
         self.reindex(&entry.key, (entry.expires_at_ms, entry.lease), (0, LeaseId(0)));
         self.reattach(&entry.key, entry.lease, LeaseId(0))?;
         let tombstone = Entry { key: entry.key.clone(), revision, ..Entry::default() };
-        self.work.write(EventKind::Delete, tombstone, ordinal, previous);
+        self.work.write(EventKind::Delete, tombstone, ordinal, previous, true);
         Ok(())
     }
 

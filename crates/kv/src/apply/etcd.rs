@@ -22,11 +22,23 @@ use crate::command::{
     Comparison, ETCD_DEPTH_MAX, EtcdCompare, EtcdDelete, EtcdKeys, EtcdOperation, EtcdOrder,
     EtcdPut, EtcdRange, EtcdSort, EtcdStep, EtcdTarget, EtcdTxn, Put,
 };
+use crate::reader::successor;
 use crate::working::Visit;
 use crate::{Entry, Error, EtcdOutcome, EtcdResult, Outcome, Previous, Refusal};
 
 /// Entries of a sorted range that may always be held in memory, even if the limit is lower.
 const HELD_MIN: usize = 64;
+/// Entries of a range with a limit for which memory is allocated at once.
+const RESERVED_MAX: usize = 1_024;
+
+/// The parts of entries that a visit needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// Everything but the values, which may be left out.
+    Keys,
+    /// Whole entries.
+    Values,
+}
 
 /// The state a transaction runs on.
 pub(crate) trait EtcdTxnState {
@@ -47,6 +59,7 @@ pub(crate) trait EtcdTxnState {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
+        needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OrStop<()>;
     /// Returns the number of keys of `[start, end)` that a visit would show; not available
@@ -120,6 +133,7 @@ impl EtcdTxnState for Live<'_, '_> {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
+        _needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OrStop<()> {
         let found = match (keys, at) {
@@ -207,6 +221,19 @@ struct Path<'t> {
     nested: Vec<Path<'t>>,
 }
 
+/// The result of visiting the keys of a range.
+#[derive(Default)]
+struct Gathered {
+    /// The entries that may be returned, not yet sorted.
+    entries: Vec<Entry>,
+    /// Number of visited keys; 0 for a part.
+    count: u64,
+    /// Whether a part ends before the interval does.
+    is_cut: bool,
+    /// The key from which on the interval is still to be counted.
+    uncounted: Option<Bytes>,
+}
+
 /// The walk over a transaction, with the remaining budgets of keys and result bytes.
 struct Walk<'g, G> {
     state: &'g mut G,
@@ -238,7 +265,9 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let comparison = Comparison::try_from(compare.comparison).map_err(|_| malformed)?;
         let target = compare.target.as_ref().ok_or(malformed)?;
         let (mut holds, mut seen) = (true, false);
-        self.visit(&compare.keys(), None, |entry| {
+        let needs =
+            if matches!(target, EtcdTarget::Value(_)) { Needs::Values } else { Needs::Keys };
+        self.visit(&compare.keys(), None, needs, |entry| {
             seen = true;
             holds = compares(target, comparison, &entry);
             if holds { Visit::On } else { Visit::Stop }
@@ -348,7 +377,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let mut doomed = Vec::new();
         let mut bytes = 0;
         let bytes_left = self.bytes_left;
-        self.visit(&delete.keys(), None, |mut entry| {
+        self.visit(&delete.keys(), None, Needs::Values, |mut entry| {
             if delete.return_previous {
                 bytes += entry.weight();
             } else {
@@ -398,28 +427,51 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         let order = EtcdOrder::try_from(range.order).map_err(unknown)?;
         let sort = EtcdSort::try_from(range.sort).map_err(unknown)?;
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        // Without filter and sort, one entry beyond the limit is enough to know that
-        // there are more.
-        let gathered_max = limit.filter(|_| range.comes_sorted() && !range.is_filtered());
-        let gathered_max = gathered_max.map_or(usize::MAX, |limit| limit.saturating_add(1));
+        let Gathered { mut entries, mut count, is_cut, uncounted } =
+            self.gather(range, limit, sort, order)?;
+        arrange(&mut entries, sort, order);
+        let more = is_cut || limit.is_some_and(|limit| entries.len() > limit);
+        entries.truncate(limit.unwrap_or(usize::MAX));
+        if range.keys_only && sort == EtcdSort::Value {
+            entries.iter_mut().for_each(|entry| entry.value = Bytes::new());
+        }
+        self.spend(entries.iter().map(Entry::weight).sum())?;
+        if let (Some(start), EtcdKeys::Interval(_, end)) = (uncounted, range.keys()) {
+            count += self.state.count(&start, &end, at(range.revision))?;
+        }
+        Ok(EtcdResult::Range { entries, more, count, revision: self.revision() })
+    }
+
+    /// Visits the keys of a range for as long as they may be returned, or have to be counted by
+    /// visits.
+    fn gather(
+        &mut self,
+        range: &EtcdRange,
+        limit: Option<usize>,
+        sort: EtcdSort,
+        order: EtcdOrder,
+    ) -> OrStop<Gathered> {
+        let part_bytes = usize::try_from(range.part_bytes).ok().filter(|bytes| *bytes > 0);
+        let keys = range.keys();
+        let is_interval = matches!(keys, EtcdKeys::Interval(..));
+        let can_count = is_interval && part_bytes.is_none() && !self.state.is_entry();
+        if can_count && range.count_only {
+            return Ok(Gathered { uncounted: Some(range.key.clone()), ..Gathered::default() });
+        }
         // For sorting, at most twice the number of returned entries is held in memory.
         let wanted = limit.map_or(usize::MAX, |limit| limit.saturating_add(1));
         let held_max = wanted.saturating_mul(2).max(HELD_MIN);
-        let (mut entries, mut count) = (Vec::new(), 0);
-        let mut bytes = 0;
-        let bytes_left = self.bytes_left;
-        let part_bytes = usize::try_from(range.part_bytes).ok().filter(|bytes| *bytes > 0);
-        let mut is_cut = false;
-        let keys = range.keys();
-        let at = at(range.revision);
-        let is_interval = matches!(keys, EtcdKeys::Interval(..));
-        let can_count = is_interval && part_bytes.is_none() && !self.state.is_entry();
-        let mut is_counted = true;
-        self.visit(&keys, at, |mut entry| {
-            if can_count && (range.count_only || entries.len() == gathered_max) {
-                is_counted = false;
-                return Visit::Stop;
-            }
+        // Without filter and sort, one entry beyond the limit is enough to know that
+        // there are more.
+        let is_plain = range.comes_sorted() && !range.is_filtered();
+        let gathered_max = if is_plain { wanted } else { usize::MAX };
+        let drops_values = range.keys_only && sort != EtcdSort::Value;
+        let needs = if drops_values || range.count_only { Needs::Keys } else { Needs::Values };
+        let is_page = can_count && gathered_max <= RESERVED_MAX;
+        let mut entries = Vec::with_capacity(if is_page { gathered_max } else { 0 });
+        let (mut count, mut is_cut, mut uncounted) = (0, false, None);
+        let (mut bytes, bytes_left) = (0, self.bytes_left);
+        self.visit(&keys, at(range.revision), needs, |mut entry| {
             if part_bytes.is_some_and(|most| bytes >= most || entries.len() == gathered_max) {
                 is_cut = true;
                 return Visit::Stop;
@@ -428,9 +480,12 @@ impl<G: EtcdTxnState> Walk<'_, G> {
             if range.count_only || entries.len() == gathered_max || !range.passes(&entry) {
                 return Visit::On;
             }
-            if range.keys_only && sort != EtcdSort::Value {
+            if drops_values {
                 // etcd answers this from its index, which has no leases.
                 (entry.value, entry.lease) = (Bytes::new(), LeaseId(0));
+            }
+            if can_count && entries.len() + 1 == gathered_max {
+                uncounted = Some(successor(&entry.key));
             }
             bytes += entry.weight();
             entries.push(entry);
@@ -439,25 +494,12 @@ impl<G: EtcdTxnState> Walk<'_, G> {
                 entries.truncate(wanted);
                 bytes = entries.iter().map(Entry::weight).sum();
             }
-            if bytes > bytes_left { Visit::Stop } else { Visit::On }
+            if bytes > bytes_left || uncounted.is_some() { Visit::Stop } else { Visit::On }
         })?;
         if bytes > bytes_left {
             return Err(too_large());
         }
-        arrange(&mut entries, sort, order);
-        let more = is_cut || limit.is_some_and(|limit| entries.len() > limit);
-        entries.truncate(limit.unwrap_or(usize::MAX));
-        if range.keys_only {
-            entries.iter_mut().for_each(|entry| entry.value = Bytes::new());
-        }
-        self.spend(entries.iter().map(Entry::weight).sum())?;
-        if let EtcdKeys::Interval(start, end) = &keys
-            && !is_counted
-        {
-            // Keys that are not returned can be counted without reading their records.
-            count = self.state.count(start, end, at)?;
-        }
-        Ok(EtcdResult::Range { entries, more, count, revision: self.revision() })
+        Ok(Gathered { entries, count, is_cut, uncounted })
     }
 
     /// Returns the newest revision, or the transaction's own if it has changed something.
@@ -467,7 +509,7 @@ impl<G: EtcdTxnState> Walk<'_, G> {
 
     fn entry(&mut self, key: &Bytes) -> OrStop<Option<Entry>> {
         let mut found = None;
-        self.visit(&EtcdKeys::One(key.clone()), None, |entry| {
+        self.visit(&EtcdKeys::One(key.clone()), None, Needs::Values, |entry| {
             found = Some(entry);
             Visit::On
         })?;
@@ -479,10 +521,11 @@ impl<G: EtcdTxnState> Walk<'_, G> {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
+        needs: Needs,
         mut each: impl FnMut(Entry) -> Visit,
     ) -> OrStop<()> {
         let mut left = Some(self.keys_left);
-        self.state.visit(keys, at, &mut |entry| {
+        self.state.visit(keys, at, needs, &mut |entry| {
             left = left.and_then(|left| left.checked_sub(1));
             if left.is_some() { each(entry) } else { Visit::Stop }
         })?;

@@ -5,6 +5,7 @@
 //! their class. That leaves a single tombstone, and the next clearing covers it with a longer one.
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_lsm::Family;
 use holdfast_model::LeaseId;
 
@@ -76,7 +77,9 @@ impl Applier<'_> {
         let revision = self.next_revision();
         self.reattach(key, lease, LeaseId(0))?;
         let tombstone = Entry { key: key.clone(), revision, ..Entry::default() };
-        self.work.write(EventKind::Delete, tombstone, 0, Previous::OnDemand);
+        // The index has entries only for stored keys.
+        let existed = !defect!(EXPIRED_KEY_STILL_COUNTED);
+        self.work.write(EventKind::Delete, tombstone, 0, Previous::OnDemand, existed);
         Ok(1)
     }
 }

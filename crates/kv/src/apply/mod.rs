@@ -40,7 +40,7 @@ use crate::records::{APPLIED, Floors, MEMBERSHIP, Mark};
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::Working;
-pub(crate) use etcd::{EtcdTxnState, etcd_walk};
+pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
 
@@ -131,6 +131,7 @@ pub(crate) struct Changes {
     pub urgent_due_ms: Option<u64>,
     pub floors: Floors,
     pub unindexed: u64,
+    pub has_unindexed_keys: bool,
     pub swept: Swept,
 }
 
@@ -192,7 +193,7 @@ impl<'a> Applier<'a> {
             self.work.set(Family::Meta, MEMBERSHIP, Some(record));
         }
         let floors = self.work.floors;
-        let unindexed = self.work.unindexed;
+        let (unindexed, has_unindexed_keys) = (self.work.unindexed, self.work.has_unindexed_keys);
         let is_some = |earliest_ms: &u64| *earliest_ms != u64::MAX;
         let due_ms = Some(self.work.earliest_due_ms).filter(is_some);
         let urgent_due_ms = Some(self.work.earliest_urgent_ms).filter(is_some);
@@ -229,6 +230,7 @@ impl<'a> Applier<'a> {
             urgent_due_ms,
             floors,
             unindexed,
+            has_unindexed_keys,
             swept,
         })
     }

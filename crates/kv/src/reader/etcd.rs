@@ -5,7 +5,7 @@ use holdfast_lsm::Family;
 use holdfast_model::{LeaseId, Revision};
 
 use super::{At, Reader, ScanRequest, View, shown};
-use crate::apply::{EtcdTxnState, OrStop, Stop, etcd_walk};
+use crate::apply::{EtcdTxnState, Needs, OrStop, Stop, etcd_walk};
 use crate::command::{EtcdKeys, EtcdTxn, Put};
 use crate::working::Visit;
 use crate::{Entry, EtcdOutcome, Previous, Refusal, Result};
@@ -57,6 +57,7 @@ impl Sight<'_> {
         &self,
         view: &View,
         keys: &EtcdKeys,
+        needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> Result<()> {
         match keys {
@@ -66,9 +67,9 @@ impl Sight<'_> {
                 shown(view, key, record)?.map(each);
             }
             EtcdKeys::Interval(start, end) => {
-                let request = ScanRequest::new(start.clone(), end.clone());
-                let take = |entry| each(entry) == Visit::On;
-                self.reader.walk(view, &request, usize::MAX, take)?;
+                let all = ScanRequest::new(start.clone(), end.clone());
+                let request = ScanRequest { keys_only: needs == Needs::Keys, ..all };
+                self.reader.walk(view, &request, usize::MAX, each)?;
             }
         }
         Ok(())
@@ -101,9 +102,10 @@ impl EtcdTxnState for Sight<'_> {
         &mut self,
         keys: &EtcdKeys,
         at: Option<Revision>,
+        needs: Needs,
         each: &mut dyn FnMut(Entry) -> Visit,
     ) -> OrStop<()> {
-        Ok(self.visit_at(&self.view_at(at), keys, each)?)
+        Ok(self.visit_at(&self.view_at(at), keys, needs, each)?)
     }
 
     fn count(&mut self, start: &Bytes, end: &Bytes, at: Option<Revision>) -> OrStop<u64> {

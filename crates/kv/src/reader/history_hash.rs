@@ -9,6 +9,7 @@ use holdfast_model::Revision;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{At, RESTARTS_MAX, Reader, ScanRequest};
+use crate::working::Visit;
 use crate::{Entry, Error, Result};
 
 /// The hash of a range at a revision.
@@ -53,7 +54,7 @@ impl Reader {
             let mut hash = Xxh3::new();
             self.walk(view, &ScanRequest::new("", ""), usize::MAX, |entry| {
                 add(&mut hash, &entry);
-                true
+                Visit::On
             })?;
             Ok(hash)
         })?;

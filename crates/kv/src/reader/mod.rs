@@ -11,6 +11,7 @@
 
 mod backup;
 mod coordination;
+mod count;
 mod etcd;
 mod history;
 mod history_hash;
@@ -28,9 +29,11 @@ use holdfast_model::{LogIndex, RangeEpoch, Revision};
 
 pub use backup::{BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest};
 pub use coordination::LeaseInfo;
+pub use count::CountPage;
 pub use history::{ChangesPage, Versions};
 pub use history_hash::HistoryHash;
-pub use pages::{CountPage, Page, ScanRequest};
+pub use pages::{Page, ScanRequest};
+pub(crate) use pages::successor;
 pub use size::SizePage;
 
 use crate::apply::compactable;
@@ -76,6 +79,9 @@ impl Published {
 pub(crate) struct SharedState {
     pub published: ArcSwap<Published>,
     pub floors: ArcSwap<Floors>,
+    /// The revision from which on no key has left the expiry index. The index has no history, so it
+    /// says nothing about the keys of older revisions.
+    pub indexed_since: AtomicU64,
     /// Set before the state that suspends the range is visible, and cleared after the one that
     /// resumes it.
     pub is_suspended: AtomicBool,
@@ -275,7 +281,7 @@ impl Reader {
     pub fn get_cached(&self, key: &Bytes, at: At) -> Result<Cached<Option<Entry>>> {
         self.look(at, |view| {
             self.check_span(view, key)?;
-            Ok(match self.engine.get_cached(Family::Data, key, view.point)? {
+            Ok(match self.engine.get_resident(Family::Data, key, view.point, |value| value)? {
                 Cached::Answer(record) => Cached::Answer(shown(view, key, record)?),
                 Cached::NeedsIo => Cached::NeedsIo,
             })

@@ -1,17 +1,16 @@
-//! Pages of keys in order, and counts.
+//! Pages of keys in order.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_lsm::{Family, ReadPoint};
+use holdfast_lsm::{Family, ReadPoint, Values};
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
 use super::{At, Reader, View};
-use crate::working::{decode, interval};
-use crate::{Entry, Result, record_expires_at_ms};
+use crate::working::{Visit, decode, interval};
+use crate::{Entry, Result};
 
 /// Maximum number of keys that one page examines, including hidden ones and those outside the span.
 const PAGE_EXAMINED_MAX: usize = 10_000;
-/// Maximum number of keys that one `count` examines.
-const COUNT_EXAMINED_MAX: usize = 100_000;
+
 /// The parameters of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanRequest {
@@ -65,17 +64,6 @@ pub struct Page {
     pub point: ReadPoint,
 }
 
-/// Part of a count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CountPage<K> {
-    /// Number of keys found.
-    pub count: u64,
-    /// The position to continue from; none if the count is complete.
-    pub resume: Option<K>,
-    /// The read point of the count.
-    pub point: ReadPoint,
-}
-
 impl Reader {
     /// Returns one page of the keys of an interval, in order.
     ///
@@ -95,101 +83,56 @@ impl Reader {
             let point = view.point;
             let mut page = Page { entries, resume: None, next_is_long: false, point };
             let mut bytes = 0;
-            page.resume = self.walk(view, request, PAGE_EXAMINED_MAX, |mut entry| {
-                if request.keys_only {
-                    entry.value = Bytes::new();
-                }
+            let resume = self.walk(view, request, PAGE_EXAMINED_MAX, |entry| {
                 let weight = entry.weight();
                 let full = page.entries.len() == limit || bytes + weight > bytes_max;
-                if full && !page.entries.is_empty() {
-                    return false;
-                }
-                if full && request.spares_long {
-                    page.next_is_long = true;
-                    return false;
+                if full && (!page.entries.is_empty() || request.spares_long) {
+                    page.next_is_long = page.entries.is_empty();
+                    let key = entry.key;
+                    page.resume = Some(if request.reverse { successor(&key) } else { key });
+                    return Visit::Stop;
                 }
                 bytes += weight;
                 page.entries.push(entry);
-                true
+                Visit::On
             })?;
-            Ok(page)
+            Ok(Page { resume: page.resume.or(resume), ..page })
         })
     }
 
-    /// Counts the keys in `[start, end)`; examines a limited number of keys per call.
-    ///
-    /// # Errors
-    /// As [`Reader::scan`].
-    pub fn count(&self, start: &Bytes, end: &Bytes, at: At) -> Result<CountPage<Bytes>> {
-        self.look(at, |view| {
-            let (count, resume) = self.count_keys(view, start, end, COUNT_EXAMINED_MAX)?;
-            Ok(CountPage { count, resume, point: view.point })
-        })
-    }
-
-    /// Counts the visible keys of `[start, end)` without reading their records, until
-    /// `examined_max` keys were examined; then also returns the position to continue from.
-    pub(super) fn count_keys(
-        &self,
-        view: &View,
-        start: &Bytes,
-        end: &Bytes,
-        examined_max: usize,
-    ) -> Result<(u64, Option<Bytes>)> {
-        if !end.is_empty() && end <= start {
-            return Ok((0, None));
-        }
-        let (mut count, mut examined, mut resume) = (0, 0, None);
-        let mut wanted = Ok(());
-        let bounds = interval(start, end);
-        let expires_at = record_expires_at_ms;
-        let is_wanted = self.is_wanted.clone();
-        self.engine.visit_keys(
-            bounds,
-            view.point,
-            expires_at,
-            is_wanted,
-            |key, expires_at_ms| {
-                let is_hidden = view.hide_ms.zip(expires_at_ms).is_some_and(|(now, at)| at <= now);
-                count += u64::from(!is_hidden && view.config.owns(key));
-                examined += 1;
-                wanted = self.check_wanted(examined);
-                if examined < examined_max && wanted.is_ok() {
-                    return true;
-                }
-                resume = Some(successor(key));
-                false
-            },
-        )?;
-        wanted.map(|()| (count, resume))
-    }
-
-    /// Visits visible entries until `take` returns false or `examined_max` keys were examined; then
-    /// returns the position to continue from.
+    /// Visits visible entries until `take` returns [`Visit::Stop`]. If `examined_max` keys were
+    /// examined before that, returns the position to continue from.
     pub(super) fn walk(
         &self,
         view: &View,
         request: &ScanRequest,
         examined_max: usize,
-        mut take: impl FnMut(Entry) -> bool,
+        mut take: impl FnMut(Entry) -> Visit,
     ) -> Result<Option<Bytes>> {
-        let bounds = interval(&request.start, &request.end);
         if !request.end.is_empty() && request.end <= request.start {
             return Ok(None);
         }
-        let scan = self.engine.scan(Family::Data, bounds, view.point, request.reverse)?;
-        let scan = scan.while_wanted(self.is_wanted.clone());
-        for (examined, found) in (1..).zip(scan) {
+        let bounds = interval(&request.start, &request.end);
+        let values = if request.keys_only { Values::Heads } else { Values::Whole };
+        let scan = match request.reverse {
+            true => self.engine.scan(Family::Data, bounds, view.point, true)?,
+            false => self.engine.list(bounds, view.point, values)?,
+        };
+        for (examined, found) in (1..).zip(scan.while_wanted(self.is_wanted.clone())) {
             self.check_wanted(examined)?;
             let (key, record) = found?;
-            let entry = decode(key, record)?;
-            let key = entry.key.clone();
-            let visible = view.shows(&entry) && view.config.owns(&key);
-            if visible && !take(entry) {
-                return Ok(Some(if request.reverse { successor(&key) } else { key }));
+            // The first clone of a key allocates, so only the last one is cloned.
+            let resume = (examined >= examined_max)
+                .then(|| if request.reverse { key.clone() } else { successor(&key) });
+            let mut entry = decode(key, record)?;
+            if request.keys_only {
+                entry.value = Bytes::new();
             }
-            if examined >= examined_max {
-                return Ok(Some(if request.reverse { key } else { successor(&key) }));
+            if view.shows(&entry) && view.config.owns(&entry.key) && take(entry) == Visit::Stop {
+                return Ok(None);
+            }
+            if resume.is_some() {
+                return Ok(resume);
             }
         }
         Ok(None)
@@ -197,7 +140,7 @@ impl Reader {
 }
 
 /// The smallest key after `key`.
-pub(super) fn successor(key: &[u8]) -> Bytes {
+pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);

@@ -193,6 +193,8 @@ proptest! {
             let shown: Vec<Entry> =
                 model.keys.keys().filter_map(|key| model.visible(key)).collect();
             prop_assert_eq!(&page.entries, &shown);
+            let counted = reader.count(&Bytes::new(), &Bytes::new(), At::Current).unwrap();
+            prop_assert_eq!(counted.count, shown.len() as u64);
             for key in ["a", "b", "c", "d"].map(Bytes::from) {
                 prop_assert_eq!(reader.get(&key, At::Current).unwrap(), model.visible(&key));
             }

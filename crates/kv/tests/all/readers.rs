@@ -273,12 +273,20 @@ fn keys_are_counted_without_their_values() {
     assert_eq!((count, world.disk.fault_struck(fault)), (21, 0));
 }
 
+/// Stores a key that has expired, because of which counts have to visit the keys.
+fn hide_a_key(world: &mut World) {
+    put(world, "z", "v", 1_000);
+    world.clock_ms += 1_000;
+    world.one(Operation::Noop(()));
+}
+
 #[test]
 fn a_read_that_nobody_waits_for_any_more_ends_early() {
     let mut world = World::new();
     for at in 0..600 {
         put(&mut world, &format!("k{at:03}"), "v", 0);
     }
+    hide_a_key(&mut world);
     let asked = std::sync::Arc::new(std::sync::atomic::AtomicUsize::new(0));
     let counter = asked.clone();
     let reader = world
@@ -300,6 +308,7 @@ fn a_read_over_removed_keys_that_nobody_waits_for_any_more_ends_early() {
         put(&mut world, &format!("k{at:04}"), "v", 0);
     }
     world.one(DeleteRange::default());
+    hide_a_key(&mut world);
     let reader = world.reader().while_wanted(|| false);
     let count = reader.count(&Bytes::new(), &Bytes::new(), At::Current);
     assert!(matches!(count, Err(Error::GivenUp)), "{count:?}");

@@ -7,9 +7,11 @@ use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_kv::command::{Command, Configure, Envelope};
 use holdfast_kv::{
     ApplyResult, Event, Kind, LogEntry, LogPosition, Outcome, Reader, RevisionEvents, StateMachine,
-    record_expires_at_ms,
+    record_expires_at_ms, record_head_bytes,
 };
-use holdfast_lsm::{Completed, Engine, EngineOptions, ExpiresAt, Shared, SharedOptions, Staging};
+use holdfast_lsm::{
+    Completed, Engine, EngineOptions, ExpiresAt, HeadBytes, Shared, SharedOptions, Staging,
+};
 use holdfast_model::{History, KeyspaceId, LogIndex, RangeEpoch, RangeId, ReplicaId, Span, Term};
 use prost::Message;
 
@@ -126,18 +128,26 @@ pub fn open(disk: &SimDisk) -> StateMachine {
 /// Opens a state machine on an engine with very small memtables and tables, so that little data is
 /// enough to flush and compact.
 pub fn open_tiny(disk: &SimDisk) -> StateMachine {
-    open_with(
-        disk,
-        EngineOptions {
-            memtable_bytes: 4 << 10,
-            block_bytes: 256,
-            table_bytes: 4 << 10,
-            level_base_bytes: 8 << 10,
-            level_multiplier: 2,
-            level0_tables: 2,
-            ..EngineOptions::default()
-        },
-    )
+    open_with(disk, tiny())
+}
+
+/// Like [`open_tiny`], but its tables get no summaries until these are allowed in the returned
+/// [`Shared`].
+pub fn open_before_upgrade(disk: &SimDisk) -> (StateMachine, Arc<Shared>) {
+    let shared = Arc::new(Shared::new(SharedOptions::default()).expect("options"));
+    (open_sharing(disk, tiny(), shared.clone()), shared)
+}
+
+fn tiny() -> EngineOptions {
+    EngineOptions {
+        memtable_bytes: 4 << 10,
+        block_bytes: 256,
+        table_bytes: 4 << 10,
+        level_base_bytes: 8 << 10,
+        level_multiplier: 2,
+        level0_tables: 2,
+        ..EngineOptions::default()
+    }
 }
 
 /// Opens a state machine whose cache is too small for a long value.
@@ -152,8 +162,17 @@ fn open_with(disk: &SimDisk, options: EngineOptions) -> StateMachine {
 }
 
 fn open_in(disk: &SimDisk, options: EngineOptions, shared: SharedOptions) -> StateMachine {
-    let options = EngineOptions { expires_at: Some(ExpiresAt(record_expires_at_ms)), ..options };
     let shared = Arc::new(Shared::new(shared).expect("options"));
+    shared.allow_summaries();
+    open_sharing(disk, options, shared)
+}
+
+fn open_sharing(disk: &SimDisk, options: EngineOptions, shared: Arc<Shared>) -> StateMachine {
+    let options = EngineOptions {
+        expires_at: Some(ExpiresAt(record_expires_at_ms)),
+        head_bytes: Some(HeadBytes(record_head_bytes)),
+        ..options
+    };
     let engine = Engine::open(
         Arc::new(disk.clone()),
         Arc::new(SimEntropy::new(1)),

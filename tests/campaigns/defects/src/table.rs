@@ -143,6 +143,8 @@ const NEWCOMERS: Scenario = placement(
     "leading",
     "newcomers_are_created_and_enter_in_one_entry_on_the_planned_position_only",
 );
+const EXPIRED_COUNTS: Scenario =
+    kv("counts", "expired_key_is_not_counted_before_or_after_its_removal");
 const ONCE: Scenario = kv("exactly_once", "attempts_of_one_number_run_once_and_answer_alike");
 
 /// Every defect, with the scenarios that must catch it.
@@ -163,6 +165,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             storage("engine", 3),
             lsm("model", "any_operations_under_any_options_answer_like_the_model"),
         ],
+    ),
+    (
+        d::SURVIVOR_KEEPS_ITS_BIT,
+        &[lsm("model", "any_operations_under_any_options_answer_like_the_model")],
     ),
     (
         d::INCREMENT_SKIPS_DELETIONS,
@@ -209,6 +215,8 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
             SCRIPTS,
         ],
     ),
+    (d::EXPIRED_KEY_STILL_COUNTED, &or_simulations(EXPIRED_COUNTS)),
+    (d::HIDDEN_KEYS_COUNTED, &[EXPIRED_COUNTS]),
     (d::EXPIRY_INDEX_KEPT, &[kv("model", "keys_behave_like_a_map_with_a_clock"), SCRIPTS]),
     (
         d::VOTER_FORGETS_LEASE,

@@ -1,0 +1,116 @@
+//! Counts of the visible keys of an interval.
+//!
+//! The engine adds up creations and deletions without reading the keys. Its sums include expired
+//! keys that are not yet removed, so the keys are visited if one of those may exist, and whenever
+//! the engine has no sums.
+
+use std::ops::Bound;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use holdfast_env::{defect, sometimes};
+use holdfast_lsm::{Family, ReadPoint};
+
+use super::pages::successor;
+use super::{At, Reader, View, newest};
+use crate::records::Class;
+use crate::working::interval;
+use crate::{Result, record_expires_at_ms};
+
+/// Maximum number of keys that one `count` examines.
+const COUNT_EXAMINED_MAX: usize = 100_000;
+
+/// Part of a count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CountPage<K> {
+    /// Number of keys found.
+    pub count: u64,
+    /// The position to continue from; none if the count is complete.
+    pub resume: Option<K>,
+    /// The read point of the count.
+    pub point: ReadPoint,
+}
+
+impl Reader {
+    /// Counts the keys in `[start, end)`. Cost: usually a few blocks, however many keys there are;
+    /// otherwise it examines a limited number of keys per call.
+    ///
+    /// # Errors
+    /// As [`Reader::scan`].
+    pub fn count(&self, start: &Bytes, end: &Bytes, at: At) -> Result<CountPage<Bytes>> {
+        self.look(at, |view| {
+            let (count, resume) = self.count_keys(view, start, end, COUNT_EXAMINED_MAX)?;
+            Ok(CountPage { count, resume, point: view.point })
+        })
+    }
+
+    /// Counts the visible keys of `[start, end)` without reading their records. If `examined_max`
+    /// keys had to be examined, also returns the position to continue from.
+    pub(super) fn count_keys(
+        &self,
+        view: &View,
+        start: &Bytes,
+        end: &Bytes,
+        examined_max: usize,
+    ) -> Result<(u64, Option<Bytes>)> {
+        if !end.is_empty() && end <= start {
+            return Ok((0, None));
+        }
+        if (!self.may_hide_keys(view)? || defect!(HIDDEN_KEYS_COUNTED))
+            && let Some(count) =
+                self.engine.count(interval(start, end), view.point, self.is_wanted.clone())?
+        {
+            sometimes!(COUNTED_BY_SUMS);
+            return Ok((count, None));
+        }
+        self.count_by_visits(view, start, end, examined_max)
+    }
+
+    /// Whether the view may hide a stored key because it has expired.
+    fn may_hide_keys(&self, view: &View) -> Result<bool> {
+        let Some(clock_ms) = view.hide_ms else { return Ok(false) };
+        let floor_ms = self.shared.floors.load().of(Class::Keys);
+        if floor_ms <= clock_ms {
+            let (first, end) = Class::Keys.interval(floor_ms, clock_ms.saturating_add(1));
+            let bounds = (Bound::Included(first), Bound::Excluded(end));
+            let due = self.engine.scan(Family::Expiry, bounds, newest(), false)?;
+            if due.while_wanted(self.is_wanted.clone()).next().transpose()?.is_some() {
+                return Ok(true);
+            }
+        }
+        // Last, since apply may have removed an entry while the index was read.
+        Ok(view.point.revision.0 < self.shared.indexed_since.load(Ordering::SeqCst))
+    }
+
+    fn count_by_visits(
+        &self,
+        view: &View,
+        start: &Bytes,
+        end: &Bytes,
+        examined_max: usize,
+    ) -> Result<(u64, Option<Bytes>)> {
+        let (mut count, mut examined, mut resume) = (0, 0, None);
+        let mut wanted = Ok(());
+        let bounds = interval(start, end);
+        let expires_at = record_expires_at_ms;
+        let is_wanted = self.is_wanted.clone();
+        self.engine.visit_keys(
+            bounds,
+            view.point,
+            expires_at,
+            is_wanted,
+            |key, expires_at_ms| {
+                let is_hidden = view.hide_ms.zip(expires_at_ms).is_some_and(|(now, at)| at <= now);
+                count += u64::from(!is_hidden && view.config.owns(key));
+                examined += 1;
+                wanted = self.check_wanted(examined);
+                if examined < examined_max && wanted.is_ok() {
+                    return true;
+                }
+                resume = Some(successor(key));
+                false
+            },
+        )?;
+        wanted.map(|()| (count, resume))
+    }
+}
