@@ -13,13 +13,16 @@
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
 //!
+//! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]).
+//!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
 //!   what the version that all of them have reached allows. It reads everything up to [`NEWEST`].
 //! * A node's version never decreases.
 
-use std::sync::Arc;
+use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use holdfast_wire::peer::v1::{HandshakeRequest, HandshakeResponse};
 
@@ -47,6 +50,9 @@ pub(crate) const REACHED_RECORD: u32 = 5;
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
+/// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
+/// nodes must have reached it.
+pub const SUMMARIES: u32 = 5;
 
 /// The remedy for a cluster whose version does not know of moves.
 pub(crate) const OLD_VERSION: &str =
@@ -59,13 +65,28 @@ pub struct Versions {
     current: Arc<AtomicU32>,
     /// The version that all nodes are known to have reached.
     common: Arc<AtomicU32>,
+    observer: Arc<OnceLock<Observer>>,
+}
+
+/// A function that is called with the version that all nodes have reached.
+struct Observer(Box<dyn Fn(u32) + Send + Sync>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Observer")
+    }
 }
 
 impl Versions {
     /// The versions of a node at `current` whose program speaks up to `newest`.
     pub fn new(current: u32, newest: u32) -> Self {
         let common = Arc::new(AtomicU32::new(OLDEST));
-        Self { newest, current: Arc::new(AtomicU32::new(current)), common }
+        Self {
+            newest,
+            current: Arc::new(AtomicU32::new(current)),
+            common,
+            observer: Arc::default(),
+        }
     }
 
     /// The newest version that the program speaks.
@@ -85,7 +106,17 @@ impl Versions {
 
     /// Records that all nodes of the cluster have reached `version`.
     pub fn all_reached(&self, version: u32) {
-        self.common.fetch_max(version, Ordering::AcqRel);
+        let before = self.common.fetch_max(version, Ordering::AcqRel);
+        if let Some(Observer(observer)) = self.observer.get().filter(|_| version > before) {
+            observer(version);
+        }
+    }
+
+    /// Calls `observer` with [`Versions::common`], now and whenever that rises. Call it before the
+    /// loops of the cluster start. The observer must return at once; only the first one is kept.
+    pub fn observe_common(&self, observer: impl Fn(u32) + Send + Sync + 'static) {
+        let Observer(observer) = self.observer.get_or_init(|| Observer(Box::new(observer)));
+        observer(self.common());
     }
 
     /// The newest apply behaviour that a range may be given (`kv::command::APPLY_VERSION`).
@@ -175,6 +206,18 @@ impl From<&HandshakeResponse> for AnnouncedVersions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn observer_sees_only_versions_that_all_nodes_have_reached() {
+        let (versions, seen) = (Versions::new(4, 5), Arc::new(AtomicU32::new(0)));
+        let noted = seen.clone();
+        versions.observe_common(move |common| noted.store(common, Ordering::Relaxed));
+        versions.reached(5);
+        assert_eq!(seen.load(Ordering::Relaxed), OLDEST);
+        versions.clone().all_reached(5);
+        versions.all_reached(4);
+        assert_eq!(seen.load(Ordering::Relaxed), 5);
+    }
 
     #[test]
     fn nodes_work_together_while_their_versions_overlap_and_both_speak_that_of_the_cluster() {

@@ -47,6 +47,7 @@ pub fn table(
     document.part(path, "table");
     document.fact("bytes", found.bytes);
     document.fact("birth", format!("{:032x}", found.birth));
+    document.fact("format", found.format);
     document.fact("watermark", found.floor);
     document.fact("garbage records", found.garbage);
     document.fact("span epoch", found.span_epoch);

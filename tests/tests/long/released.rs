@@ -60,6 +60,12 @@ pub fn all_at(revision: i64) -> RangeRequest {
     RangeRequest { key, range_end, revision, ..RangeRequest::default() }
 }
 
+/// Returns requests that count all keys at `revision`, and return few or none of them.
+pub fn counts_at(revision: i64) -> [RangeRequest; 2] {
+    let all = all_at(revision);
+    [RangeRequest { count_only: true, ..all.clone() }, RangeRequest { limit: 1, ..all }]
+}
+
 /// Checks that the keyspace `etcd` has advanced by `writes` revisions, returns the recorded answers
 /// at the old revisions, and still has its lease.
 async fn etcd_is_equal(cluster: &Cluster, writes: i64) -> Result<()> {
@@ -75,6 +81,10 @@ async fn etcd_is_equal(cluster: &Cluster, writes: i64) -> Result<()> {
         ensure!(header.revision == then.revision + writes, "{header:?} after {then:?}");
         ensure!(found.kvs == expected.kvs, "at {revision}: {:?}", found.kvs);
         ensure!(found.count == expected.count, "at {revision}: {}", found.count);
+        for request in counts_at(revision) {
+            let count = kv.range(request).await?.into_inner().count;
+            ensure!(count == expected.count, "at {revision}: {count} keys are counted");
+        }
     }
     let gone = kv.range(all_at(COMPACTED)).await.err().context("it was compacted")?;
     ensure!(gone.code() == Code::OutOfRange, "{gone:?}");

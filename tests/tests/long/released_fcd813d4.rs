@@ -2,6 +2,7 @@
 //! `tests/data/README.md`.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -12,7 +13,7 @@ use holdfast_wire::etcd::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveReque
 use serde_json::{Value, json};
 use tonic::Request;
 
-use crate::released::{OLD_REVISION, all_at, channel, expected, range_of};
+use crate::released::{OLD_REVISION, all_at, channel, counts_at, expected, range_of};
 
 const ARCHIVE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/released-fcd813d4.tar.gz");
 /// The keyspaces whose keys are listed in the archive.
@@ -21,6 +22,8 @@ const KEYSPACES: [&str; 5] = ["default", "latest", "limited", "team", "tiered"];
 const PASSWORD: &str = "fixture";
 /// The cluster version of the release.
 const VERSION: u64 = 4;
+/// The format in which tables are rewritten after the upgrade.
+const FORMAT_WITH_SUMS: u64 = 3;
 /// Longest time until nodes that were started serve.
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -99,6 +102,10 @@ impl Callers {
             let request = self.request(all_at(revision))?;
             let found = KvClient::new(channel.clone()).range(request).await?.into_inner();
             ensure!(found.kvs == old.kvs && found.count == old.count, "{name}: {found:?}");
+            for request in counts_at(revision) {
+                let found = KvClient::new(channel.clone()).range(self.request(request)?).await?;
+                ensure!(found.get_ref().count == old.count, "{name}: {found:?}");
+            }
         }
         let mut leases = LeaseClient::new(channel);
         let listed = leases.lease_leases(self.request(LeaseLeasesRequest {})?).await?.into_inner();
@@ -106,6 +113,24 @@ impl Callers {
         let request = self.request(LeaseTimeToLiveRequest { id, keys: true })?;
         let lease = leases.lease_time_to_live(request).await?.into_inner();
         ensure!(lease.ttl > 0 && lease.keys == ["leased"], "{lease:?}");
+        Ok(())
+    }
+
+    /// Checks that all tables with keys below `directory` have the format that stores sums.
+    fn tables_have_sums(&self, directory: &Path) -> Result<()> {
+        for entry in fs::read_dir(directory)? {
+            let path = entry?.path();
+            if path.is_dir() {
+                self.tables_have_sums(&path)?;
+            } else if path.extension().is_some_and(|extension| extension == "tbl") {
+                let inspected = self.json(&format!("inspect table --live {}", path.display()))?;
+                let parts = inspected["parts"].as_array();
+                let table = parts.and_then(|parts| parts.last()).context("no part")?;
+                let families = table["families"].as_array().context("no families")?;
+                let has_keys = families.iter().any(|family| family["family"] == "data");
+                ensure!(!has_keys || table["format"] == FORMAT_WITH_SUMS, "{table}");
+            }
+        }
         Ok(())
     }
 
@@ -169,6 +194,10 @@ fn data_of_fcd813d4_is_served_before_and_after_the_upgrade_is_finalized() {
         let finalized = callers.json("cluster upgrade --finalize")?;
         ensure!(finalized["cluster_version"].as_u64() > Some(VERSION), "{finalized}");
         cluster.users_migrated().await?;
+        eventually(LIMIT, async || {
+            callers.tables_have_sums(&cluster.node(2).data().join("ranges"))
+        })
+        .await?;
         callers.find_everything(cluster).await.context("after finalizing")?;
 
         (1..=cluster.size()).try_for_each(|i| cluster.node_mut(i).kill())?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use holdfast_cluster::versions::{SUMMARIES, Versions};
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_grpc as grpc;
@@ -87,6 +88,17 @@ impl Node {
     }
 }
 
+/// Lets the engines write tables with summaries once every node reads them. After a restart, the
+/// first copy of range 0 shows that; a table that is flushed before it is rewritten later.
+fn allow_summaries_when_safe(versions: &Versions, registry: &Registry) {
+    let memory = Arc::downgrade(registry.memory());
+    versions.observe_common(move |common| {
+        if let Some(memory) = memory.upgrade().filter(|_| common >= SUMMARIES) {
+            memory.allow_summaries();
+        }
+    });
+}
+
 /// Starts the parts in order; runs on reactor 0.
 async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let is_audit_moved = Arc::default();
@@ -104,6 +116,7 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
         fatal: prepared.world.fatal.clone(),
     };
     let registry = Registry::open(registry_options(&prepared.config), deps).await?;
+    allow_summaries_when_safe(prepared.lock.versions(), &registry);
     transport.set_inbound(registry.inbound());
     let system = system(&prepared, &map, &transport, &registry);
     let metrics = metrics(&prepared, &transport, &registry, &system);

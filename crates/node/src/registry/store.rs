@@ -9,7 +9,7 @@ use holdfast_env::buggify::{self, Variant};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{Clock, Disk, Entropy, create_durably, is_volume_entry, squeezed};
 use holdfast_journal::{GroupId, Journal, Step, Writer};
-use holdfast_lsm::{CompactionStyle, Engine, EngineOptions, ExpiresAt, Shared};
+use holdfast_lsm::{CompactionStyle, Engine, EngineOptions, ExpiresAt, HeadBytes, Shared};
 use holdfast_model::Compaction;
 use holdfast_runtime::{Priority, Turn, Work, Worker, Workers};
 use holdfast_wire::system::v1::ReplicaDescriptor;
@@ -301,6 +301,7 @@ fn engine_options(memtable_bytes: u64) -> EngineOptions {
     EngineOptions {
         memtable_bytes,
         expires_at: Some(ExpiresAt(holdfast_kv::record_expires_at_ms)),
+        head_bytes: Some(HeadBytes(holdfast_kv::record_head_bytes)),
         table_bytes: squeezed!("tables", usual.table_bytes, 8 << 10),
         level_base_bytes: squeezed!("levels", usual.level_base_bytes, 16 << 10),
         compaction_part_bytes: squeezed!("merged parts", usual.compaction_part_bytes, 16 << 10),
