@@ -23,6 +23,7 @@ use prost::Message;
 use tonic::{Request, Response, Status, async_trait};
 
 use crate::call::{Failure, KeyspaceCall, Service, in_turn, read_options, unexpected};
+use crate::large::may_be_large;
 use crate::{Answers, EtcdError, key_value, request};
 
 /// Maximum number of entries in a stream's first chunk: few, so that the client gets it soon.
@@ -183,22 +184,37 @@ impl Service {
         if is_lookup(&range) {
             return self.look_up(asked, range, read).await;
         }
-        match self.run(asked, only(range.clone()), Some(read.clone())).await {
-            Ok((header, outcome)) => {
-                if let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) {
-                    let answer = self.answers(asked).range(&header, outcome);
-                    let answer = answer.ok_or_else(|| unexpected("range", &"another step"))?;
-                    return Ok((answer, held));
-                }
-                // Other answers take the room, so it is read again when there is some. The rate has
-                // admitted it.
-                read.is_admitted = true;
-            }
+        let mut attempt = match may_be_large(&range) {
+            true => Box::pin(self.read_without_waiting(asked, range.clone(), &read)).await,
+            false => self.read_once(asked, range.clone(), &read).await,
+        };
+        if range.revision <= 0 && matches!(attempt, Err(Failure::Api(ApiError::Compacted { .. }))) {
+            // A compaction has come between two reads of the newest revision.
+            attempt = self.read_once(asked, range.clone(), &read).await;
+        }
+        match attempt {
+            Ok(Some(answer)) => return Ok(answer),
+            // Other answers take the room, so it is read again when there is some. The rate has
+            // admitted it.
+            Ok(None) => read.is_admitted = true,
             Err(Failure::Api(error)) if error.is_result_too_large() => {}
             Err(failure) => return Err(failure),
         }
         let (answer, held) = self.read_large(asked, range, &read).await?;
         Ok((answer, Some(held)))
+    }
+
+    /// Reads a range with a single read. Returns `None` if there is no room for its answer.
+    async fn read_once(
+        &self,
+        asked: &KeyspaceCall,
+        range: EtcdRange,
+        read: &ReadOptions,
+    ) -> Result<Option<(RangeResponse, Option<AnswerHeld>)>, Failure> {
+        let (header, outcome) = self.run(asked, only(range), Some(read.clone())).await?;
+        let Ok(held) = self.gateway.hold_read(bytes_of(&outcome)) else { return Ok(None) };
+        let answer = self.answers(asked).range(&header, outcome);
+        Ok(Some((answer.ok_or_else(|| unexpected("range", &"another step"))?, held)))
     }
 
     /// Executes a transaction that only reads, and reserves memory for its answer if that is large.

@@ -3,12 +3,15 @@
 //! etcd bounds requests, not answers, and its clients rely on it: Kubernetes lists 10,000 objects
 //! at a time. So a range that one read refuses as too large is read in parts, all at the revision
 //! of the first, and assembled here; apply and other nodes never handle more than a part. All such
-//! answers of a node share the memory reserved for them.
+//! answers of a node share the memory reserved for them. A range that may well be too large asks
+//! for a part from the start, so that its first read is not wasted.
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use holdfast_gateway::api::{AnswerHeld, ApiError, Header, ReadOptions};
 use holdfast_kv::command::{EtcdRange, EtcdSort};
 use holdfast_kv::{Entry, EtcdOutcome, EtcdResult};
+use holdfast_model::limits::REQUEST_BYTES_MAX;
 use holdfast_wire::etcd::etcdserverpb::RangeResponse;
 
 use crate::call::{Failure, KeyspaceCall, Service, unexpected};
@@ -16,11 +19,16 @@ use crate::kv::only;
 
 /// Size of a part, bytes, without its last entry.
 const PART_BYTES: u64 = 4 * 1_024 * 1_024;
+/// The same for the first part of a range that may be large: nearly all that one read may return.
+const FIRST_PART_BYTES: u64 = REQUEST_BYTES_MAX as u64 - 1_024 * 1_024;
+/// Highest limit of a range that is expected to fit into one read. A part has no count, so a higher
+/// limit costs another read if more keys follow.
+const PAGE_KEYS_MAX: i64 = 2_000;
 
 /// A range that is read in parts.
 struct Parts {
     range: EtcdRange,
-    /// The rest of the range, in the order of its keys; parts have neither limits nor sort orders.
+    /// The rest of the range, in the order of its keys; parts have no sort orders.
     rest: EtcdRange,
     entries: Vec<Entry>,
     bytes: usize,
@@ -30,7 +38,41 @@ struct Parts {
     header: Option<Header>,
 }
 
+/// Whether a range asks for many entries, in the order of their keys.
+pub(crate) fn may_be_large(range: &EtcdRange) -> bool {
+    let is_in_order = is_plain(range) && range.sort == i32::from(EtcdSort::Key);
+    let is_page = (1..=PAGE_KEYS_MAX).contains(&range.limit);
+    is_in_order && !is_page && !range.count_only && !range.range_end.is_empty()
+}
+
+/// Whether the answer consists of the first keys of the range. Others have to be read whole.
+fn is_plain(range: &EtcdRange) -> bool {
+    range.comes_sorted() && !range.is_filtered()
+}
+
 impl Service {
+    /// Reads a range that [`may_be_large`]. Returns `None` if there is no room for its answer at
+    /// the moment: nothing may be held while waiting for room.
+    pub(crate) async fn read_without_waiting(
+        &self,
+        asked: &KeyspaceCall,
+        range: EtcdRange,
+        read: &ReadOptions,
+    ) -> Result<Option<(RangeResponse, Option<AnswerHeld>)>, Failure> {
+        let mut parts = Parts::of(range, REQUEST_BYTES_MAX);
+        let first = EtcdRange { part_bytes: FIRST_PART_BYTES, ..parts.rest.clone() };
+        let more = parts.take(self.read_step(asked, first, read).await?)?;
+        if !more {
+            let Ok(held) = self.gateway.hold_read(parts.bytes) else { return Ok(None) };
+            return Ok(Some((self.complete(asked, parts, more, read).await?.0, held)));
+        }
+        let room = self.gateway.answer_room(asked.call.deadline).now_or_never();
+        let Some(room) = room.transpose()? else { return Ok(None) };
+        parts.bytes_max = room.bytes();
+        let (answer, bytes) = self.complete(asked, parts, more, read).await?;
+        Ok(Some((answer, Some(room.keep(bytes)))))
+    }
+
     /// Reads a range that was refused as too large for one read, or for which there was no room.
     pub(crate) async fn read_large(
         &self,
@@ -40,10 +82,22 @@ impl Service {
     ) -> Result<(RangeResponse, AnswerHeld), Failure> {
         let room = self.gateway.answer_room(asked.call.deadline).await?;
         let mut parts = Parts::of(range, room.bytes());
-        let first = self.read_step(asked, parts.rest.clone(), read).await?;
-        // The others do not wait until the rate allows them: other answers wait for the room.
+        let more = parts.take(self.read_step(asked, parts.rest.clone(), read).await?)?;
+        let (answer, bytes) = self.complete(asked, parts, more, read).await?;
+        Ok((answer, room.keep(bytes)))
+    }
+
+    /// Reads the parts after the first one, if there are `more`, and the count if the entries do
+    /// not show it. Returns the answer and the size of its entries.
+    async fn complete(
+        &self,
+        asked: &KeyspaceCall,
+        mut parts: Parts,
+        mut more: bool,
+        read: &ReadOptions,
+    ) -> Result<(RangeResponse, usize), Failure> {
+        // These reads do not wait until the rate allows them: other answers wait for the room.
         let read = &ReadOptions { is_admitted: true, ..read.clone() };
-        let mut more = parts.take(first)?;
         while more {
             more = parts.take(self.read_step(asked, parts.rest.clone(), read).await?)?;
         }
@@ -51,21 +105,21 @@ impl Service {
         let header = header.ok_or_else(|| unexpected("range", &"nothing"))?;
         let mut count = entries.len() as u64;
         let more = range.arrange(&mut entries);
-        if range.keys_only {
+        if range.keys_only && !rest.keys_only {
             entries.iter_mut().for_each(|entry| entry.value.clear());
         }
-        if range.limit > 0 || range.is_filtered() {
+        if more || range.is_filtered() {
             let key = range.key;
             let range_end = range.range_end;
             let all = EtcdRange { key, range_end, count_only: true, part_bytes: 0, ..rest };
             count = self.read_step(asked, all, read).await?.count;
         }
-        let held = room.keep(entries.iter().map(Entry::weight).sum());
+        let bytes = entries.iter().map(Entry::weight).sum();
         let revision = header.revision;
         let results = vec![EtcdResult::Range { entries, more, count, revision }];
         let outcome = EtcdOutcome { succeeded: true, revision, changed: false, results };
         let answer = self.answers(asked).range(&header, outcome);
-        Ok((answer.ok_or_else(|| unexpected("range", &"another step"))?, held))
+        Ok((answer.ok_or_else(|| unexpected("range", &"another step"))?, bytes))
     }
 
     async fn read_step(
@@ -94,7 +148,10 @@ struct RangePage {
 
 impl Parts {
     fn of(range: EtcdRange, bytes_max: usize) -> Self {
+        // One entry beyond the limit shows that there are more.
+        let is_limited = range.limit > 0 && is_plain(&range);
         let rest = EtcdRange {
+            limit: if is_limited { range.limit.saturating_add(1) } else { 0 },
             key: range.key.clone(),
             range_end: range.range_end.clone(),
             revision: range.revision,
@@ -107,7 +164,7 @@ impl Parts {
 
     /// Adds a part; returns whether another one is needed.
     fn take(&mut self, part: RangePage) -> Result<bool, Failure> {
-        let RangePage { header, entries, more, .. } = part;
+        let RangePage { header, mut entries, more, .. } = part;
         if self.header.is_none() {
             self.header = Some(header);
             if self.rest.revision <= 0 {
@@ -117,16 +174,22 @@ impl Parts {
         if let Some(last) = entries.last() {
             self.rest.key = [last.key.as_ref(), &[0]].concat().into();
         }
-        for entry in entries.into_iter().filter(|entry| self.range.passes(entry)) {
-            self.bytes += entry.weight();
-            self.entries.push(entry);
-            // Answers that have to be sorted or filtered by revision are read whole, as smaller
-            // ones are; for others, one entry beyond the limit shows that there are more.
-            let enough = usize::try_from(self.range.limit).ok().filter(|limit| *limit > 0);
-            let is_plain = self.range.comes_sorted() && !self.range.is_filtered();
-            if is_plain && enough.is_some_and(|most| self.entries.len() > most) {
-                return Ok(false);
-            }
+        if self.range.is_filtered() {
+            entries.retain(|entry| self.range.passes(entry));
+        }
+        let wanted = usize::try_from(self.rest.limit).ok().filter(|wanted| *wanted > 0);
+        entries.truncate(wanted.unwrap_or(usize::MAX));
+        let taken = entries.len();
+        self.bytes += entries.iter().map(Entry::weight).sum::<usize>();
+        if self.entries.is_empty() {
+            self.entries = entries;
+        } else {
+            self.entries.append(&mut entries);
+        }
+        match wanted {
+            Some(wanted) if taken == wanted => return Ok(false),
+            Some(wanted) => self.rest.limit = i64::try_from(wanted - taken).unwrap_or(i64::MAX),
+            None => {}
         }
         if self.bytes > self.bytes_max {
             self.trim();
@@ -179,7 +242,9 @@ mod tests {
         let mut parts = Parts::of(range.clone(), 10_000);
         assert!(parts.take(part(1..4, true)).unwrap());
         assert_eq!((parts.rest.key.as_ref(), parts.rest.revision), ([3, 0].as_slice(), 90));
+        assert_eq!(parts.rest.limit, 2);
         assert!(!parts.take(part(4..9, true)).unwrap());
+        assert_eq!(parts.entries.len(), 5);
         assert!(range.arrange(&mut parts.entries));
         assert_eq!(parts.entries.len(), 4);
     }
