@@ -73,6 +73,16 @@ impl EtcdKv {
         Some(Self { native, range, channels: channels.collect(), failures: AtomicUsize::new(0) })
     }
 
+    /// Reads the first page of all keys, and then all keys at its revision. Returns the count of
+    /// the page and the number of those keys; `None` if a request failed.
+    pub async fn counted_and_listed(&self) -> Option<(i64, usize)> {
+        let all = pb::RangeRequest { range_end: bytes("\0"), keys_only: true, ..range("\0") };
+        let page = pb::RangeRequest { limit: 1, ..all.clone() };
+        let page = in_time(self.kv().range(page)).await.ok()?;
+        let all = pb::RangeRequest { revision: page.header?.revision, ..all };
+        Some((page.count, in_time(self.kv().range(all)).await.ok()?.kvs.len()))
+    }
+
     /// Returns the channel to the node that is asked at present.
     fn channel(&self) -> Channel {
         self.channels[self.failures.load(Ordering::Relaxed) % self.channels.len()].clone()

@@ -633,7 +633,8 @@ impl Cluster {
     /// stopped yet.
     ///
     /// # Errors
-    /// [`Violation`]: a replica of any other machine cannot be read.
+    /// [`Violation`]: a replica of any other machine cannot be read, or a replica counts or lists
+    /// other keys than it holds.
     pub fn states(&self, is_suspect: impl Fn(usize) -> bool) -> Result<Vec<StateHash>, Violation> {
         let mut states = Vec::new();
         for machine in 0..self.nodes() {
@@ -642,8 +643,15 @@ impl Cluster {
                 let reader = hosted.replica.reader();
                 let replica = hosted.replica.options().replica;
                 let index = reader.point().index.0;
-                match reader.state_hash() {
-                    Ok(hash) => {
+                let hash = reader.state_hash();
+                match hash.and_then(|hash| Ok((hash, super::counts::difference(reader)?))) {
+                    Ok((_, Some(difference))) => {
+                        return Err(Violation(format!(
+                            "{range} of n{}: {difference}",
+                            machine + 1
+                        )));
+                    }
+                    Ok((hash, None)) => {
                         let range = range.0;
                         let replica = replica.0;
                         states.push(StateHash { range, replica, index, hash });

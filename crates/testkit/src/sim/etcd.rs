@@ -4,10 +4,11 @@
 //! Their history is separate from that of the other clients, and the same checkers judge it: the
 //! answers of both APIs must follow from one order of all changes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, select};
 use holdfast_client::{Client, Environment};
 use holdfast_model::ETCD_KEYSPACE;
 use holdfast_runtime::sleep;
@@ -42,6 +43,8 @@ const DEADLINE: Duration = Duration::from_secs(4);
 /// Maximum number of attempts to learn of the keyspace, and the pause between two.
 const ATTEMPTS_MAX: u32 = 1_000;
 const PAUSE: Duration = Duration::from_millis(100);
+/// Pause between two comparisons of a count with a list.
+const COUNT_PAUSE: Duration = Duration::from_millis(700);
 /// Checkers that must have had something to judge.
 const DEMANDED: [&str; 4] = ["witness", "linearizable", "lost", "watches"];
 
@@ -81,8 +84,12 @@ impl Etcd {
         let trace = trace.clone();
         cluster.run_client(NAME, DEADLINE, move |client| async move {
             let client = client.keyspace(ETCD_KEYSPACE);
-            let outcome = match connect(&client, &environment, &addresses).await {
-                Some(kv) => work(&workload, kv, client, &trace).await,
+            let connect = || connect(&client, &environment, &addresses);
+            let outcome = match connect().await.zip(connect().await) {
+                Some((kv, counter)) => {
+                    let work = pin!(work(&workload, kv, client.clone(), &trace));
+                    select(work, pin!(compare_counts(&counter))).await.factor_first().0
+                }
                 None => Err(format!("no node knows the keyspace {ETCD_KEYSPACE}")),
             };
             *told.lock() = Some(outcome);
@@ -123,6 +130,18 @@ async fn connect(
         sleep(PAUSE).await;
     }
     None
+}
+
+/// Compares counts with lists for as long as they agree.
+async fn compare_counts(kv: &EtcdKv) -> Result<(), String> {
+    loop {
+        sleep(COUNT_PAUSE).await;
+        if let Some((counted, listed)) = kv.counted_and_listed().await
+            && usize::try_from(counted) != Ok(listed)
+        {
+            return Err(format!("a page has counted {counted} keys, but there were {listed}"));
+        }
+    }
 }
 
 /// Does the work, one half of it through each API.

@@ -2,6 +2,7 @@
 //!
 //! * Log matching: all replicas have applied an entry of the same leader and term at an index.
 //! * State-machine safety: replicas that have applied the same entries have the same state.
+//! * Every replica [counts and lists](super::counts) the keys that it holds.
 //! * The applied index of a replica never decreases while its process lives.
 //! * The nodes' own comparisons of replicas find no difference.
 //! * Those of [`members`](super::members) and of [`destroyed`](super::destroyed).

@@ -19,6 +19,7 @@ mod buggify;
 mod churn;
 mod clock;
 mod cluster;
+mod counts;
 mod coverage;
 #[cfg(test)]
 mod deadlines;
