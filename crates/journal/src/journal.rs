@@ -380,6 +380,13 @@ impl Journal {
         self.lock().is_out_of_space()
     }
 
+    /// Whether a burst has used up the prepared segments, so that an entry of `bytes` should wait
+    /// for the writer. Short segments have little room, so this is no reason to refuse clients.
+    /// Always false if all segments have one size, and if [`Journal::is_out_of_space`].
+    pub fn is_catching_up(&self, bytes: u64) -> bool {
+        self.lock().is_catching_up(bytes)
+    }
+
     /// Whether an append of `bytes`, headers included, would be accepted now. Also true after a
     /// failure: the append then reports it.
     pub fn has_room(&self, bytes: u64) -> bool {

@@ -125,6 +125,33 @@ impl Ledger {
         u64::try_from(dead.sum::<u128>()).unwrap_or(u64::MAX)
     }
 
+    /// Size of all segments, bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segments.values().map(|entry| entry.segment.bytes).sum()
+    }
+
+    /// The same, if none counts as more than `bytes_max`.
+    pub(crate) fn bytes_capped(&self, bytes_max: u64) -> u64 {
+        self.segments.values().map(|entry| entry.segment.bytes.min(bytes_max)).sum()
+    }
+
+    /// Whether at most one in `share` bytes is live in the oldest segment, or in it and some that
+    /// follow, up to the one that reaches `bytes_max`. The `newest` segments are left out.
+    pub(crate) fn begins_sparse(&self, share: u64, bytes_max: u64, newest: usize) -> bool {
+        let (mut live, mut bytes) = (0, 0);
+        for entry in self.segments.values().take(self.segments.len().saturating_sub(newest)) {
+            live += entry.live_bytes;
+            bytes += entry.segment.bytes;
+            if live <= bytes / share {
+                return true;
+            }
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        false
+    }
+
     /// Live bytes of all segments.
     pub(crate) fn live_bytes(&self) -> u64 {
         self.segments.values().map(|entry| entry.live_bytes).sum()

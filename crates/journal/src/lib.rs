@@ -50,6 +50,7 @@ mod scan;
 #[cfg(all(test, shuttle))]
 mod schedules;
 mod segment;
+mod sizing;
 mod space;
 mod state;
 mod stats;

@@ -40,8 +40,11 @@ pub(crate) const SPACE_RETRY: Duration = Duration::from_millis(500);
 /// Options of a journal. Sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalOptions {
-    /// Size of a segment file.
+    /// Size of a segment file under load.
     pub segment_bytes: u64,
+    /// Size of a segment file while little is written. All segments have `segment_bytes` unless
+    /// this is less.
+    pub segment_bytes_min: u64,
     /// Maximum size of all segment files together, the reserve included. Votes and truncations,
     /// which never fail for lack of space, may take one more segment while dead ones are reclaimed.
     pub limit_bytes: u64,
@@ -60,6 +63,7 @@ impl Default for JournalOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 128 * 1024 * 1024,
+            segment_bytes_min: 24 * 1024 * 1024,
             limit_bytes: 4 * 1024 * 1024 * 1024,
             cache_bytes: 64 * 1024 * 1024,
             queue_bytes_max: 64 * 1024 * 1024,
@@ -82,6 +86,12 @@ impl JournalOptions {
         if !self.segment_bytes.is_multiple_of(4096) {
             return wrong("segment_bytes", "must be a multiple of 4096");
         }
+        let least = SEGMENT_HEADER_BYTES + self.entry_bytes_max() as u64 / 3 * 4;
+        let least = least.max(SEGMENT_BYTES_MIN);
+        if self.segment_bytes_min < least || !self.segment_bytes_min.is_multiple_of(4096) {
+            let reason = "must be a multiple of 4096, at least 32 KiB, and hold the largest entry";
+            return wrong("segment_bytes_min", reason);
+        }
         if self.limit_bytes / self.segment_bytes < SEGMENTS_MIN {
             return wrong("limit_bytes", "must hold at least four segments");
         }
@@ -101,11 +111,26 @@ impl JournalOptions {
 
     /// Maximum number of groups, such that their list takes at most a quarter of a segment.
     pub fn groups_max(&self) -> usize {
-        let list = self.segment_bytes / 4 - BATCH_HEADER_BYTES as u64;
+        let list = self.short_bytes() / 4 - BATCH_HEADER_BYTES as u64;
         usize::try_from(list).unwrap_or(usize::MAX) / TAIL_BYTES
     }
 
-    /// Maximum number of segment files.
+    /// Size of a short segment.
+    pub(crate) fn short_bytes(&self) -> u64 {
+        self.segment_bytes_min.min(self.segment_bytes)
+    }
+
+    /// Whether short segments are shorter than long ones.
+    pub(crate) fn has_two_sizes(&self) -> bool {
+        self.segment_bytes_min < self.segment_bytes
+    }
+
+    /// Whether a file of `bytes` can become a segment.
+    pub(crate) fn is_segment_size(&self, bytes: u64) -> bool {
+        bytes == self.segment_bytes || bytes == self.short_bytes()
+    }
+
+    /// Number of long segments within the limit.
     pub(crate) fn segments_max(&self) -> usize {
         usize::try_from(self.limit_bytes / self.segment_bytes).unwrap_or(usize::MAX)
     }
@@ -116,10 +141,10 @@ impl JournalOptions {
     pub(crate) fn spares_max(&self) -> usize {
         (self.segments_max() / SPARE_SHARE).max(2 * SPARES)
     }
+}
 
-    /// Minimum bytes that one segment has room for, after its headers and opening mark.
-    pub(crate) fn segment_room(&self, groups: usize) -> u64 {
-        let list = (BATCH_HEADER_BYTES + groups * TAIL_BYTES) as u64;
-        self.segment_bytes.saturating_sub(SEGMENT_HEADER_BYTES + list.next_multiple_of(512))
-    }
+/// Minimum bytes that a segment of `bytes` has room for, after its headers and opening mark.
+pub(crate) fn segment_room(bytes: u64, groups: usize) -> u64 {
+    let list = (BATCH_HEADER_BYTES + groups * TAIL_BYTES) as u64;
+    bytes.saturating_sub(SEGMENT_HEADER_BYTES + list.next_multiple_of(512))
 }

@@ -26,6 +26,7 @@ use crate::pauses::Pauses;
 use crate::queue::Work;
 use crate::replay::Replay;
 use crate::segment::{FileName, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, seed};
+use crate::sizing::Sizing;
 use crate::space::{Spares, create_first};
 use crate::state::JournalState;
 use crate::walk::{End, OpenSegment, Scanner};
@@ -155,7 +156,7 @@ fn first_segment(
     let header = SegmentHeader {
         journal,
         sequence,
-        segment_bytes: options.segment_bytes,
+        segment_bytes: options.short_bytes(),
         first_sequence: 1,
         first_number: 1,
     };
@@ -277,6 +278,7 @@ impl Writer {
             ledger.open(Arc::clone(&open.segment));
         }
         let state = JournalState::new(options.clone(), ledger, end.sequence);
+        let sizing = Sizing::new(clock.monotonic());
         Self {
             journal: Arc::new(Journal::new(state)),
             disk,
@@ -298,6 +300,7 @@ impl Writer {
             witnessed_at: Duration::ZERO,
             tails: BTreeMap::new(),
             spares: Spares::default(),
+            sizing,
             unmarked: false,
             last_sync: Duration::ZERO,
             pauses: Pauses::default(),
@@ -362,11 +365,13 @@ impl Writer {
         let mut changed = false;
         for path in unused {
             let file = self.disk.open(path, OpenMode::Write).at("open", path)?;
-            let fits = file.len().at("measure", path)? == self.options.segment_bytes;
-            if self.spares.len() < self.options.spares_max() && fits {
+            let bytes = file.len().at("measure", path)?;
+            if self.spares.len() < self.options.spares_max() && self.options.is_segment_size(bytes)
+            {
                 let spare = self.spares.next_path(&self.directory);
                 self.disk.rename(path, &spare).at("rename", path)?;
-                self.spares.adopt(spare, file, self.options.segment_bytes);
+                self.spares.adopt(spare, file, bytes);
+                self.sizing.is_long |= bytes > self.options.short_bytes();
             } else {
                 self.disk.remove_file(path).at("remove", path)?;
             }
@@ -391,9 +396,7 @@ impl Writer {
         // In both slots: after damage, what the witness said before may no longer be true.
         self.bear_witness()?;
         self.bear_witness()?;
-        let mut state = self.journal.lock();
-        state.spares = self.spares.len();
-        state.current_room = self.current.bytes - self.offset;
+        self.publish_room(&mut self.journal.lock());
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ use crate::error::{At, Error, Result};
 use crate::group::{GroupId, KEPT_KINDS, LogPosition};
 use crate::options::{
     FILL_BYTES_PER_STEP, REWRITE_BYTES_PER_STEP, REWRITE_FACTOR_MAX, SPACE_RETRY, SPARES,
+    segment_room,
 };
 use crate::queue::Draft;
 use crate::read::{Stored, read_run, run_length};
@@ -27,19 +28,27 @@ use crate::segment::{FileName, Reading, SEGMENT_HEADER_BYTES, Segment, SegmentHe
 use crate::state::JournalState;
 use crate::writer::Writer;
 
+/// Live records that take at most one in this many bytes of their segments are moved at any time.
+const SPARSE_SHARE: u64 = 16;
+
 /// A prepared file.
 #[derive(Debug)]
-struct Spare {
-    path: PathBuf,
+pub(crate) struct Spare {
+    pub(crate) path: PathBuf,
     file: Arc<dyn File>,
+    bytes: u64,
     /// Bytes from the start that were written once, so that writing them again changes no metadata.
     filled_bytes: u64,
 }
 
 impl Spare {
-    /// Fills the next part of the file, which is `bytes` long.
-    fn fill(&mut self, bytes: u64) -> Result<()> {
-        let part = FILL_BYTES_PER_STEP.min(bytes - self.filled_bytes);
+    fn is_filled(&self) -> bool {
+        self.filled_bytes >= self.bytes
+    }
+
+    /// Fills the next part of the file.
+    fn fill(&mut self) -> Result<()> {
+        let part = FILL_BYTES_PER_STEP.min(self.bytes - self.filled_bytes);
         self.file.fill(self.filled_bytes, part).at("write", &self.path)?;
         self.filled_bytes += part;
         Ok(())
@@ -95,9 +104,9 @@ impl Spares {
         Self { next_number, ..Self::default() }
     }
 
-    /// Adds a used file, which must have the right size.
+    /// Adds a used file, whose size of `bytes` must be that of a segment.
     pub(crate) fn adopt(&mut self, path: PathBuf, file: Arc<dyn File>, bytes: u64) {
-        self.files.push(Spare { path, file, filled_bytes: bytes });
+        self.files.push(Spare { path, file, bytes, filled_bytes: bytes });
     }
 
     /// Number of files.
@@ -115,10 +124,30 @@ impl Spares {
         self.written_bytes += bytes;
     }
 
-    /// Removes and returns the oldest filled file, or the oldest one if none is filled.
-    fn take(&mut self, bytes: u64) -> Spare {
-        let filled = self.files.iter().position(|spare| spare.filled_bytes >= bytes);
-        self.files.remove(filled.unwrap_or(0))
+    /// Number of files that are longer than `bytes`.
+    pub(crate) fn longer_than(&self, bytes: u64) -> usize {
+        self.files.iter().filter(|spare| spare.bytes > bytes).count()
+    }
+
+    /// Removes and returns one of the shortest files: the oldest that is filled, else the oldest.
+    pub(crate) fn take(&mut self) -> Spare {
+        let files = self.files.iter().enumerate();
+        let best = files.min_by_key(|(_, spare)| (spare.bytes, !spare.is_filled()));
+        self.files.remove(best.map_or(0, |(at, _)| at))
+    }
+
+    /// Removes and returns the newest of the longest files.
+    pub(crate) fn take_longest(&mut self) -> Spare {
+        let longest = self.files.iter().enumerate().max_by_key(|(_, spare)| spare.bytes);
+        self.files.remove(longest.map_or(0, |(at, _)| at))
+    }
+
+    /// Truncates one file that is longer than `bytes`. After a crash it has either size.
+    pub(crate) fn shorten(&mut self, bytes: u64) -> Result<()> {
+        let Some(spare) = self.files.iter_mut().rfind(|s| s.bytes > bytes) else { return Ok(()) };
+        spare.file.set_len(bytes).at("truncate", &spare.path)?;
+        (spare.bytes, spare.filled_bytes) = (bytes, spare.filled_bytes.min(bytes));
+        spare.file.sync_all().at("sync", &spare.path)
     }
 
     fn number(&mut self) -> u32 {
@@ -137,9 +166,9 @@ pub(crate) fn create_first(
     let path = FileName::Fresh(header.sequence).path(directory);
     let file = disk.open(&path, OpenMode::CreateNew).at("create", &path)?;
     file.allocate(header.segment_bytes).at("allocate", &path)?;
-    let mut spare = Spare { path, file, filled_bytes: 0 };
-    while spare.filled_bytes < header.segment_bytes {
-        spare.fill(header.segment_bytes)?;
+    let mut spare = Spare { path, file, bytes: header.segment_bytes, filled_bytes: 0 };
+    while !spare.is_filled() {
+        spare.fill()?;
     }
     spare.into_use(disk, directory, header)
 }
@@ -149,20 +178,20 @@ impl Writer {
     pub(crate) fn rotate(&mut self) -> Result<()> {
         self.sync()?;
         if self.spares.files.is_empty() {
-            self.add_spare()?;
+            self.add_spare(self.options.short_bytes())?;
         }
         self.begin_segment()
     }
 
     /// Turns a prepared file into the current segment.
     fn begin_segment(&mut self) -> Result<()> {
-        let spare = self.spares.take(self.options.segment_bytes);
+        let spare = self.spares.take();
         let sequence = self.spares.number();
         assert!(sequence > self.current.sequence, "the numbers of segments rise");
         let header = SegmentHeader {
             journal: self.journal_id,
             sequence,
-            segment_bytes: self.options.segment_bytes,
+            segment_bytes: spare.bytes,
             first_sequence: self.sequence,
             first_number: self.number,
         };
@@ -171,22 +200,27 @@ impl Writer {
         self.covered = SEGMENT_HEADER_BYTES;
         let mut state = self.journal.lock();
         state.ledger.open(Arc::clone(&self.current));
-        state.spares = self.spares.len();
-        state.current_room = self.current.bytes - self.offset;
+        self.publish_room(&mut state);
         drop(state);
         self.write_opening_mark()
+    }
+
+    /// Tells admission how much room the current segment and the spares have.
+    pub(crate) fn publish_room(&self, state: &mut JournalState) {
+        state.spares = self.spares.len();
+        state.long_spares = self.spares.longer_than(self.options.short_bytes());
+        state.current_room = self.current.bytes - self.offset;
     }
 
     /// Does one round of housekeeping. Returns whether another one may find something to do.
     pub(crate) fn tend(&mut self) -> Result<bool> {
         let mut busy = self.free_oldest()?;
+        busy |= self.follow_load()?;
         busy |= self.keep_spares()?;
         busy |= self.fill_spare()?;
         busy |= self.move_oldest()?;
         busy |= self.give_back();
-        let mut state = self.journal.lock();
-        state.spares = self.spares.len();
-        state.current_room = self.current.bytes - self.offset;
+        self.publish_room(&mut self.journal.lock());
         Ok(busy)
     }
 
@@ -199,8 +233,11 @@ impl Writer {
         let Some(segment) = state.ledger.take_below(self.oldest) else { return Ok(false) };
         assert!(segment.sequence < self.current.sequence, "the current segment is never freed");
         state.counters.segments_freed += 1;
+        // A short file makes way for a long one, unless there may be no space for that.
+        let is_needed = self.spares.len() < SPARES || state.disk_full;
         drop(state);
-        let reusable = segment.bytes == self.options.segment_bytes;
+        let is_wanted = is_needed || segment.bytes >= self.sizing.bytes(&self.options);
+        let reusable = is_wanted && self.options.is_segment_size(segment.bytes);
         if self.spares.len() < self.options.spares_max() && reusable {
             let path = self.spares.next_path(&self.directory);
             self.disk.rename(&segment.path, &path).at("rename", &segment.path)?;
@@ -252,17 +289,26 @@ impl Writer {
     /// was full is asked regardless of the number of spares: segments purged meanwhile do not prove
     /// that it has room again, and clients are refused until it has.
     pub(crate) fn keep_spares(&mut self) -> Result<bool> {
-        let state = self.journal.lock();
-        let files = state.ledger.segments.len() + self.spares.len();
-        let is_due = self.spares.len() < SPARES || state.disk_full;
-        drop(state);
-        let wanted = is_due && files < self.options.segments_max();
-        if !wanted || self.clock.monotonic() < self.spares.retry_at {
+        let mut state = self.journal.lock();
+        if self.spares.len() >= SPARES && !state.disk_full {
             return Ok(false);
         }
-        match self.add_spare() {
+        self.publish_room(&mut state);
+        let left = state.bytes_left();
+        drop(state);
+        let (wanted, short_bytes) = (self.sizing.bytes(&self.options), self.options.short_bytes());
+        let bytes = if wanted <= left { wanted } else { short_bytes };
+        if bytes > left || self.clock.monotonic() < self.spares.retry_at {
+            return Ok(false);
+        }
+        match self.add_spare(bytes) {
             Ok(()) => {
                 self.journal.lock().disk_full = false;
+                Ok(true)
+            }
+            // The disk may still have room for a short one.
+            Err(error) if error.is_space() && bytes > short_bytes => {
+                self.sizing.is_long = false;
                 Ok(true)
             }
             Err(error) if error.is_space() => {
@@ -275,15 +321,16 @@ impl Writer {
 
     /// Notes that the disk is full; it is asked again later.
     fn out_of_space(&mut self) {
+        self.sizing.is_long = false;
         self.spares.retry_at = self.clock.monotonic() + SPACE_RETRY;
         self.journal.lock().disk_full = true;
     }
 
-    /// Prepares a file; removes it again if the disk has no room.
-    fn add_spare(&mut self) -> Result<()> {
+    /// Prepares a file of `bytes`; removes it again if the disk has no room.
+    fn add_spare(&mut self, bytes: u64) -> Result<()> {
         let path = FileName::Fresh(self.spares.number()).path(&self.directory);
         let file = self.disk.open(&path, OpenMode::CreateNew).at("create", &path)?;
-        let made = file.allocate(self.options.segment_bytes).and_then(|()| file.sync_all());
+        let made = file.allocate(bytes).and_then(|()| file.sync_all());
         match made {
             Ok(()) => {}
             Err(error) if lacks_room(&error) => {
@@ -294,7 +341,7 @@ impl Writer {
             failed => return failed.at("allocate", &path),
         }
         self.disk.sync_dir(&self.directory).at("sync directory", &self.directory)?;
-        self.spares.files.push(Spare { path, file, filled_bytes: 0 });
+        self.spares.files.push(Spare { path, file, bytes, filled_bytes: 0 });
         self.journal.lock().counters.segments_made += 1;
         Ok(())
     }
@@ -303,17 +350,16 @@ impl Writer {
     /// with every sync (measured: a third slower). While callers wait it only keeps pace with the
     /// log, so that the file is ready when the current one is full.
     fn fill_spare(&mut self) -> Result<bool> {
-        let bytes = self.options.segment_bytes;
         let keeps_pace = self.spares.written_bytes < FILL_BYTES_PER_STEP;
         if keeps_pace && self.journal.lock().queue.urgent {
             return Ok(false);
         }
         self.spares.written_bytes = 0;
-        let Some(at) = self.spares.files.iter().position(|s| s.filled_bytes < bytes) else {
+        let Some(at) = self.spares.files.iter().position(|spare| !spare.is_filled()) else {
             return Ok(false);
         };
         let Some(spare) = self.spares.files.get_mut(at) else { return Ok(false) };
-        match spare.fill(bytes) {
+        match spare.fill() {
             Ok(()) => {}
             // Some file systems cannot allocate; they report only now that there is no room.
             Err(error) if error.is_space() => {
@@ -325,7 +371,7 @@ impl Writer {
             Err(error) => return Err(error),
         }
         spare.file.sync_data().at("sync", &spare.path)?;
-        if spare.filled_bytes == bytes {
+        if spare.is_filled() {
             let path = FileName::Spare(self.spares.next_number).path(&self.directory);
             // A crash may undo the rename; the file is then prepared again.
             self.disk.rename(&spare.path, &path).at("rename", &spare.path)?;
@@ -338,7 +384,7 @@ impl Writer {
     /// Queues copies of live records of the oldest segment, if it is worth it.
     fn move_oldest(&mut self) -> Result<bool> {
         let mut state = self.journal.lock();
-        let Some(reading) = worth_moving(&state) else { return Ok(false) };
+        let Some(reading) = worth_moving(&state, self.is_shrinking()) else { return Ok(false) };
         let segment = reading.segment().sequence;
         let before = state.queue.next_sequence;
         move_kept(&mut state, segment);
@@ -385,7 +431,8 @@ impl Writer {
 ///
 /// Moving must come to an end: each time it needs records that died since, or it reduces the number
 /// of segments. Its cost is therefore bounded, in bytes moved for bytes written to disk:
-/// * at any time, at most a sixteenth of a segment for each segment that is freed;
+/// * at any time, at most a sixteenth of the segments that are freed. Short ones are judged
+///   together, so that records that would be moved out of a long one do not pin them;
 /// * above five eighths of the limit, one byte for each byte that died, if half of the segment did.
 ///   From half of the limit on, the journal's owner flushes and purges the groups that pin it;
 /// * above three quarters, even segments full of live records are moved, if later segments hold
@@ -394,23 +441,26 @@ impl Writer {
 /// * Votes and truncations must go on: once the reserve is in use, moving frees a segment at any
 ///   cost. Entries are not admitted then. The same holds on a full disk, which has no further
 ///   segment to move records into: half a segment of dead records is enough there.
-fn worth_moving(state: &JournalState) -> Option<Reading> {
+fn worth_moving(state: &JournalState, is_shrinking: bool) -> Option<Reading> {
     let oldest = state.ledger.oldest()?;
-    let used = state.ledger.segments.len();
-    let most = state.options.segments_max();
-    let segment_room = state.options.segment_room(state.groups.len());
+    let (long_bytes, short_bytes) = (state.options.segment_bytes, state.options.short_bytes());
+    let used = state.ledger.bytes_capped(long_bytes);
+    let most = state.options.segments_max() as u64 * long_bytes;
+    let short_room = segment_room(short_bytes, state.groups.len());
     let live = oldest.live_bytes;
     let total = oldest.total_bytes;
-    let few_left = used > 2 && live <= oldest.segment.bytes / 16;
-    let is_full = used >= most || state.disk_full && state.spares <= 1;
+    // Records of the last two segments are likely to die soon, except in a quiet journal.
+    let newest = if is_shrinking && oldest.segment.bytes > short_bytes { 1 } else { 2 };
+    let few_left = state.ledger.begins_sparse(SPARSE_SHARE, long_bytes, newest);
+    let is_full = used + short_bytes > most || state.disk_full && state.spares <= 1;
     let half_dead = (is_full || used * 8 > most * 5) && live <= total / 2;
     let dead = state.ledger.dead_bytes();
     let pays = dead * REWRITE_FACTOR_MAX >= state.ledger.live_bytes() || is_full;
-    let dead_min = if state.disk_full { segment_room / 2 } else { segment_room };
+    let dead_min = if state.disk_full { short_room / 2 } else { short_room };
     let dead_behind = (is_full || used * 4 > most * 3) && dead >= dead_min && pays;
     // This may exceed the limit: a full segment may not fit into the space left in others.
-    let spares = state.spares + usize::from(!state.disk_full);
-    let room = state.current_room + segment_room * spares as u64;
+    let further = if state.disk_full { 0 } else { segment_room(long_bytes, state.groups.len()) };
+    let room = state.current_room + state.spare_room(state.spares, state.spares, 0) + further;
     let fits = live + live / 8 + state.queue.bytes() <= room;
     let worth = live > 0 && fits && (few_left || half_dead || dead_behind);
     worth.then(|| Reading::begin(&oldest.segment))

@@ -16,7 +16,7 @@ use crate::error::{Error, Result};
 use crate::group::{Entry, Group, GroupId, Kept, LogPosition};
 use crate::ledger::{Ledger, RecordAddress};
 use crate::options::{CLIENT_USAGE_PERCENT_MAX, DESCRIPTOR_BYTES_MAX, JournalOptions};
-use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX};
+use crate::options::{TAIL_BYTES, VOTE_BYTES_MAX, segment_room};
 use crate::queue::{Done, Draft, Queue, Queued, Wake};
 use crate::record::{RecordKind, record_bytes};
 use crate::stats::Stats;
@@ -45,6 +45,8 @@ pub(crate) struct JournalState {
     pub(crate) current_room: u64,
     /// Prepared segments.
     pub(crate) spares: usize,
+    /// Those of them that are longer than a short segment; they are used last.
+    pub(crate) long_spares: usize,
     /// Whether the disk had no room for another segment.
     pub(crate) disk_full: bool,
     pub(crate) poisoned: Option<String>,
@@ -81,6 +83,7 @@ impl JournalState {
             writing_largest: 0,
             current_room: 0,
             spares: 0,
+            long_spares: 0,
             disk_full: false,
             poisoned: None,
             parked: false,
@@ -144,28 +147,61 @@ impl JournalState {
         }
         let largest = largest.max(self.queue.largest()).max(self.writing_largest);
         let lost = largest + BATCH_OVERHEAD_MAX;
-        let segment = self.options.segment_room(self.groups.len()).saturating_sub(lost);
-        self.current_room.saturating_sub(lost) + segment * beyond_reserve as u64 >= wanted
+        let room = self.spare_room(spares, beyond_reserve, lost);
+        self.current_room.saturating_sub(lost) + room >= wanted
+            || beyond_reserve > 0 && self.fits_short_segment(wanted)
+    }
+
+    /// Whether `bytes` of records fit into one short segment, and so leave no gap at its end. The
+    /// largest entry and a gap of its size would not fit. An eighth is left for batches and marks.
+    fn fits_short_segment(&self, bytes: u64) -> bool {
+        self.options.has_two_sizes()
+            && bytes <= segment_room(self.options.short_bytes(), self.groups.len()) / 8 * 7
+    }
+
+    /// Returns the room in the `first` of `spares` prepared segments, if each loses `lost` bytes.
+    pub(crate) fn spare_room(&self, spares: usize, first: usize, lost: u64) -> u64 {
+        let room = |bytes| segment_room(bytes, self.groups.len()).saturating_sub(lost);
+        let short = first.min(spares - self.long_spares);
+        short as u64 * room(self.options.short_bytes())
+            + (first - short) as u64 * room(self.options.segment_bytes)
+    }
+
+    /// Returns the bytes that further files may take within the limit. A longer segment of
+    /// earlier options counts as a long one: without spares, the log could never leave it.
+    pub(crate) fn bytes_left(&self) -> u64 {
+        let short = (self.spares - self.long_spares) as u64 * self.options.short_bytes();
+        let long = self.long_spares as u64 * self.options.segment_bytes;
+        let used = self.ledger.bytes_capped(self.options.segment_bytes);
+        self.options.limit_bytes.saturating_sub(used + short + long)
     }
 
     /// Bytes of all segments in use, without the free part of the current one.
     pub(crate) fn usage(&self) -> u64 {
-        let used: u64 = self.ledger.segments.values().map(|s| s.segment.bytes).sum();
-        used.saturating_sub(self.current_room)
+        self.ledger.bytes().saturating_sub(self.current_room)
     }
 
     /// Whether clients may write: below nine tenths of the limit, with room for an eighth
-    /// of a segment.
+    /// of a short segment, or while the writer is about to make that room.
     pub(crate) fn accepts_writes(&self) -> bool {
-        self.may_grow() && self.has_room(self.options.segment_bytes / 8, 0)
+        self.may_grow() && self.has_room(self.options.short_bytes() / 8, 0)
+            || self.is_catching_up(0)
+    }
+
+    /// Implements [`Journal::is_catching_up`](crate::Journal::is_catching_up).
+    pub(crate) fn is_catching_up(&self, bytes: u64) -> bool {
+        let bytes = bytes.min(self.options.entry_bytes_max() as u64);
+        self.options.has_two_sizes()
+            && !self.has_room(bytes.max(self.options.short_bytes() / 8), bytes)
+            && !self.is_out_of_space()
     }
 
     /// Whether clients may not write for lack of space, even once the writer has caught up.
     pub(crate) fn is_out_of_space(&self) -> bool {
         // The writer prepares further segments as it needs them.
-        let left = self.options.segments_max().saturating_sub(self.ledger.segments.len());
-        let spares = left.max(self.spares);
-        !self.may_grow() || !self.fits(self.options.segment_bytes / 8, 0, spares)
+        let short_bytes = self.options.short_bytes();
+        let further = usize::try_from(self.bytes_left() / short_bytes).unwrap_or(0);
+        !self.may_grow() || !self.fits(short_bytes / 8, 0, self.spares + further)
     }
 
     /// Whether the limit and the disk, as last seen, allow more client writes.

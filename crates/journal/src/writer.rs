@@ -32,6 +32,7 @@ use crate::pauses::Pauses;
 use crate::queue::{Queued, Work};
 use crate::record::{RECORD_HEADER_BYTES, RecordKind, checksum, checksum_in_two};
 use crate::segment::Segment;
+use crate::sizing::Sizing;
 use crate::space::Spares;
 use crate::state::JournalState;
 use crate::witness::{WITNESS_PERIOD, Witness};
@@ -102,6 +103,7 @@ pub struct Writer {
     /// The last written record of every group.
     pub(crate) tails: BTreeMap<GroupId, Tail>,
     pub(crate) spares: Spares,
+    pub(crate) sizing: Sizing,
     /// Whether there are acknowledged records that no later claim covers.
     pub(crate) unmarked: bool,
     pub(crate) last_sync: Duration,
@@ -268,7 +270,8 @@ impl Writer {
         Ok(())
     }
 
-    fn sync_round(&mut self) -> Result<()> {
+    /// Makes everything written durable, and has the witness name the current segment.
+    pub(crate) fn sync_round(&mut self) -> Result<()> {
         self.sync()?;
         if self.witness.last().newest != self.current.sequence {
             self.bear_witness()?;
@@ -442,6 +445,7 @@ impl Writer {
         let file = &self.current.file;
         file.write_all_vectored_at(&slices, self.offset).at("write", &self.current.path)?;
         self.spares.note_written(header.batch_bytes());
+        self.sizing.note_written(header.batch_bytes());
         self.offset = end;
         self.number += 1;
         self.link = link;

@@ -11,6 +11,7 @@ mod configuration;
 mod console;
 mod elections;
 mod etcd;
+mod footprint;
 mod forwarding;
 mod hot_keys;
 mod http;

@@ -10,5 +10,6 @@ mod model;
 mod real;
 mod recycling;
 mod rig;
+mod sizing;
 mod space;
 mod world;

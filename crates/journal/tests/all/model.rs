@@ -7,14 +7,16 @@ use holdfast_journal::JournalOptions;
 use proptest::prelude::*;
 
 use crate::rig::{Rig, small};
+use crate::sizing::two_sizes;
 use crate::world::{Op, World, matches};
 
 fn options() -> impl Strategy<Value = JournalOptions> {
-    (4_u64..12, prop_oneof![Just(0_u64), Just(1500), Just(1 << 20)]).prop_map(
-        |(segments, cache_bytes)| JournalOptions {
-            limit_bytes: segments * small().segment_bytes,
+    let sizes = prop_oneof![Just(small()), Just(two_sizes())];
+    (sizes, 4_u64..12, prop_oneof![Just(0_u64), Just(1500), Just(1 << 20)]).prop_map(
+        |(sizes, segments, cache_bytes)| JournalOptions {
+            limit_bytes: segments * sizes.segment_bytes,
             cache_bytes,
-            ..small()
+            ..sizes
         },
     )
 }

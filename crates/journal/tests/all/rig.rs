@@ -19,6 +19,7 @@ pub const DIR: &str = "/journal";
 pub fn small() -> JournalOptions {
     JournalOptions {
         segment_bytes: 32 * 1024,
+        segment_bytes_min: JournalOptions::default().segment_bytes_min,
         limit_bytes: 16 * 32 * 1024,
         cache_bytes: 4 * 1024,
         queue_bytes_max: 16 * 1024,

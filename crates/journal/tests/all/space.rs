@@ -316,6 +316,8 @@ fn options_that_contradict_each_other_are_refused() {
         JournalOptions { segment_bytes: 4096, ..small() },
         JournalOptions { segment_bytes: 20_000, ..small() },
         JournalOptions { limit_bytes: 3 * small().segment_bytes, ..small() },
+        JournalOptions { segment_bytes_min: 4096, ..small() },
+        JournalOptions { segment_bytes_min: 20 << 20, ..JournalOptions::default() },
         JournalOptions { queue_bytes_max: 0, ..small() },
         JournalOptions { mark_delay: std::time::Duration::from_millis(11), ..small() },
     ];

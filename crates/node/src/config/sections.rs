@@ -276,7 +276,7 @@ impl PeersSection {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct JournalSection {
-    /// Size of one segment file.
+    /// Size of one segment file under heavy writes.
     pub segment_bytes: u64,
     /// All segments together.
     pub limit_bytes: u64,

@@ -229,7 +229,7 @@ impl Packer {
             };
             self.journal.has_room(entry_bytes)
         };
-        !self.journal.accepts_writes() && !has_room()
+        self.journal.is_catching_up(bytes as u64) || !self.journal.accepts_writes() && !has_room()
     }
 
     /// Whether openraft would accept an entry now: this replica leads, and its lease is valid.

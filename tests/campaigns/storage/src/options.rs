@@ -42,6 +42,7 @@ pub fn journal(random: &mut Random) -> JournalOptions {
     let segment_bytes = 32 << 10;
     JournalOptions {
         segment_bytes,
+        segment_bytes_min: segment_bytes,
         limit_bytes: (6 + random.below(10)) * segment_bytes,
         cache_bytes: pick(random, &[0, 4 << 10, 1 << 20]),
         queue_bytes_max: 16 << 10,
