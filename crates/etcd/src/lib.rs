@@ -9,7 +9,6 @@
 //! Source: etcd 3.7.1, `api/v3rpc`, `etcdserver/txn`, `rpctypes`.
 
 mod answer;
-pub mod archive;
 mod auth;
 mod call;
 mod cluster;

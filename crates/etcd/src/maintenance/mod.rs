@@ -5,7 +5,9 @@
 //! state until they are cleared; problems of the node that is called (its disk is full, its copy is
 //! damaged) are reported beside them and disappear with their cause.
 
+mod mark;
 mod snapshot;
+mod state;
 
 use std::collections::BTreeSet;
 

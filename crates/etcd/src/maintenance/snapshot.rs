@@ -1,95 +1,68 @@
-//! The stream of a snapshot: the newest state of a keyspace, read part by part at one revision.
+//! The stream of a snapshot: a file that `etcdutl` can restore, in blobs, and then its SHA-256.
 //!
-//! The stream is an [archive](crate::archive) in blobs, followed by the SHA-256 of all blobs, as
-//! etcd's clients expect it. A client that does not read blocks only its own stream: the next part
-//! is read when the previous one has been sent.
-
-use std::time::Duration;
+//! The keys are read twice at one revision. The first pass builds the index that fixes the size of
+//! the file, before the response starts. The second pass reads the values as they are sent, so a
+//! client that does not read blocks only its own stream.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use holdfast_gateway::api::{Answer, Call, EtcdRead, Header, Lease as _};
-use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdTxn};
-use holdfast_kv::{EtcdOutcome, EtcdResult};
-use holdfast_model::LeaseId;
-use holdfast_runtime::Deadline;
+use holdfast_etcdfile::{Batch, Index, Step, WriteError, Writer};
+use holdfast_gateway::api::ApiError;
+use holdfast_gateway::{Arrival, Arrivals};
 use holdfast_wire::etcd::etcdserverpb::SnapshotResponse;
-use sha2::{Digest, Sha256};
 use tonic::Status;
 
-use crate::archive::{ArchivedLease, Head, Part, Writer};
-use crate::call::{Failure, KeyspaceCall, Service, in_turn, unexpected};
-use crate::key_value;
+use super::state::{PART_BYTES, State};
+use crate::call::{Failure, KeyspaceCall, Service};
 
 /// Size of a blob, bytes: the same as in etcd.
 const BLOB_BYTES: usize = 32 * 1_024;
-/// Size of the entries that are read together, bytes.
-const PART_BYTES: u64 = 1_024 * 1_024;
-/// Number of leases that are read together.
-const PART_LEASES: usize = 1_000;
-/// Longest time that a read waits for its turn while the keyspace has used up its rate.
-const TURN_MAX: Duration = Duration::from_secs(600);
-/// Stands for all keys, both as first key and as range end.
-const EVERYTHING: Bytes = Bytes::from_static(&[0]);
-
-/// The next thing to read or send.
-enum Next {
-    /// Entries from this key on.
-    Entries(Bytes),
-    /// Leases after this one.
-    Leases(LeaseId),
-    /// The rest of the archive, then the hash.
-    Sum,
-    /// Nothing: the stream is complete.
-    Nothing,
-}
+/// Memory that a snapshot is charged for its buffers. This also limits the number of snapshots.
+const BUFFER_BYTES: usize = 8 << 20;
+/// Part of the node's budget that snapshots leave to requests.
+const SPARED_BYTES: usize = 4 << 20;
+/// Estimated memory of a lease and its record, bytes.
+const LEASE_BYTES: usize = 160;
 
 /// A snapshot that is being sent.
 struct Snapshot {
-    service: Service,
-    asked: KeyspaceCall,
-    version: String,
-    /// The keyspace's revision when the first part was read.
-    revision: i64,
+    state: State,
     writer: Writer,
-    digest: Sha256,
-    next: Next,
-    /// Size of the keyspace on this node's disk, bytes: about as much as will be sent.
-    expected_bytes: u64,
-    sent_bytes: u64,
+    batch: Batch,
+    /// The bytes that the writer has produced and that have not been sent.
+    unsent: Bytes,
+    version: String,
+    _memory: Memory,
 }
 
 /// Returns the blobs of a snapshot of the requested keyspace.
 ///
 /// # Errors
-/// Fails if the first part cannot be read.
+/// Fails if the keys, leases or users cannot be read, or the index does not fit into memory.
 pub(super) async fn snapshot(
     service: Service,
     asked: KeyspaceCall,
     version: String,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Failure> {
-    let (found, part, next) = read(&service, &asked, EVERYTHING, 0).await?;
-    let head = Head {
-        cluster: Bytes::copy_from_slice(&found.cluster.to_bytes()),
-        keyspace: asked.keyspace.clone(),
-        revision: found.revision.0,
-    };
-    let mut writer = Writer::new(head);
-    writer.part(part);
-    let status = service.gateway.known_status();
-    let expected_bytes = service.replica(&asked, &status).map_or(0, |replica| replica.data_bytes);
-    let snapshot = Snapshot {
-        service,
-        asked,
-        version,
-        revision: i64::try_from(found.revision.0).unwrap_or(i64::MAX),
-        writer,
-        digest: Sha256::new(),
-        next: next.map_or(Next::Leases(LeaseId(0)), Next::Entries),
-        expected_bytes,
-        sent_bytes: 0,
-    };
+    let keys_max = service.gateway.limits().transaction_operations_max;
+    let mut memory = Memory::new(service.gateway.arrivals())?;
+    let (mut state, mut keys) = State::begin(service, asked).await?;
+    // Leases and users have no history, so they are read as soon after the revision as possible.
+    let auth = state.auth().await?;
+    let leases = state.leases().await?;
+    let mut index = Index::new(state.revision());
+    loop {
+        keys.iter().try_for_each(|key| index.add(key)).map_err(unwritable)?;
+        let index_bytes = usize::try_from(index.memory_bytes()).unwrap_or(usize::MAX);
+        memory.grow_to(index_bytes.saturating_add(leases.len() * LEASE_BYTES))?;
+        let Some(more) = state.next_keys().await? else { break };
+        keys = more;
+    }
+    let writer = index.finish(&leases, &auth).map_err(unwritable)?;
+    let batch = Batch { keys_max, bytes_max: PART_BYTES as usize };
+    let unsent = Bytes::new();
+    let snapshot = Snapshot { state, writer, batch, unsent, version, _memory: memory };
     let blobs = stream::unfold(Some(Box::new(snapshot)), |snapshot| async move {
         let mut snapshot = snapshot?;
         match snapshot.blob().await {
@@ -103,102 +76,78 @@ pub(super) async fn snapshot(
 impl Snapshot {
     /// Returns the next blob; `None` after the last one.
     async fn blob(&mut self) -> Result<Option<SnapshotResponse>, Failure> {
-        while self.writer.waiting_bytes() < BLOB_BYTES {
-            match &self.next {
-                Next::Entries(from) => self.entries(from.clone()).await?,
-                Next::Leases(after) => self.leases(*after).await?,
-                Next::Sum if self.writer.waiting_bytes() > 0 => break,
-                Next::Sum => {
-                    self.next = Next::Nothing;
-                    let sum = self.digest.finalize_reset();
-                    return Ok(Some(self.response(Bytes::copy_from_slice(&sum))));
+        while self.unsent.is_empty() {
+            match self.writer.step(self.batch) {
+                Step::Fetch(wanted) => {
+                    let values = self.state.values(&wanted).await?;
+                    self.writer.supply(values).map_err(unwritable)?;
                 }
-                Next::Nothing => return Ok(None),
+                Step::Write(bytes) => self.unsent = bytes,
+                Step::Done => return Ok(None),
             }
         }
-        let blob = self.writer.take(BLOB_BYTES);
-        self.digest.update(&blob);
-        Ok(Some(self.response(blob)))
-    }
-
-    fn response(&mut self, blob: Bytes) -> SnapshotResponse {
-        self.sent_bytes += blob.len() as u64;
-        // The size of the rest is unknown until it was read: this is an estimate, which is never 0
-        // before the end.
-        let remaining_bytes = match self.next {
-            Next::Nothing => 0,
-            _ => self.expected_bytes.saturating_sub(self.sent_bytes).max(1),
-        };
+        let blob = self.unsent.split_to(self.unsent.len().min(BLOB_BYTES));
+        let remaining_bytes = self.writer.remaining_bytes() + self.unsent.len() as u64;
         // Like etcd's, it has no header.
-        SnapshotResponse { header: None, remaining_bytes, blob, version: self.version.clone() }
+        let version = self.version.clone();
+        Ok(Some(SnapshotResponse { header: None, remaining_bytes, blob, version }))
+    }
+}
+
+/// A snapshot's share of `admission.node_bytes_max`, which is returned when this is dropped.
+struct Memory {
+    budget: Arrivals,
+    taken: Arrival,
+    bytes: usize,
+}
+
+impl Memory {
+    fn new(budget: &Arrivals) -> Result<Self, ApiError> {
+        let mut memory = Self { budget: budget.clone(), taken: budget.begin(usize::MAX), bytes: 0 };
+        memory.grow_to(0)?;
+        Ok(memory)
     }
 
-    async fn entries(&mut self, from: Bytes) -> Result<(), Failure> {
-        let (_, part, next) = read(&self.service, &self.asked, from, self.revision).await?;
-        self.writer.part(part);
-        self.next = next.map_or(Next::Leases(LeaseId(0)), Next::Entries);
-        Ok(())
-    }
-
-    async fn leases(&mut self, after: LeaseId) -> Result<(), Failure> {
-        let service = &self.service;
-        let asked = &self.asked;
-        let read = || {
-            let call = call_of_one(service, asked);
-            async move { service.gateway.leases(&call, &asked.keyspace, after, PART_LEASES).await }
-        };
-        let found = in_turn(Deadline::after(TURN_MAX), read).await?.value;
-        let last = found.last().map(|lease| lease.id).filter(|_| found.len() == PART_LEASES);
-        let archived = found
-            .iter()
-            .map(|lease| ArchivedLease { id: lease.id.0.cast_signed(), ttl_ms: lease.ttl_ms });
-        self.writer.part(Part { entries: Vec::new(), leases: archived.collect() });
-        match last {
-            Some(last) => self.next = Next::Leases(last),
-            None => {
-                self.writer.end();
-                self.next = Next::Sum;
-            }
+    /// Takes the memory of the buffers and of an index of `index_bytes`.
+    fn grow_to(&mut self, index_bytes: usize) -> Result<(), ApiError> {
+        let bytes = index_bytes.saturating_add(BUFFER_BYTES);
+        if bytes <= self.bytes {
+            return Ok(());
         }
+        let mut spared = self.budget.begin(usize::MAX);
+        // etcd's clients would show `Overloaded` only as "too many requests".
+        spared.add(SPARED_BYTES).and_then(|()| self.taken.add(bytes - self.bytes)).map_err(|_| {
+            ApiError::FailedPrecondition(format!(
+                "the snapshot needs at least {} MiB of memory, which is more than this node has \
+                 left of admission.node_bytes_max; use `holdfast etcd export`, wait for other \
+                 snapshots to finish, or raise the limit",
+                bytes.div_ceil(1 << 20)
+            ))
+        })?;
+        self.bytes = bytes;
         Ok(())
     }
 }
 
-/// Returns a call for one read: the client sets no deadline for the whole snapshot.
-fn call_of_one(service: &Service, asked: &KeyspaceCall) -> Call {
-    Call { deadline: service.deadline_of_one(), ..asked.call.clone() }
+/// Reports keys that contradict each other although they were read at one revision.
+fn unwritable(error: WriteError) -> ApiError {
+    ApiError::Internal(error.to_string())
 }
 
-/// Reads entries from a key on, at a revision or, if that is 0, at the newest one. Returns also the
-/// key to continue from.
-async fn read(
-    service: &Service,
-    asked: &KeyspaceCall,
-    from: Bytes,
-    revision: i64,
-) -> Result<(Header, Part, Option<Bytes>), Failure> {
-    let range = EtcdRange {
-        key: from,
-        range_end: EVERYTHING,
-        revision,
-        part_bytes: PART_BYTES,
-        ..EtcdRange::default()
-    };
-    let txn = EtcdTxn { success: vec![EtcdOperation::Range(range).into()], ..EtcdTxn::default() };
-    let keyspace = asked.keyspace.clone();
-    let request = EtcdRead { keyspace, txn, ..EtcdRead::default() };
-    let read = || {
-        let call = call_of_one(service, asked);
-        let request = request.clone();
-        async move { service.gateway.etcd_read(&call, request).await }
-    };
-    let Answer { header, value } = in_turn(Deadline::after(TURN_MAX), read).await?;
-    let EtcdOutcome { results, .. } = value;
-    let Some(EtcdResult::Range { entries, more, .. }) = results.into_iter().next() else {
-        return Err(unexpected("range", &"another step"));
-    };
-    let last = entries.last().filter(|_| more);
-    let next = last.map(|entry| [entry.key.as_ref(), &[0]].concat().into());
-    let entries = entries.into_iter().map(key_value).collect();
-    Ok((header, Part { entries, leases: Vec::new() }, next))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn index_beyond_the_budget_refers_to_export_and_leaves_room_for_requests() {
+        let budget = Arrivals::new(20 << 20);
+        let mut memory = Memory::new(&budget).unwrap();
+        memory.grow_to(8 << 20).unwrap();
+        let refused = crate::error_of(&memory.grow_to((8 << 20) + 1).unwrap_err());
+        assert!(refused.message().contains("`holdfast etcd export`"), "{refused:?}");
+        assert!(Memory::new(&budget).is_err());
+        budget.begin(SPARED_BYTES).add(SPARED_BYTES).unwrap();
+        drop(memory);
+        assert!(Memory::new(&budget).is_ok());
+    }
 }

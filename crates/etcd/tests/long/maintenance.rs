@@ -1,19 +1,21 @@
 //! Service `Maintenance`: alarms, snapshots, versions.
 
-use bytes::Bytes;
-use holdfast_etcd::archive::Archive;
+use holdfast_etcdfile::Snapshot;
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
+use holdfast_wire::etcd::etcdserverpb::auth_client::AuthClient;
 use holdfast_wire::etcd::etcdserverpb::downgrade_request::DowngradeAction;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
 use holdfast_wire::etcd::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, DowngradeRequest, HashRequest, LeaseGrantRequest,
-    PutRequest, RangeRequest, SnapshotRequest, StatusRequest,
+    AlarmMember, AlarmRequest, AlarmType, AuthUserAddRequest, CompactionRequest, DowngradeRequest,
+    HashRequest, LeaseGrantRequest, PutRequest, RangeRequest, SnapshotRequest, SnapshotResponse,
+    StatusRequest,
 };
-use sha2::{Digest, Sha256};
+use holdfast_wire::etcd::mvccpb::KeyValue;
+use holdfast_wire::v1::KeyVersion;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
-use super::harness::{Running, one, put, put_request, range, soon};
+use super::harness::{Running, delete, one, put, put_request, range, soon};
 
 type Client = MaintenanceClient<Channel>;
 
@@ -64,22 +66,37 @@ async fn what_an_alarm_says_is_so_until_it_is_cleared() {
     running.stop().await;
 }
 
-/// Returns the content of a snapshot, and the SHA-256 behind it.
-pub async fn snapshot(client: &mut Client) -> Result<(Bytes, Bytes), Status> {
-    let mut stream = soon(client.snapshot(SnapshotRequest {})).await?.into_inner();
-    let (mut all, mut remaining) = (Vec::new(), Vec::new());
-    while let Some(part) = soon(stream.message()).await? {
+/// Returns a snapshot whose hash has been verified.
+pub async fn snapshot(client: &mut Client) -> Snapshot {
+    received(soon(client.snapshot(SnapshotRequest {})).await.unwrap().into_inner()).await
+}
+
+async fn received(mut stream: Streaming<SnapshotResponse>) -> Snapshot {
+    let (mut file, mut announced) = (Vec::new(), Vec::new());
+    while let Some(part) = soon(stream.message()).await.unwrap() {
         assert!(part.blob.len() <= 32 * 1_024 && part.header.is_none());
-        all.extend_from_slice(&part.blob);
-        remaining.push(part.remaining_bytes);
+        file.extend_from_slice(&part.blob);
+        announced.push(file.len() as u64 + part.remaining_bytes);
     }
-    assert_eq!(remaining.pop(), Some(0));
-    assert!(!remaining.contains(&0), "what comes was not announced");
-    // The length by which etcd's clients recognise that there is a hash.
-    assert_eq!(all.len() % 512, 32);
-    let mut all = Bytes::from(all);
-    let sum = all.split_off(all.len() - 32);
-    Ok((all, sum))
+    assert!(announced.iter().all(|size| *size == file.len() as u64), "{announced:?}");
+    let snapshot = Snapshot::open(file).unwrap();
+    assert!(snapshot.has_hash());
+    snapshot
+}
+
+/// Returns the keys of a snapshot as a range over all keys does.
+pub fn keys_in(snapshot: &Snapshot) -> Vec<KeyValue> {
+    let key_value = |one: KeyVersion| KeyValue {
+        key: one.key,
+        value: one.value,
+        create_revision: one.create_revision.cast_signed(),
+        mod_revision: one.revision.cast_signed(),
+        version: one.version.cast_signed(),
+        lease: one.lease_id.cast_signed(),
+    };
+    let mut keys: Vec<_> = snapshot.versions().map(|one| key_value(one.unwrap())).collect();
+    keys.sort_by(|left, right| left.key.cmp(&right.key));
+    keys
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,15 +113,45 @@ async fn a_snapshot_holds_every_key_and_lease_and_the_hash_of_itself() {
     soon(kv.put(leased)).await.unwrap();
     put(&mut kv, "k00", "again").await;
     let mut client = MaintenanceClient::new(running.channel().await);
-    let (bytes, sum) = snapshot(&mut client).await.unwrap();
-    assert_eq!(Sha256::digest(&bytes).as_slice(), sum.as_ref());
-    let archive = Archive::read(bytes).unwrap();
-    assert_eq!((archive.head.keyspace.as_str(), archive.head.revision), ("etcd", 33));
+    let user =
+        AuthUserAddRequest { name: "anna".into(), password: "pw".into(), ..Default::default() };
+    soon(AuthClient::new(running.channel().await).user_add(user)).await.unwrap();
+    let snapshot = snapshot(&mut client).await;
+    assert_eq!((snapshot.revision(), snapshot.compacted()), (33, 33));
     let all = range(&mut kv, super::harness::all()).await;
-    assert_eq!(archive.entries, all.kvs);
+    assert!(keys_in(&snapshot) == all.kvs);
     assert_eq!(all.count, 31);
-    let leases: Vec<_> = archive.leases.iter().map(|one| (one.id, one.ttl_ms)).collect();
-    assert_eq!(leases, [(77, 600_000)]);
+    let leases = snapshot.leases().unwrap();
+    assert_eq!(leases.iter().map(|one| (one.id, one.ttl_ms)).collect::<Vec<_>>(), [(77, 600_000)]);
+    let users = snapshot.auth().unwrap().users;
+    assert!(users[0].name == "anna" && users[0].password_hash.starts_with(b"$2"), "{users:?}");
+    running.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_survives_a_compaction_during_its_download() {
+    let running = Running::start().await;
+    let mut kv = running.kv().await;
+    // More than the connection buffers, so that the last keys are read after the compaction.
+    for n in 0..12 {
+        put(&mut kv, &format!("large{n}"), &"x".repeat(1_000_000)).await;
+    }
+    let keys = ["changed", "changed too", "deleted", "unchanged"];
+    let mut before = Vec::new();
+    for key in keys {
+        put(&mut kv, key, "old").await;
+        before.extend(range(&mut kv, one(key)).await.kvs);
+    }
+    let mut client = MaintenanceClient::new(running.channel().await);
+    let stream = soon(client.snapshot(SnapshotRequest {})).await.unwrap().into_inner();
+    put(&mut kv, "changed", "new").await;
+    delete(&mut kv, "deleted").await;
+    let revision = put(&mut kv, "changed too", "newer").await.header.unwrap().revision;
+    soon(kv.compact(CompactionRequest { revision, physical: true })).await.unwrap();
+    let mut saved = keys_in(&received(stream).await);
+    assert_eq!(saved.len(), 16);
+    saved.retain(|one| !one.key.starts_with(b"large"));
+    assert_eq!(saved, before);
     running.stop().await;
 }
 
@@ -112,11 +159,9 @@ async fn a_snapshot_holds_every_key_and_lease_and_the_hash_of_itself() {
 async fn an_empty_keyspace_has_a_snapshot_too() {
     let running = Running::start().await;
     let mut client = MaintenanceClient::new(running.channel().await);
-    let (bytes, sum) = snapshot(&mut client).await.unwrap();
-    assert_eq!(Sha256::digest(&bytes).as_slice(), sum.as_ref());
-    let archive = Archive::read(bytes).unwrap();
-    assert!(archive.entries.is_empty() && archive.leases.is_empty());
-    assert_eq!(archive.head.revision, 1);
+    let snapshot = snapshot(&mut client).await;
+    assert!(keys_in(&snapshot).is_empty() && snapshot.leases().unwrap().is_empty());
+    assert_eq!(snapshot.revision(), 1);
     running.stop().await;
 }
 
@@ -169,14 +214,7 @@ async fn keys_of_the_greatest_length_are_saved_streamed_and_paged() {
         put(&mut kv, &long(at), "v").await;
     }
     let mut client = MaintenanceClient::new(running.channel().await);
-    let mut blobs = soon(client.snapshot(SnapshotRequest {})).await.unwrap().into_inner();
-    let mut bytes = Vec::new();
-    while let Some(blob) = soon(blobs.message()).await.unwrap() {
-        bytes.extend(blob.blob);
-    }
-    let sum = bytes.split_off(bytes.len() - 32);
-    assert_eq!(Sha256::digest(&bytes).as_slice(), sum);
-    assert_eq!(Archive::read(bytes.into()).unwrap().entries.len(), 300);
+    assert_eq!(keys_in(&snapshot(&mut client).await).len(), 300);
     let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..Default::default() };
     let mut chunks = soon(kv.range_stream(all.clone())).await.unwrap().into_inner();
     let mut streamed = 0;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use holdfast_etcd::archive::Archive;
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::etcd::etcdserverpb::alarm_request::AlarmAction;
 use holdfast_wire::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -25,7 +24,7 @@ use super::harness::{
     CLIENT_PORT, PATIENCE, Running, all, delete, one, put, put_request, range, soon,
 };
 use super::keys::step;
-use super::maintenance::{alarm, raised, snapshot};
+use super::maintenance::{alarm, keys_in, raised, snapshot};
 
 async fn set_quota(running: &Running, quota_bytes: u64) {
     let request = AlterKeyspaceRequest {
@@ -299,7 +298,6 @@ async fn a_snapshot_beyond_the_rate_takes_longer_and_is_whole() {
     set_rate(&running, 2_000_000).await;
     // It takes several reads, and all that the rate allows in a second is used up before the last.
     let mut client = MaintenanceClient::new(running.channel().await);
-    let (bytes, _) = snapshot(&mut client).await.unwrap();
-    assert_eq!(Archive::read(bytes).unwrap().entries.len(), 4);
+    assert_eq!(keys_in(&snapshot(&mut client).await).len(), 4);
     running.stop().await;
 }

@@ -1,0 +1,95 @@
+//! A kept mark, which lets a snapshot read its revision after a client has compacted it.
+//!
+//! The cluster itself keeps and uses the mark: the root user of a keyspace may take a snapshot
+//! without the cluster's `backup` permission. The caller must have checked that role.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use holdfast_gateway::api::{ApiError, Call, Gateway};
+use holdfast_gateway::auth::Identity;
+use holdfast_runtime::request::contain;
+use holdfast_runtime::{Deadline, spawn};
+use holdfast_wire::v1::{BackupReadRequest, BackupReadResponse, CutRequest, ReleaseMarksRequest};
+
+/// Time for which a mark is kept if its node crashes or its client stalls: one hour.
+const KEEP_MS: u64 = 3_600 * 1_000;
+/// Longest wait for keeping or releasing a mark. A snapshot can succeed without either.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Retains the versions of a keyspace from now on, until it is dropped.
+pub(super) struct Mark {
+    gateway: Gateway,
+    keyspace: String,
+    holder: String,
+}
+
+/// The part of a keyspace that [`Mark::read`] returns.
+pub(super) struct Page {
+    pub keyspace_id: u64,
+    pub revision: u64,
+    pub prefix: Bytes,
+    pub cursor: Bytes,
+    pub bytes_max: u32,
+}
+
+impl Mark {
+    /// Tries to keep a mark; `None` if the cluster's version has none. If it fails otherwise, the
+    /// outcome can be unknown, and [`Self::read`] finds out.
+    pub(super) async fn keep(gateway: &Gateway, keyspace: &str) -> Option<Self> {
+        let holder = format!("etcd-snapshot-{:016x}", gateway.entropy().u64());
+        let request = CutRequest {
+            keyspaces: vec![keyspace.to_owned()],
+            holder: holder.clone(),
+            keep_ms: KEEP_MS,
+            retain_cut_id: 0,
+        };
+        // It exists before the request, which the client may cancel at any moment.
+        let mut mark = Self { gateway: gateway.clone(), keyspace: keyspace.to_owned(), holder };
+        match gateway.cut(&of_cluster(Deadline::after(WAIT_MAX)), request).await {
+            Err(ApiError::FailedPrecondition(_)) => {
+                mark.holder.clear();
+                None
+            }
+            _ => Some(mark),
+        }
+    }
+
+    /// Reads keys as they were at a revision that is not older than the mark.
+    pub(super) async fn read(
+        &self,
+        page: &Page,
+        deadline: Deadline,
+    ) -> Result<BackupReadResponse, ApiError> {
+        let request = BackupReadRequest {
+            keyspace_id: page.keyspace_id,
+            prefix: page.prefix.clone(),
+            since: Some(page.revision),
+            upto: Some(page.revision),
+            with_base: true,
+            cursor: page.cursor.clone(),
+            bytes_max: page.bytes_max,
+            ..BackupReadRequest::default()
+        };
+        Ok(self.gateway.backup_read(&of_cluster(deadline), request).await?.page)
+    }
+}
+
+impl Drop for Mark {
+    fn drop(&mut self) {
+        if self.holder.is_empty() || tokio::runtime::Handle::try_current().is_err() {
+            return;
+        }
+        let (gateway, holder) = (self.gateway.clone(), self.holder.clone());
+        let keyspaces = vec![self.keyspace.clone()];
+        let request = ReleaseMarksRequest { keyspaces, holder, retain_cut_id: 0 };
+        spawn(contain(Box::pin(async move {
+            // A mark that is not released expires.
+            let _ = gateway.release_marks(&of_cluster(Deadline::after(WAIT_MAX)), request).await;
+        })));
+    }
+}
+
+fn of_cluster(deadline: Deadline) -> Call {
+    Call { identity: Identity::system(), deadline, direct: false }
+}
