@@ -1,0 +1,263 @@
+//! The suspended keyspace that a migration fills: its state, its creation and its changes.
+
+use bytes::Bytes;
+use holdfast_wire::v1::{self, FillResponse, ImportRequest};
+
+use crate::cursor::{Cursor, Origin, Stage};
+use crate::destination::{self, Destination, Pages, Place};
+use crate::retry::{PATIENCE, persist};
+use crate::{Error, Result};
+
+/// The number of records, and the size, at which an import request is sent. One more value of the
+/// maximum size still fits into the request.
+pub const BATCH_RECORDS_MAX: usize = 5_000;
+pub const BATCH_BYTES_MAX: usize = 2 << 20;
+/// The number of attempts to swap a cursor that another process keeps changing.
+const SWAPS_MAX: usize = 100;
+
+/// The state of the keyspace, for the plan of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existing {
+    /// It does not exist.
+    None,
+    /// It has no keys, leases or users.
+    Empty,
+    /// It has an unfinished copy.
+    Copy,
+    /// It has data of its own.
+    Data,
+}
+
+/// The state of the keyspace.
+pub enum State<'a, D> {
+    Missing,
+    /// It has no cursor of a migration.
+    Other(Place, FillResponse),
+    Copy(Copy<'a, D>),
+}
+
+/// A keyspace with the cursor of a migration.
+pub struct Copy<'a, D> {
+    pub destination: &'a D,
+    pub place: Place,
+    pub cursor: Cursor,
+}
+
+/// Returns the state of the keyspace without changing it.
+///
+/// # Errors
+/// A request fails, or the keyspace is not an etcd keyspace.
+pub async fn existing(destination: &impl Destination) -> Result<Existing> {
+    State::of(destination).await?.existing(destination).await
+}
+
+impl<'a, D: Destination> State<'a, D> {
+    pub async fn of(destination: &'a D) -> Result<Self> {
+        let Some(place) = destination.find().await? else { return Ok(Self::Missing) };
+        let status = probe(destination, &place).await?;
+        Ok(match Cursor::decode(&status.cursor) {
+            Some(cursor) => Self::Copy(Copy { destination, place, cursor }),
+            None => Self::Other(place, status),
+        })
+    }
+
+    pub fn settings(&self) -> v1::Keyspace {
+        match self {
+            Self::Missing => v1::Keyspace::default(),
+            Self::Other(place, _) | Self::Copy(Copy { place, .. }) => place.keyspace.clone(),
+        }
+    }
+
+    /// Reads instead of suspending, which would end the watches of a keyspace that is in use.
+    async fn existing(&self, destination: &D) -> Result<Existing> {
+        let (place, status) = match self {
+            Self::Missing => return Ok(Existing::None),
+            Self::Copy(_) => return Ok(Existing::Copy),
+            Self::Other(place, status) => (place, status),
+        };
+        let mut pages = Pages::live(destination, place, None);
+        while let Some(page) = pages.next().await? {
+            if !page.is_empty() {
+                return Ok(Existing::Data);
+            }
+        }
+        let auth = destination::auth(destination, place).await?;
+        let is_empty = status.cursor.is_empty()
+            && auth.users.is_empty()
+            && auth.roles.is_empty()
+            && destination::leases(destination, place).await?.is_empty();
+        Ok(if is_empty { Existing::Empty } else { Existing::Data })
+    }
+
+    /// Refuses a keyspace that has data, or a copy of another source than `origin`.
+    pub async fn admit(&self, destination: &D, origin: Origin) -> Result<Existing> {
+        if let Self::Copy(copy) = self {
+            copy.check_origin(origin)?;
+        }
+        match self.existing(destination).await? {
+            Existing::Data => Err(not_empty(destination.name())),
+            existing => Ok(existing),
+        }
+    }
+
+    /// Returns an unused, suspended keyspace with the cursor `first`. Any copy is discarded.
+    pub async fn start(self, destination: &'a D, first: Cursor) -> Result<Copy<'a, D>> {
+        let settings = self.settings();
+        match self {
+            Self::Missing => {}
+            Self::Copy(copy) => copy.discard(first.owner).await?,
+            Self::Other(place, before) => {
+                let (copy, is_used) = occupy(destination, place, before.suspended, &first).await?;
+                if !is_used {
+                    return Ok(copy);
+                }
+                destination.delete(&copy.place).await?;
+            }
+        }
+        match destination.create(&settings, true).await {
+            Err(Error::Cluster(holdfast_client::Error::AlreadyExists(_))) => Err(Error::Overtaken),
+            created => created,
+        }?;
+        let place = destination.find().await?.ok_or(Error::Overtaken)?;
+        match occupy(destination, place, true, &first).await? {
+            (copy, false) => Ok(copy),
+            (_, true) => Err(Error::Overtaken),
+        }
+    }
+}
+
+impl<D: Destination> Copy<'_, D> {
+    pub fn check_origin(&self, origin: Origin) -> Result<()> {
+        let source = match (self.cursor.origin, origin) {
+            (stored, given) if stored == given || self.cursor.stage == Stage::Discarded => {
+                return Ok(());
+            }
+            (Origin::File(_), Origin::File(_)) => "another file or with other options".to_owned(),
+            (Origin::File(_), Origin::Etcd(_)) => "a file".to_owned(),
+            (Origin::Etcd(id), _) => format!("another source, etcd cluster {id:x}"),
+        };
+        Err(Error::Invalid(format!(
+            "keyspace {:?} has an unfinished migration from {source}; complete that one, or \
+             discard it with `holdfast etcd abort`",
+            self.destination.name()
+        )))
+    }
+
+    /// Stores the records of `request` together with the cursor `next`.
+    ///
+    /// # Errors
+    /// [`Error::Overtaken`] if another process has changed the cursor. After any error but a
+    /// refusal, the state must be read again.
+    pub async fn store(&mut self, next: Cursor, request: ImportRequest) -> Result<()> {
+        let next = Cursor { sequence: self.cursor.sequence + 1, ..next };
+        swap(self.destination, &self.place, self.cursor.encode(), &next, request).await?;
+        self.cursor = next;
+        Ok(())
+    }
+
+    /// Returns whether no other process has changed the cursor.
+    pub async fn is_current(&self) -> Result<bool> {
+        Ok(probe(self.destination, &self.place).await?.cursor == self.cursor.encode())
+    }
+
+    /// Stores records without changing the state.
+    pub async fn add(&mut self, request: ImportRequest) -> Result<()> {
+        self.store(self.cursor.clone(), request).await
+    }
+
+    /// Changes the state without storing records.
+    pub async fn set(&mut self, next: Cursor) -> Result<()> {
+        self.store(next, ImportRequest::default()).await
+    }
+
+    /// Changes the state although another process may be adding to the copy.
+    ///
+    /// # Errors
+    /// [`Error::Overtaken`] if `change` returns `None`, or the keyspace is no longer a copy.
+    pub async fn update(&mut self, change: impl Fn(&Cursor) -> Option<Cursor>) -> Result<()> {
+        for _ in 0..SWAPS_MAX {
+            let status = probe(self.destination, &self.place).await?;
+            self.cursor = Cursor::decode(&status.cursor).ok_or(Error::Overtaken)?;
+            match self.set(change(&self.cursor).ok_or(Error::Overtaken)?).await {
+                Err(Error::Overtaken) => {}
+                result => return result,
+            }
+        }
+        Err(Error::Overtaken)
+    }
+
+    /// Drops the keyspace. The cursor changes first, so that no process resumes it meanwhile.
+    async fn discard(mut self, owner: u64) -> Result<()> {
+        self.set(Cursor { owner, ..self.cursor.at(Stage::Discarded) }).await?;
+        self.destination.delete(&self.place).await
+    }
+
+    /// Puts the keyspace into service. `command` is the one that can complete the step.
+    pub async fn resume(&self, command: &str) -> Result<()> {
+        let resumed = persist(PATIENCE, async || self.destination.resume(&self.place).await).await;
+        resumed.map(drop).map_err(|error| {
+            Error::Unknown(format!(
+                "the copy is complete, but keyspace {:?} may still be suspended; if `holdfast \
+                 keyspace list` shows that, run `holdfast etcd {command}` again. The cause: \
+                 {error}",
+                self.destination.name()
+            ))
+        })
+    }
+}
+
+/// Returns the revision in the status of a range.
+pub fn revision_of(status: &FillResponse) -> u64 {
+    status.header.as_ref().map_or(0, |header| header.revision)
+}
+
+/// Suspends an empty keyspace and gives it a cursor. Also returns whether it has revisions of its
+/// own, in which case it is marked as discarded.
+async fn occupy<'a, D: Destination>(
+    destination: &'a D,
+    place: Place,
+    was_suspended: bool,
+    first: &Cursor,
+) -> Result<(Copy<'a, D>, bool)> {
+    let status = persist(PATIENCE, async || destination.suspend(&place).await).await?;
+    if !status.cursor.is_empty() {
+        return Err(Error::Overtaken);
+    }
+    if !status.empty {
+        if !was_suspended {
+            persist(PATIENCE, async || destination.resume(&place).await).await?;
+        }
+        return Err(not_empty(destination.name()));
+    }
+    let is_used = revision_of(&status) > 1;
+    let cursor = first.at(if is_used { Stage::Discarded } else { first.stage });
+    swap(destination, &place, Bytes::new(), &cursor, ImportRequest::default()).await?;
+    Ok((Copy { destination, place, cursor }, is_used))
+}
+
+async fn swap(
+    destination: &impl Destination,
+    place: &Place,
+    after: Bytes,
+    next: &Cursor,
+    request: ImportRequest,
+) -> Result<()> {
+    let cursor = next.encode();
+    let request = ImportRequest { range_id: place.range_id, after, cursor, ..request };
+    let status = persist(PATIENCE, async || destination.import(request.clone()).await).await?;
+    if status.cursor == request.cursor { Ok(()) } else { Err(Error::Overtaken) }
+}
+
+/// Returns the status of the range, through an import after a cursor that no range has.
+async fn probe(destination: &impl Destination, place: &Place) -> Result<FillResponse> {
+    let (after, cursor) = (Bytes::from_static(b"\xff"), Bytes::from_static(b"\xff\xff"));
+    let request = ImportRequest { range_id: place.range_id, after, cursor, ..<_>::default() };
+    persist(PATIENCE, async || destination.import(request.clone()).await).await
+}
+
+fn not_empty(name: &str) -> Error {
+    Error::Invalid(format!(
+        "keyspace {name:?} is not empty, and was left unchanged; unless it has the result of this \
+         migration already, choose another one with --keyspace, or drop it"
+    ))
+}

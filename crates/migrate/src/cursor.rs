@@ -1,0 +1,164 @@
+//! The cursor of a copy: the whole state of a migration, stored with each import.
+//!
+//! ```text
+//! magic     "etcd", version 1                       5 bytes
+//! sequence  number of imports                       8 bytes
+//! origin    0 = file, 1 = etcd cluster              1 byte
+//!           its fingerprint or cluster ID           8 bytes
+//! stage     see `Stage`                             1 byte
+//! role      1 if the owner is a cut-over            1 byte
+//! owner, revision, position, check, alarm           8 bytes each
+//! members   client URLs, separated by newlines      the rest
+//! ```
+//! Numbers are big-endian, because a range requires its cursors to ascend. The cursor needs no
+//! checksum, as the range stores it with one.
+
+use bytes::{Buf, BufMut, Bytes};
+
+const MAGIC: &[u8] = b"etcd\x01";
+/// The space for member URLs in a cursor, which has at most 8 KiB.
+pub const MEMBERS_BYTES_MAX: usize = 8_000;
+/// The owner of a copy that any process may take over.
+pub const NOBODY: u64 = 0;
+
+/// The source of a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// A snapshot file with this fingerprint.
+    File(u64),
+    /// The etcd cluster with this ID.
+    Etcd(u64),
+}
+
+/// The phase of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// A snapshot is being imported.
+    Loading = 0,
+    /// The copy is complete up to its revision.
+    Following = 1,
+    /// etcd rejects writes, the copy equals it, and the switch may have started.
+    Switching = 2,
+    /// No member of etcd responds, so the keyspace is to be resumed.
+    Switched = 3,
+    /// The keyspace is to be dropped.
+    Discarded = 4,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    pub sequence: u64,
+    pub origin: Origin,
+    pub stage: Stage,
+    pub is_cut_over: bool,
+    /// The process that wrote the cursor, or [`NOBODY`].
+    pub owner: u64,
+    /// The last revision that is stored completely.
+    pub revision: u64,
+    /// The number of processed versions of the snapshot, or of the revision after `revision`.
+    pub position: u64,
+    /// The digest of the puts of `revision`, or 0 if there are none or they are unknown.
+    pub check: u64,
+    /// The member ID of the alarm, from [`Stage::Switching`] on.
+    pub alarm: u64,
+    /// The addresses that must stop responding, from [`Stage::Switching`] on.
+    pub members: Vec<String>,
+}
+
+impl Cursor {
+    pub fn new(origin: Origin, owner: u64, is_cut_over: bool) -> Self {
+        Self {
+            sequence: 0,
+            origin,
+            stage: Stage::Loading,
+            is_cut_over,
+            owner,
+            revision: 0,
+            position: 0,
+            check: 0,
+            alarm: 0,
+            members: Vec::new(),
+        }
+    }
+
+    /// Returns the same cursor at another stage.
+    pub fn at(&self, stage: Stage) -> Self {
+        Self { stage, ..self.clone() }
+    }
+
+    /// Returns the cursor with which `owner` takes the copy over, and calls off any switch.
+    pub fn owned_by(&self, owner: u64, is_cut_over: bool) -> Self {
+        let stage = if self.stage == Stage::Switching { Stage::Following } else { self.stage };
+        Self { stage, owner, is_cut_over, alarm: 0, members: Vec::new(), ..*self }
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = MAGIC.to_vec();
+        bytes.put_u64(self.sequence);
+        let (kind, id) = match self.origin {
+            Origin::File(fingerprint) => (0, fingerprint),
+            Origin::Etcd(cluster_id) => (1, cluster_id),
+        };
+        bytes.put_u8(kind);
+        bytes.put_u64(id);
+        bytes.put_u8(self.stage as u8);
+        bytes.put_u8(self.is_cut_over.into());
+        for number in [self.owner, self.revision, self.position, self.check, self.alarm] {
+            bytes.put_u64(number);
+        }
+        bytes.put_slice(self.members.join("\n").as_bytes());
+        bytes.into()
+    }
+
+    /// Returns `None` for a cursor that no migration has written.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        use Stage::{Discarded, Following, Loading, Switched, Switching};
+        let mut rest = bytes.strip_prefix(MAGIC)?;
+        let sequence = rest.try_get_u64().ok()?;
+        let origin = match (rest.try_get_u8().ok()?, rest.try_get_u64().ok()?) {
+            (0, fingerprint) => Origin::File(fingerprint),
+            (1, cluster_id) => Origin::Etcd(cluster_id),
+            _ => return None,
+        };
+        let stages = [Loading, Following, Switching, Switched, Discarded];
+        Some(Self {
+            sequence,
+            origin,
+            stage: *stages.get(usize::from(rest.try_get_u8().ok()?))?,
+            is_cut_over: rest.try_get_u8().ok()? == 1,
+            owner: rest.try_get_u64().ok()?,
+            revision: rest.try_get_u64().ok()?,
+            position: rest.try_get_u64().ok()?,
+            check: rest.try_get_u64().ok()?,
+            alarm: rest.try_get_u64().ok()?,
+            members: std::str::from_utf8(rest).ok()?.lines().map(str::to_owned).collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_survives_encoding_and_ascends_with_its_sequence() {
+        let members = vec!["http://a:1".to_owned(), "https://b:2".to_owned()];
+        let first = Cursor::new(Origin::Etcd(7), 9, true).at(Stage::Switching);
+        let first = Cursor {
+            sequence: 255,
+            revision: 1,
+            position: 2,
+            check: 3,
+            alarm: 4,
+            members,
+            ..first
+        };
+        let second = Cursor { sequence: 256, ..Cursor::new(Origin::File(0), NOBODY, false) };
+        assert!(first.encode() < second.encode());
+        for cursor in [first, second.clone()] {
+            assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));
+        }
+        let whole = second.encode();
+        assert!((0..whole.len()).all(|length| Cursor::decode(&whole[..length]).is_none()));
+    }
+}

@@ -1,0 +1,106 @@
+//! The `CORRUPT` alarm with which a cut-over stops etcd's writers.
+//!
+//! etcd accepts an alarm for any member ID, and rejects writes until all alarms are disarmed. Each
+//! cut-over uses an ID of its own with a common prefix. So it never disarms the alarm of a member
+//! that is really corrupt, and it recognizes those that an interrupted cut-over has left.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use holdfast_runtime::sleep;
+
+use crate::retry::{PATIENCE, Stopwatch, persist};
+use crate::{Error, Etcd, Result};
+
+/// The upper 32 bits of the member IDs: "HOLD".
+const PREFIX: u64 = 0x484f_4c44;
+/// The time for which a request whose outcome is unknown may still be applied: etcd's request
+/// timeout with the default election timeout.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(7);
+const RECHECK_PAUSE: Duration = Duration::from_millis(250);
+
+/// The alarm of one cut-over. It records its state, so that it survives a canceled request.
+pub struct Alarm {
+    pub id: u64,
+    /// The time since the first attempt to raise it.
+    raised: Cell<Option<Stopwatch>>,
+    /// The number of attempts to raise it that etcd has not confirmed.
+    unconfirmed: Cell<usize>,
+}
+
+impl Alarm {
+    pub fn of_runner(runner: u64) -> Self {
+        let id = (PREFIX << 32) | (runner & u64::from(u32::MAX));
+        Self { id, raised: Cell::new(None), unconfirmed: Cell::new(0) }
+    }
+
+    /// Takes charge of the alarm of an interrupted cut-over.
+    pub fn adopt(id: u64) -> Self {
+        Self { id, raised: Cell::new(Some(Stopwatch::start())), unconfirmed: Cell::new(0) }
+    }
+
+    /// Returns whether the alarm may have been raised.
+    pub fn is_raised(&self) -> bool {
+        self.raised.get().is_some()
+    }
+
+    /// Returns the time since this process has raised or adopted the alarm.
+    pub fn age(&self) -> Duration {
+        self.raised.get().map_or(Duration::ZERO, Stopwatch::elapsed)
+    }
+
+    pub async fn raise(&self, etcd: &impl Etcd) -> Result<()> {
+        self.raised.set(Some(Stopwatch::start()));
+        persist(PATIENCE, async || {
+            self.unconfirmed.update(|count| count + 1);
+            etcd.set_alarm(self.id, true).await?;
+            self.unconfirmed.update(|count| count - 1);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Disarms the alarm if it may have been raised, and keeps it disarmed for as long as an
+    /// unconfirmed request can still raise it. Returns whether there was such a request.
+    pub async fn disarm(&self, etcd: &impl Etcd) -> Result<bool> {
+        if !self.is_raised() {
+            return Ok(false);
+        }
+        let (started, is_in_doubt) = (Stopwatch::start(), self.unconfirmed.get() > 0);
+        disarm(etcd, &[self.id]).await?;
+        while is_in_doubt && started.elapsed() < IN_FLIGHT_MAX {
+            sleep(RECHECK_PAUSE).await;
+            disarm(etcd, &[self.id]).await?;
+        }
+        Ok(is_in_doubt)
+    }
+}
+
+pub fn is_of_cut_over(member_id: u64) -> bool {
+    member_id >> 32 == PREFIX
+}
+
+/// Returns the alarms that cut-overs have raised.
+pub async fn of_cut_overs(etcd: &impl Etcd) -> Result<Vec<u64>> {
+    let all = persist(PATIENCE, async || etcd.alarms().await).await?;
+    Ok(all.into_iter().filter(|id| is_of_cut_over(*id)).collect())
+}
+
+pub async fn disarm(etcd: &impl Etcd, ids: &[u64]) -> Result<()> {
+    for id in ids {
+        assert!(is_of_cut_over(*id), "the alarm of a member is never disarmed");
+        persist(PATIENCE, async || etcd.set_alarm(*id, false).await).await?;
+    }
+    Ok(())
+}
+
+/// Refuses an etcd that has found itself corrupt.
+pub fn check_members(alarms: &[u64]) -> Result<()> {
+    match alarms.iter().find(|id| !is_of_cut_over(**id)) {
+        None => Ok(()),
+        Some(id) => Err(Error::Invalid(format!(
+            "etcd has a CORRUPT alarm for member {id:x}, so its data may be damaged; resolve that \
+             first"
+        ))),
+    }
+}

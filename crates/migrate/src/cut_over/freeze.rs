@@ -1,0 +1,177 @@
+//! The steps up to the switch: catch up and compare while etcd serves, then raise the alarm and
+//! copy the rest.
+
+use std::time::Duration;
+
+use holdfast_runtime::{sleep, timeout};
+
+use super::alarm::{self, Alarm};
+use crate::compare::Sides;
+use crate::copy::Copy;
+use crate::cursor::{Cursor, Stage};
+use crate::destination::Destination;
+use crate::follow::{Follower, STANDBY_PAUSE, Session, Turn};
+use crate::limits::{Offenders, Usage};
+use crate::retry::{PATIENCE, Stopwatch, persist};
+use crate::{AuthState, Error, Etcd, Identity, Migration, Result, Step};
+
+/// The time that catching up may take in the last round before the alarm.
+const LAG_MAX: Duration = Duration::from_secs(1);
+/// The number of rounds in which the remaining work must become small.
+const ROUNDS_MAX: usize = 30;
+/// The number of rounds after which only the lag counts, and no longer the length of the round.
+const ROUNDS_OF_SHRINKING: usize = 3;
+/// The number of comparisons that a compaction of etcd may interrupt.
+const COMPARISONS_MAX: usize = 5;
+/// The time for which etcd rejects writes before the switch, at most.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// Brings the copy to [`Stage::Switching`]. The caller must roll back after an error, and after
+/// canceling this function.
+pub async fn freeze<'a, E: Etcd, D: Destination>(
+    migration: Migration<'a, E, D>,
+    identity: &Identity,
+    alarm: &Alarm,
+) -> Result<Copy<'a, D>> {
+    let (mut follower, compared) = Box::pin(prepare(migration, identity)).await?;
+    // Members may have been added since the plan was made.
+    let mut members = persist(PATIENCE, async || migration.etcd.identify().await).await?.urls;
+    members.extend(identity.urls.iter().cloned());
+    members.sort();
+    members.dedup();
+    super::check_size(&members)?;
+    migration.observer.step(Step::Freeze);
+    let late = |_| Error::Failed(format!("the last step took over {} s", PAUSE_MAX.as_secs()));
+    let finishing = Box::pin(finish(&mut follower, compared, alarm, members));
+    timeout(PAUSE_MAX, finishing).await.map_err(late)??;
+    Ok(follower.copy)
+}
+
+/// Returns a follower that is close behind etcd, and the revision up to which it was compared.
+async fn prepare<'a, E: Etcd, D: Destination>(
+    migration: Migration<'a, E, D>,
+    identity: &Identity,
+) -> Result<(Box<Follower<'a, E, D>>, u64)> {
+    // They are listed before the copy is taken over, so no cut-over can still rely on them.
+    let mut stale = alarm::of_cut_overs(migration.etcd).await?;
+    let mut session = Session::new(migration, identity.cluster_id, true);
+    loop {
+        let error = match session.look().await {
+            Ok(Turn::Own(mut follower)) => {
+                alarm::disarm(migration.etcd, &std::mem::take(&mut stale)).await?;
+                match Box::pin(converge(&mut follower, migration)).await {
+                    Ok(compared) => return Ok((follower, compared)),
+                    Err(error) => error,
+                }
+            }
+            Ok(Turn::Wait(_)) => {
+                migration.observer.step(Step::Standby);
+                sleep(STANDBY_PAUSE).await;
+                continue;
+            }
+            Ok(Turn::Resumed(_)) => Error::Failed("another cut-over has completed".into()),
+            Err(error) => error,
+        };
+        session.recover(error).await?;
+    }
+}
+
+async fn converge<E: Etcd, D: Destination>(
+    follower: &mut Follower<'_, E, D>,
+    migration: Migration<'_, E, D>,
+) -> Result<u64> {
+    let sides = sides(follower);
+    // Users that only a snapshot reveals have to be copied under the alarm anyway.
+    if persist(PATIENCE, async || sides.etcd.auth_state().await).await? != AuthState::Opaque {
+        follower.copy_users().await?;
+    }
+    migration.observer.step(Step::Verify);
+    let (mut compared, usage) = compare_all(follower, &sides).await?;
+    let mut offenders = Offenders::default();
+    offenders.quota(usage, &sides.place.keyspace);
+    offenders.verdict("raise them with `holdfast keyspace alter`")?;
+    follower.copy_leases(true).await?;
+    for round in 1..=ROUNDS_MAX {
+        let started = Stopwatch::start();
+        follower.catch_up().await?;
+        let lag = started.elapsed();
+        compared = compare_changes(follower, &sides, compared).await?;
+        follower.copy_leases(false).await?;
+        if lag < LAG_MAX && (started.elapsed() < LAG_MAX || round >= ROUNDS_OF_SHRINKING) {
+            return Ok(compared);
+        }
+    }
+    Err(Error::Failed("the copy stays more than a second behind; reduce etcd's write load".into()))
+}
+
+async fn compare_all<E: Etcd, D: Destination>(
+    follower: &mut Follower<'_, E, D>,
+    sides: &Sides<'_, E, D>,
+) -> Result<(u64, Usage)> {
+    for _ in 0..COMPARISONS_MAX {
+        follower.catch_up().await?;
+        follower.compact().await?;
+        let revision = follower.revision();
+        match follower.alongside(sides.compare_all(revision)).await {
+            Err(Error::Compacted) => {}
+            result => return result.map(|usage| (revision, usage)),
+        }
+    }
+    Err(compacts_too_soon())
+}
+
+/// Compares the changes after `since`, and returns the revision up to which it has.
+async fn compare_changes<E: Etcd, D: Destination>(
+    follower: &mut Follower<'_, E, D>,
+    sides: &Sides<'_, E, D>,
+    since: u64,
+) -> Result<u64> {
+    for _ in 0..COMPARISONS_MAX {
+        let revision = follower.revision();
+        match follower.alongside(sides.compare_changes(since, revision)).await {
+            Err(Error::Compacted) => follower.catch_up().await?,
+            result => return result.map(|()| revision),
+        }
+    }
+    Err(compacts_too_soon())
+}
+
+/// Runs while etcd's writers wait.
+async fn finish<E: Etcd, D: Destination>(
+    follower: &mut Follower<'_, E, D>,
+    compared: u64,
+    alarm: &Alarm,
+    members: Vec<String>,
+) -> Result<()> {
+    let sides = sides(follower);
+    let etcd = sides.etcd;
+    alarm.raise(etcd).await?;
+    follower.catch_up().await?;
+    let revision = follower.revision();
+    let unversioned = async {
+        let listed = follower.copy_leases(false).await?;
+        follower.check_leases(&listed)?;
+        follower.copy_users().await
+    };
+    futures_util::try_join!(sides.compare_changes(compared, revision), unversioned)?;
+    follower.compact().await?;
+    let alarms = persist(PATIENCE, async || etcd.alarms().await).await?;
+    alarm::check_members(&alarms)?;
+    if !alarms.contains(&alarm.id) || follower.target(PATIENCE).await? != revision {
+        return Err(Error::Failed("something else has disarmed the alarm".into()));
+    }
+    let switching = follower.copy.cursor.at(Stage::Switching);
+    follower.copy.set(Cursor { alarm: alarm.id, members, ..switching }).await
+}
+
+fn sides<'a, E, D>(follower: &Follower<'a, E, D>) -> Sides<'a, E, D> {
+    let Copy { destination, place, .. } = &follower.copy;
+    Sides { etcd: follower.etcd, destination, place: place.clone() }
+}
+
+fn compacts_too_soon() -> Error {
+    Error::Failed(
+        "etcd compacts each revision before it can be compared; let it keep its history for longer"
+            .into(),
+    )
+}

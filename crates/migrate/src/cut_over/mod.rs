@@ -1,0 +1,339 @@
+//! `cut-over`: replaces a running etcd with its copy.
+//!
+//! The cursor decides between the two outcomes. The keyspace is resumed only after the cursor has
+//! moved from `Switching` to `Switched`, and the alarm of a switch is disarmed only after it has
+//! moved back, or if Holdfast cannot be reached. So at most one side accepts writes.
+
+pub(crate) mod alarm;
+mod freeze;
+mod switch;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
+use holdfast_runtime::timeout;
+
+use crate::copy::{Copy, Existing, State, revision_of};
+use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NOBODY, Origin, Stage};
+use crate::destination::Destination;
+use crate::follow::{Follower, plan_follow};
+use crate::retry::{Stopwatch, persist};
+use crate::{AuthState, Error, Etcd, Identity, Migration, Presence, Result, Step};
+
+use alarm::Alarm;
+use switch::{Census, Verdict, switch_over, unclear};
+
+/// The time for which a rollback waits for Holdfast, while etcd's writers are still blocked.
+const RELEASE_MAX: Duration = Duration::from_secs(3);
+/// The time that etcd gets to show that it has a quorum, enough for an election.
+const QUORUM_MAX: Duration = Duration::from_secs(5);
+const NEXT_STEPS: &str = "Either stop all members of etcd and run `holdfast etcd cut-over` again, \
+                          with --assume-stopped if an address times out, or bring etcd back and \
+                          run `holdfast etcd abort` with its URLs";
+
+/// The action that stops etcd and points its addresses at Holdfast.
+pub trait Switch {
+    /// Runs the action, which must stop if the future is dropped.
+    ///
+    /// # Errors
+    /// A description of the failure.
+    async fn run(&self) -> Result<(), String>;
+}
+
+/// The options of a cut-over.
+#[derive(Clone, Copy, Debug)]
+pub struct CutOverOptions {
+    /// The time limit of the switch, including the wait for the members to stop.
+    pub switch_timeout: Duration,
+    /// Whether an address that times out or is unreachable counts as stopped.
+    pub assume_stopped: bool,
+}
+
+/// The state of both sides before a cut-over.
+#[derive(Clone, Debug)]
+pub struct CutOverPlan {
+    /// The etcd cluster. None of its URLs may respond after the switch.
+    pub identity: Identity,
+    /// The revision of etcd.
+    pub revision: u64,
+    /// The state of the keyspace.
+    pub existing: Existing,
+    /// Whether an interrupted cut-over has reached its switch, and is continued from there.
+    pub is_continued: bool,
+    /// Facts that the operator should know before confirming.
+    pub warnings: Vec<String>,
+}
+
+/// The result of a cut-over.
+#[derive(Clone, Debug)]
+pub struct CutOver {
+    /// The last revision of etcd, at which the keyspace continues.
+    pub revision: u64,
+    /// The time from raising the alarm to resuming the keyspace, without the switch.
+    pub pause: Duration,
+    /// The time from the start of the switch until no member responded.
+    pub switch: Duration,
+    /// Problems of the switch that did not prevent the cut-over.
+    pub warnings: Vec<String>,
+}
+
+/// Checks both sides, and changes nothing.
+///
+/// # Errors
+/// A side is unavailable, the keyspace has other data, etcd is corrupt, or it would be impossible
+/// to tell whether a member has stopped.
+pub async fn plan_cut_over<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    options: CutOverOptions,
+) -> Result<CutOverPlan> {
+    let etcd = migration.etcd;
+    if let Some((copy, identity, is_running)) = interrupted(migration).await? {
+        let revision = copy.cursor.revision;
+        let warning = format!(
+            "etcd does not respond; the copy has all its writes only if nobody has disarmed the \
+             alarm at revision {revision}"
+        );
+        let is_uncertain = !is_running && copy.cursor.stage == Stage::Switching;
+        let warnings = Vec::from_iter(is_uncertain.then_some(warning));
+        let existing = Existing::Copy;
+        return Ok(CutOverPlan { identity, revision, existing, is_continued: true, warnings });
+    }
+    let plan = plan_follow(migration).await.map_err(|error| match error {
+        Error::Unavailable(_) => error.leaving("nothing was changed, as a cut-over needs etcd"),
+        error => error,
+    })?;
+    alarm::check_members(&etcd.alarms().await?)?;
+    check_size(&plan.identity.urls)?;
+    let mut warnings = Vec::new();
+    for (url, presence) in Census::take(etcd, &plan.identity.urls).await.0 {
+        match presence {
+            Presence::Member(_) => {}
+            Presence::Unclear(why) if !options.assume_stopped => {
+                return Err(Error::Invalid(format!(
+                    "{}, so the cut-over could not tell when it has stopped; make it reachable, \
+                     remove the member, or add --assume-stopped",
+                    unclear(&url, &why)
+                )));
+            }
+            _ => warnings.push(format!(
+                "etcd does not respond at {url} now; make sure yourself that this member stops"
+            )),
+        }
+    }
+    if etcd.auth_state().await? == AuthState::Opaque {
+        let text = "etcd 3.4 reveals changed passwords only in a snapshot, so writers also wait \
+                    while one is downloaded";
+        warnings.push(text.into());
+    }
+    let (identity, revision, existing) = (plan.identity, plan.revision, plan.existing);
+    Ok(CutOverPlan { identity, revision, existing, is_continued: false, warnings })
+}
+
+/// Carries out the cut-over. Without `switch`, it waits for the operator to stop etcd. When
+/// `interrupt` completes, it rolls back unless etcd has stopped already.
+///
+/// # Errors
+/// After [`Error::Unknown`], the text says what the operator must do. After any other error, this
+/// cut-over has no alarm in etcd, and the keyspace is not in service.
+pub async fn cut_over<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    plan: &CutOverPlan,
+    options: CutOverOptions,
+    switch: Option<&impl Switch>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<CutOver> {
+    let mut interrupt = pin!(interrupt.fuse());
+    if plan.is_continued {
+        return Box::pin(continue_switch(migration, options, switch, interrupt)).await;
+    }
+    let alarm = Alarm::of_runner(migration.runner);
+    let frozen = tokio::select! {
+        biased;
+        () = &mut interrupt => Err(Error::Interrupted),
+        frozen = Box::pin(freeze::freeze(migration, &plan.identity, &alarm)) => frozen,
+    };
+    match frozen {
+        Ok(copy) => complete(migration, copy, &alarm, options, switch, interrupt).await,
+        Err(cause) => Err(roll_back(migration, &alarm, cause).await),
+    }
+}
+
+/// Returns the copy of a cut-over that has reached its switch, unless etcd shows that the alarm is
+/// gone. Also returns whether a member responds.
+async fn interrupted<'a, E: Etcd, D: Destination>(
+    migration: Migration<'a, E, D>,
+) -> Result<Option<(Copy<'a, D>, Identity, bool)>> {
+    let etcd = migration.etcd;
+    let State::Copy(copy) = State::of(migration.destination).await? else { return Ok(None) };
+    let Cursor { origin: Origin::Etcd(cluster_id), stage, .. } = copy.cursor else {
+        return Ok(None);
+    };
+    if !matches!(stage, Stage::Switching | Stage::Switched) {
+        return Ok(None);
+    }
+    let identity = Identity { cluster_id, urls: copy.cursor.members.clone() };
+    etcd.pin(&identity);
+    let is_running = Census::take(etcd, &identity.urls).await.has_member();
+    if is_running && stage == Stage::Switching {
+        let state = async || Ok((etcd.alarms().await?, etcd.revision().await?));
+        match persist(QUORUM_MAX, state).await {
+            Ok((alarms, at))
+                if !alarms.contains(&copy.cursor.alarm) || at != copy.cursor.revision =>
+            {
+                return Ok(None);
+            }
+            // Without a quorum, etcd cannot change.
+            Ok(_) | Err(Error::Unavailable(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some((copy, identity, is_running)))
+}
+
+async fn continue_switch<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    options: CutOverOptions,
+    switch: Option<&impl Switch>,
+    interrupt: impl FusedFuture<Output = ()> + Unpin,
+) -> Result<CutOver> {
+    let Migration { etcd, observer, runner, .. } = migration;
+    let changed = || Error::Failed("the state has changed since the plan; try again".into());
+    let (mut copy, _, is_running) = interrupted(migration).await?.ok_or_else(changed)?;
+    if !alarm::is_of_cut_over(copy.cursor.alarm) {
+        return Err(changed());
+    }
+    let alarm = Alarm::adopt(copy.cursor.alarm);
+    copy.set(Cursor { owner: runner, ..copy.cursor.clone() }).await?;
+    if is_running && etcd.revision().await.is_ok() {
+        // The alarm does not block changes of users.
+        let mut follower = Follower::new(etcd, copy, observer).await?;
+        if let Err(cause) = follower.copy_users().await {
+            return Err(roll_back(migration, &alarm, cause).await);
+        }
+        copy = follower.copy;
+    }
+    let is_skipped = switch.is_some() && !is_running;
+    let switch = switch.filter(|_| is_running);
+    let mut done = complete(migration, copy, &alarm, options, switch, interrupt).await?;
+    if is_skipped {
+        let text = "etcd had stopped, so the switch command was not run again; make sure that its \
+                    addresses lead to Holdfast";
+        done.warnings.push(text.into());
+    }
+    Ok(done)
+}
+
+/// Runs the switch, then resumes the keyspace or rolls back.
+async fn complete<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    mut copy: Copy<'_, D>,
+    alarm: &Alarm,
+    options: CutOverOptions,
+    switch: Option<&impl Switch>,
+    interrupt: impl FusedFuture<Output = ()> + Unpin,
+) -> Result<CutOver> {
+    let etcd = migration.etcd;
+    migration.observer.step(Step::Switch);
+    let started = Stopwatch::start();
+    let verdict = match copy.cursor.stage {
+        Stage::Switched => Verdict::Stopped(None),
+        _ => switch_over(etcd, &copy.cursor, options, switch, interrupt).await,
+    };
+    let switch = started.elapsed();
+    let problem = match verdict {
+        Verdict::Stopped(problem) => problem,
+        Verdict::Changed => {
+            let cause = "etcd has accepted a write, so something else has disarmed the alarm";
+            return Err(roll_back(migration, alarm, Error::Failed(cause.into())).await);
+        }
+        Verdict::Running(cause) => {
+            return Err(match persist(QUORUM_MAX, async || etcd.revision().await).await {
+                Ok(_) => roll_back(migration, alarm, cause).await,
+                Err(_) => Error::Unknown(format!(
+                    "neither side accepts writes: etcd has no reachable quorum and keeps its \
+                     alarm, and the keyspace is suspended. {NEXT_STEPS}. The cause: {cause}"
+                )),
+            });
+        }
+    };
+    copy.set(copy.cursor.at(Stage::Switched)).await.map_err(|error| {
+        Error::Unknown(format!(
+            "etcd has stopped, but the keyspace may still be suspended; run `holdfast etcd \
+             cut-over` again. The cause: {error}"
+        ))
+    })?;
+    copy.resume("cut-over").await?;
+    let warning = problem.map(|problem| {
+        format!("{problem}, but etcd has stopped; make sure that its addresses lead to Holdfast")
+    });
+    let (revision, pause) = (copy.cursor.revision, alarm.age().saturating_sub(switch));
+    Ok(CutOver { revision, pause, switch, warnings: Vec::from_iter(warning) })
+}
+
+/// Gives up the copy and disarms the alarm. Returns `cause` with the state that is left.
+async fn roll_back<E: Etcd, D: Destination>(
+    migration: Migration<'_, E, D>,
+    alarm: &Alarm,
+    cause: Error,
+) -> Error {
+    let mut state = "the cut-over has stopped; it does not block etcd's writes, and the copy is \
+                     not in service"
+        .to_owned();
+    match timeout(RELEASE_MAX, Box::pin(release(migration, alarm))).await {
+        Ok(Ok(true)) => {}
+        Ok(Ok(false)) => {
+            return Error::Unknown(format!(
+                "another `holdfast etcd cut-over` has taken over, and decides the outcome. The \
+                 cause: {cause}"
+            ));
+        }
+        Ok(Err(_)) | Err(_) => {
+            state += ". Holdfast could not record that, so keep etcd running until a cut-over \
+                      stops it";
+        }
+    }
+    match alarm.disarm(migration.etcd).await {
+        Ok(false) => cause.leaving(state),
+        Ok(true) => cause.leaving(format!(
+            "{state}. etcd did not confirm a request for alarm {}; check with `etcdctl alarm list` \
+             that it has not been applied late",
+            alarm.id
+        )),
+        Err(error) => Error::Unknown(format!(
+            "the cut-over has stopped ({cause}), and etcd may still reject writes, because the \
+             alarm with member ID {} could not be disarmed ({error}); when etcd is available, run \
+             `holdfast etcd cut-over` again, or `etcdctl alarm disarm`",
+            alarm.id
+        )),
+    }
+}
+
+/// Calls off the switch, and lets a follower continue. Returns false if another cut-over relies on
+/// the alarm, or has put the keyspace into service.
+async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alarm) -> Result<bool> {
+    let mut copy = match State::of(migration.destination).await? {
+        State::Copy(copy) => copy,
+        State::Other(_, status) if !status.suspended && alarm.is_raised() => {
+            return Ok(revision_of(&status) <= 1);
+        }
+        State::Missing | State::Other(..) => return Ok(true),
+    };
+    let is_own = |cursor: &Cursor| cursor.owner == migration.runner;
+    match copy.update(|cursor| is_own(cursor).then(|| cursor.owned_by(NOBODY, false))).await {
+        Err(Error::Overtaken) => Ok(copy.cursor.alarm != alarm.id),
+        result => result.map(|()| true),
+    }
+}
+
+/// Refuses more addresses than the cursor can hold.
+fn check_size(urls: &[String]) -> Result<()> {
+    match urls.iter().map(|url| url.len() + 1).sum::<usize>() {
+        ..=MEMBERS_BYTES_MAX => Ok(()),
+        bytes => Err(Error::Invalid(format!(
+            "etcd's client URLs have {bytes} bytes, above the limit of {MEMBERS_BYTES_MAX}; pass \
+             or advertise fewer"
+        ))),
+    }
+}

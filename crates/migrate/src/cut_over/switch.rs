@@ -1,0 +1,112 @@
+//! The switch, and the wait until no member of etcd responds.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{FusedFuture, join_all};
+use holdfast_runtime::{Deadline, sleep};
+
+use super::{CutOverOptions, Switch};
+use crate::cursor::Cursor;
+use crate::{Error, Etcd, Presence};
+
+/// The pause between two rounds of probes, during and after the switch command.
+const PAUSE_DURING: Duration = Duration::from_millis(250);
+const PAUSE_AFTER: Duration = Duration::from_millis(50);
+/// The time that members get to finish stopping after the switch command has failed.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// The responses at all addresses of etcd.
+pub struct Census(pub Vec<(String, Presence)>);
+
+/// The state of etcd after the switch.
+pub enum Verdict {
+    /// No member responds. The switch command may have had the given problem.
+    Stopped(Option<Error>),
+    /// A member responds, or may be running.
+    Running(Error),
+    /// etcd has accepted a write, which the copy lacks.
+    Changed,
+}
+
+impl Census {
+    pub async fn take(etcd: &impl Etcd, urls: &[String]) -> Self {
+        let presences = join_all(urls.iter().map(|url| etcd.probe(url))).await;
+        Self(urls.iter().cloned().zip(presences).collect())
+    }
+
+    pub fn has_member(&self) -> bool {
+        self.0.iter().any(|(_, presence)| matches!(presence, Presence::Member(_)))
+    }
+
+    /// Describes the addresses at which a member responds or may be running.
+    pub fn obstacles(&self, assume_stopped: bool) -> Vec<String> {
+        let obstacle = |(url, presence): &(String, Presence)| match presence {
+            Presence::Member(_) => Some(format!("etcd still responds at {url}")),
+            Presence::Unclear(why) if !assume_stopped => Some(unclear(url, why)),
+            Presence::Unclear(_) | Presence::Other | Presence::Closed => None,
+        };
+        self.0.iter().filter_map(obstacle).collect()
+    }
+
+    fn is_beyond(&self, revision: u64) -> bool {
+        self.0
+            .iter()
+            .any(|(_, presence)| matches!(presence, Presence::Member(at) if *at > revision))
+    }
+}
+
+pub fn unclear(url: &str, why: &str) -> String {
+    format!("it is unknown whether etcd runs at {url} ({why})")
+}
+
+/// Runs the switch, and judges by what responds afterwards, however the command has ended.
+pub async fn switch_over(
+    etcd: &impl Etcd,
+    cursor: &Cursor,
+    options: CutOverOptions,
+    switch: Option<&impl Switch>,
+    mut interrupt: impl FusedFuture<Output = ()> + Unpin,
+) -> Verdict {
+    let deadline = Deadline::after(options.switch_timeout);
+    let late =
+        || Error::Failed(format!("the switch took longer than {:?}", options.switch_timeout));
+    let mut problem = None;
+    if let Some(switch) = switch {
+        let supervise = async {
+            while !Census::take(etcd, &cursor.members).await.is_beyond(cursor.revision) {
+                sleep(PAUSE_DURING).await;
+            }
+        };
+        problem = tokio::select! {
+            biased;
+            () = &mut interrupt => Some(Error::Interrupted),
+            result = switch.run() => result.err().map(Error::Failed),
+            () = supervise => return Verdict::Changed,
+            () = deadline.wait() => Some(late()),
+        };
+    }
+    let deadline = match problem {
+        None => deadline,
+        Some(Error::Interrupted) => Deadline::after(Duration::ZERO),
+        Some(_) => Deadline::after(GRACE),
+    };
+    loop {
+        let census = Census::take(etcd, &cursor.members).await;
+        if census.is_beyond(cursor.revision) {
+            return Verdict::Changed;
+        }
+        let obstacles = census.obstacles(options.assume_stopped);
+        if obstacles.is_empty() {
+            return Verdict::Stopped(problem);
+        }
+        let mut pause = pin!(sleep(PAUSE_AFTER));
+        let cause = tokio::select! {
+            biased;
+            () = &mut interrupt => Error::Interrupted,
+            () = deadline.wait() => problem.unwrap_or_else(late),
+            () = &mut pause => continue,
+        };
+        return Verdict::Running(Error::Failed(format!("{cause}; {}", obstacles.join("; "))));
+    }
+}

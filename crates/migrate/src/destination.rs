@@ -1,0 +1,244 @@
+//! The keyspace that a migration fills or exports, behind a trait that tests implement in memory.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use holdfast_client::{Backups, NodeId};
+use holdfast_wire::v1::{
+    self, BackupPart, BackupReadRequest, BackupReadResponse, EtcdAuth, FillRequest, FillResponse,
+    ImportRequest, KeyVersion, KeyspaceKind, SavedLease,
+};
+
+use crate::retry::{PATIENCE, persist};
+use crate::{Error, Result};
+
+/// The time for which the marks of an export outlive a process that was killed.
+const MARKS_KEPT: Duration = Duration::from_secs(6 * 3_600);
+/// The first cluster version that can fill ranges.
+const CLUSTER_VERSION_MIN: u32 = 5;
+/// The size of a page of keys. It also bounds the matching response of etcd.
+const PAGE_BYTES: u32 = 1 << 20;
+
+/// An existing etcd keyspace.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Place {
+    /// Its ID and settings.
+    pub keyspace: v1::Keyspace,
+    /// The ID of its only range.
+    pub range_id: u64,
+}
+
+/// The requests about one keyspace name. All but `create` and `delete` are safe to repeat.
+///
+/// # Errors
+/// Every method returns [`Error::Cluster`] if its request fails.
+pub trait Destination {
+    /// Returns the name of the keyspace.
+    fn name(&self) -> &str;
+    /// Looks the name up. Returns [`Error::Invalid`] if the keyspace is not an etcd keyspace.
+    async fn find(&self) -> Result<Option<Place>>;
+    /// Creates an etcd keyspace with the settings of `like`.
+    async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()>;
+    /// Drops the keyspace by its ID.
+    async fn delete(&self, place: &Place) -> Result<()>;
+    /// Makes the keyspace reject clients.
+    async fn suspend(&self, place: &Place) -> Result<FillResponse>;
+    /// Makes the keyspace serve clients.
+    async fn resume(&self, place: &Place) -> Result<FillResponse>;
+    /// Raises the revision to the floor, and above `above`.
+    async fn advance(&self, place: &Place, above: u64) -> Result<FillResponse>;
+    /// Stores records, if the cursor of the range is the expected one.
+    async fn import(&self, request: ImportRequest) -> Result<FillResponse>;
+    /// Reads a page.
+    async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse>;
+    /// Keeps the current revision readable for `holder`, and returns it.
+    async fn keep(&self, holder: &str) -> Result<u64>;
+    /// Releases the revision of `holder`.
+    async fn release(&self, holder: &str) -> Result<()>;
+    /// Returns the free disk space of each node, if it is known. Returns [`Error::Invalid`] if the
+    /// cluster version is too low for a migration.
+    async fn free_bytes(&self) -> Result<Vec<Option<u64>>>;
+}
+
+/// A keyspace name in a running cluster.
+#[derive(Debug)]
+pub struct ClusterKeyspace {
+    backups: Backups,
+    name: String,
+}
+
+impl ClusterKeyspace {
+    /// Creates the handle without sending a request.
+    pub fn new(backups: Backups, name: impl Into<String>) -> Self {
+        Self { backups, name: name.into() }
+    }
+}
+
+impl Destination for ClusterKeyspace {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn find(&self) -> Result<Option<Place>> {
+        let map = self.backups.current_map().await?;
+        let found = map.keyspaces.into_iter().find(|keyspace| keyspace.name == self.name);
+        let Some(keyspace) = found else { return Ok(None) };
+        let range = map.ranges.iter().find(|range| range.keyspace_id == keyspace.id);
+        match range.filter(|_| keyspace.kind() == KeyspaceKind::Etcd) {
+            Some(range) => Ok(Some(Place { keyspace, range_id: range.id })),
+            None => Err(Error::Invalid(format!(
+                "keyspace {:?} is not an etcd keyspace; choose another one with --keyspace",
+                self.name
+            ))),
+        }
+    }
+
+    async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()> {
+        let request = v1::CreateKeyspaceRequest {
+            name: self.name.clone(),
+            ranges: 1,
+            replication_factor: like.replication_factor_requested,
+            history: like.history,
+            compaction: like.compaction,
+            kind: KeyspaceKind::Etcd.into(),
+            quota_bytes: like.quota_bytes,
+            limits: like.limits,
+            suspended: is_suspended,
+        };
+        self.backups.create_keyspace(request).await?;
+        Ok(())
+    }
+
+    async fn delete(&self, place: &Place) -> Result<()> {
+        let (name, id) = (self.name.clone(), place.keyspace.id);
+        Ok(self.backups.drop_keyspace(v1::DropKeyspaceRequest { name, id, force: false }).await?)
+    }
+
+    async fn suspend(&self, place: &Place) -> Result<FillResponse> {
+        Ok(self.backups.suspend(FillRequest { range_id: place.range_id }).await?)
+    }
+
+    async fn resume(&self, place: &Place) -> Result<FillResponse> {
+        Ok(self.backups.resume(FillRequest { range_id: place.range_id }).await?)
+    }
+
+    async fn advance(&self, place: &Place, above: u64) -> Result<FillResponse> {
+        Ok(self.backups.advance(v1::AdvanceRequest { range_id: place.range_id, above }).await?)
+    }
+
+    async fn import(&self, request: ImportRequest) -> Result<FillResponse> {
+        Ok(self.backups.import(request).await?)
+    }
+
+    async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse> {
+        Ok(self.backups.read(request).await?)
+    }
+
+    async fn keep(&self, holder: &str) -> Result<u64> {
+        let request = v1::CutRequest {
+            keyspaces: vec![self.name.clone()],
+            holder: holder.to_owned(),
+            keep_ms: MARKS_KEPT.as_secs() * 1_000,
+            retain_cut_id: 0,
+        };
+        let cut = self.backups.cut(request).await?;
+        let id = cut.keyspaces.iter().find(|one| one.name == self.name).map(|one| one.id);
+        let span = cut.spans.into_iter().find(|span| Some(span.keyspace_id) == id);
+        let point = span.and_then(|span| span.point);
+        Ok(point.ok_or_else(|| Error::Failed("the cut lacks the keyspace".into()))?.revision)
+    }
+
+    async fn release(&self, holder: &str) -> Result<()> {
+        let (keyspaces, holder) = (vec![self.name.clone()], holder.to_owned());
+        let request = v1::ReleaseMarksRequest { keyspaces, holder, retain_cut_id: 0 };
+        self.backups.release_marks(request).await?;
+        Ok(())
+    }
+
+    async fn free_bytes(&self) -> Result<Vec<Option<u64>>> {
+        let version = self.backups.status(NodeId(0)).await?.cluster_version.max(1);
+        if version < CLUSTER_VERSION_MIN {
+            return Err(Error::Invalid(format!(
+                "a migration requires cluster version {CLUSTER_VERSION_MIN}, but the cluster is \
+                 at version {version}; upgrade all nodes, then run `holdfast cluster \
+                 finalize-upgrade`"
+            )));
+        }
+        let nodes = self.backups.current_map().await?.nodes;
+        let statuses = join_all(nodes.iter().map(|node| self.backups.status(NodeId(node.id))));
+        let known = |status: &v1::StatusResponse| status.room_bytes > 0 || status.disk_full;
+        let statuses = statuses.await.into_iter().map(|status| status.ok().filter(known));
+        Ok(statuses.map(|status| status.map(|status| status.room_bytes)).collect())
+    }
+}
+
+/// The pages of one part of a keyspace.
+pub struct Pages<'a, D> {
+    destination: &'a D,
+    /// The next request, or `None` after the last page.
+    request: Option<BackupReadRequest>,
+}
+
+impl<'a, D: Destination> Pages<'a, D> {
+    /// Reads the live keys at `revision`, or at the current revision.
+    pub fn live(destination: &'a D, place: &Place, revision: Option<u64>) -> Self {
+        let (since, upto) = (revision, revision);
+        Self::of(
+            destination,
+            place,
+            BackupReadRequest { since, upto, with_base: true, ..<_>::default() },
+        )
+    }
+
+    /// Reads the versions after `since`, up to `upto`.
+    pub fn changes(destination: &'a D, place: &Place, since: u64, upto: u64) -> Self {
+        let (since, upto) = (Some(since), Some(upto));
+        Self::of(destination, place, BackupReadRequest { since, upto, ..<_>::default() })
+    }
+
+    fn part(destination: &'a D, place: &Place, part: BackupPart) -> Self {
+        Self::of(destination, place, BackupReadRequest { part: part.into(), ..<_>::default() })
+    }
+
+    fn of(destination: &'a D, place: &Place, request: BackupReadRequest) -> Self {
+        let keyspace_id = place.keyspace.id;
+        let request = BackupReadRequest { keyspace_id, bytes_max: PAGE_BYTES, ..request };
+        Self { destination, request: Some(request) }
+    }
+
+    /// Returns the versions of the next page, which can be empty.
+    pub async fn next(&mut self) -> Result<Option<Vec<KeyVersion>>> {
+        Ok(self.next_page().await?.map(|page| page.versions))
+    }
+
+    async fn next_page(&mut self) -> Result<Option<BackupReadResponse>> {
+        let Some(mut request) = self.request.take() else { return Ok(None) };
+        let destination = self.destination;
+        let page = persist(PATIENCE, async || destination.read(request.clone()).await).await?;
+        if !page.next.is_empty() {
+            request.cursor = Bytes::clone(&page.next);
+            if request.part() == BackupPart::Unspecified {
+                (request.since, request.upto) = (Some(page.since), Some(page.upto));
+            }
+            self.request = Some(request);
+        }
+        Ok(Some(page))
+    }
+}
+
+/// Returns all leases of a keyspace.
+pub async fn leases(destination: &impl Destination, place: &Place) -> Result<Vec<SavedLease>> {
+    let mut pages = Pages::part(destination, place, BackupPart::Leases);
+    let mut leases = Vec::new();
+    while let Some(page) = pages.next_page().await? {
+        leases.extend(page.leases);
+    }
+    Ok(leases)
+}
+
+/// Returns the users and roles of a keyspace.
+pub async fn auth(destination: &impl Destination, place: &Place) -> Result<EtcdAuth> {
+    let page = Pages::part(destination, place, BackupPart::EtcdAuth).next_page().await?;
+    Ok(page.and_then(|page| page.etcd_auth).unwrap_or_default())
+}

@@ -1,0 +1,85 @@
+//! The check whether a member of etcd still responds at an address.
+//!
+//! Each probe opens new connections, because an old one would not follow a change of DNS or of a
+//! forwarder. Only a refused or closed connection, or the response of another cluster, counts as
+//! proof that no member is there.
+
+use std::io;
+use std::time::Duration;
+
+use holdfast_runtime::timeout;
+use holdfast_wire::etcd::etcdserverpb::cluster_client::ClusterClient;
+use holdfast_wire::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, WatchCreateRequest};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::{Request, Status};
+
+use super::Presence;
+use super::link::{self, Address, describe};
+
+const PROBE_MAX: Duration = Duration::from_secs(3);
+/// The preface of an HTTP/2 client with empty settings, to which every server responds.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+pub async fn probe(address: &Address, cluster_id: u64) -> Presence {
+    let probe = async {
+        match greet(address).await {
+            Ok(()) => ask(address, cluster_id).await,
+            Err(error) if is_closed(&error) => Presence::Closed,
+            Err(error) => Presence::Unclear(error.to_string()),
+        }
+    };
+    let late = |_| Presence::Unclear(format!("no response within {} s", PROBE_MAX.as_secs()));
+    timeout(PROBE_MAX, probe).await.unwrap_or_else(late)
+}
+
+/// Waits for the first byte of a server. A forwarder without a target accepts, and then closes.
+async fn greet(address: &Address) -> io::Result<()> {
+    let mut stream = address.net.connect(&address.authority).await?;
+    stream.write_all(PREFACE).await?;
+    stream.flush().await?;
+    stream.read_u8().await.map(drop)
+}
+
+fn is_closed(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), ConnectionRefused | ConnectionReset | BrokenPipe | UnexpectedEof)
+}
+
+/// Asks for the cluster ID. The response to a watch has it even if the caller has no token. If the
+/// stream fails, as it does at a learner or a node without a leader, the member list is tried.
+async fn ask(address: &Address, cluster_id: u64) -> Presence {
+    let judge = |header: Option<ResponseHeader>| {
+        header.filter(|header| header.cluster_id != 0).map(|header| match header.cluster_id {
+            id if id == cluster_id => Presence::Member(header.revision.cast_unsigned()),
+            _ => Presence::Other,
+        })
+    };
+    let channel = address.channel();
+    let watched = async {
+        // Both servers reject an empty interval at once, without reading anything.
+        let (key, range_end) = ("b".into(), "a".into());
+        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        link::watch(channel.clone(), create, Request::new(())).await?.message().await
+    };
+    let failure = match watched.await {
+        Ok(first) => match judge(first.and_then(|first| first.header)) {
+            Some(presence) => return presence,
+            None => Status::unknown("the response has no cluster ID"),
+        },
+        Err(status) if is_of_suspended_keyspace(&status) => return Presence::Other,
+        Err(status) => status,
+    };
+    match ClusterClient::new(channel).member_list(MemberListRequest::default()).await {
+        Ok(listed) => judge(listed.into_inner().header),
+        Err(status) => is_of_suspended_keyspace(&status).then_some(Presence::Other),
+    }
+    .unwrap_or_else(|| match failure.message().contains("learner") {
+        true => Presence::Member(0),
+        false => Presence::Unclear(describe(&failure)),
+    })
+}
+
+/// etcd has no keyspaces, so only Holdfast sends this error.
+fn is_of_suspended_keyspace(status: &Status) -> bool {
+    status.message().contains("keyspace") && status.message().contains("suspended")
+}

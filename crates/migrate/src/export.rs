@@ -1,0 +1,164 @@
+//! The export of a keyspace as a snapshot that `etcdutl snapshot restore` accepts.
+//!
+//! A range returns its keys in key order, whereas the file has them in the order of revisions. So
+//! the values are read once into a spool file, and fetched from there.
+
+use std::io::{BufWriter, Read, Seek, SeekFrom, Write};
+
+use bytes::Bytes;
+use futures_util::future::{Either, select};
+use holdfast_etcdfile::{Batch, Index, Step as WriteStep, Wanted};
+use holdfast_runtime::yield_now;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::copy::{State, revision_of};
+use crate::destination::{self, Destination, Pages, Place};
+use crate::retry::{PATIENCE, persist};
+use crate::{Error, Observer, Result, Step};
+
+const BATCH: Batch = Batch { keys_max: 1_024, bytes_max: 4 << 20 };
+
+/// The options of an export.
+#[derive(Clone, Copy, Debug)]
+pub struct ExportOptions {
+    /// Whether to suspend the keyspace first. It stays suspended if the export succeeds.
+    pub suspend: bool,
+    /// A random number, which distinguishes the kept marks of concurrent exports.
+    pub runner: u64,
+}
+
+/// The result of an export.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Exported {
+    /// The revision of the snapshot.
+    pub revision: u64,
+    /// The number of keys.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: u64,
+    /// The number of users.
+    pub users: u64,
+    /// The size of the file.
+    pub bytes: u64,
+    /// Whether the keyspace is suspended now.
+    pub is_suspended: bool,
+}
+
+/// Writes the keyspace to `file`, then calls `commit` to make the file durable. `spool` is an empty
+/// temporary file. The export fails as soon as `interrupt` completes.
+///
+/// # Errors
+/// The file is incomplete. A keyspace that this export has suspended serves again, unless the error
+/// is [`Error::Unknown`].
+pub async fn export<W: Write>(
+    source: &impl Destination,
+    options: ExportOptions,
+    (mut file, spool): (W, impl Read + Write + Seek),
+    commit: impl FnOnce(W) -> std::io::Result<()>,
+    interrupt: impl Future<Output = ()>,
+    observer: &dyn Observer,
+) -> Result<Exported> {
+    let name = source.name();
+    let (place, before) = match State::of(source).await? {
+        State::Other(place, status) => (place, status),
+        State::Missing => return Err(Error::Invalid(format!("keyspace {name:?} does not exist"))),
+        State::Copy(_) => {
+            let text = format!("keyspace {name:?} has an unfinished migration; complete it first");
+            return Err(Error::Invalid(text));
+        }
+    };
+    let is_suspended = options.suspend || before.suspended;
+    let holder = format!("etcd-export-{:016x}", options.runner);
+    // An interruption must not cancel this request, or it could take effect after the cleanup.
+    let revision = match is_suspended {
+        true => source.suspend(&place).await.map(|status| revision_of(&status)),
+        false => source.keep(&holder).await,
+    };
+    let work = async {
+        let exported = write(source, &place, revision?, &mut file, spool, observer).await?;
+        commit(file)?;
+        Ok(Exported { is_suspended, ..exported })
+    };
+    let result = match select(std::pin::pin!(interrupt), std::pin::pin!(work)).await {
+        Either::Left(_) => Err(Error::Interrupted),
+        Either::Right((result, _)) => result,
+    };
+    if !is_suspended && let Err(error) = source.release(&holder).await {
+        observer.warn(&format!("the keyspace keeps its history for up to 6 hours: {error}"));
+    }
+    match result {
+        Err(cause) if is_suspended && !before.suspended => Err(undo(source, &place, cause).await),
+        result => result,
+    }
+}
+
+async fn undo(source: &impl Destination, place: &Place, cause: Error) -> Error {
+    match persist(PATIENCE, async || source.resume(place).await).await {
+        Ok(_) => cause.leaving("the export has failed, and the keyspace serves clients again"),
+        Err(error) => Error::Unknown(format!(
+            "the export has failed ({cause}), and the keyspace may still be suspended ({error}); \
+             run `holdfast etcd resume`"
+        )),
+    }
+}
+
+async fn write(
+    source: &impl Destination,
+    place: &Place,
+    revision: u64,
+    file: &mut impl Write,
+    mut spool: impl Read + Write + Seek,
+    observer: &dyn Observer,
+) -> Result<Exported> {
+    observer.step(Step::Read);
+    // Leases and users have no history, so they are read as close to the revision as possible.
+    let leases = destination::leases(source, place).await?;
+    let auth = destination::auth(source, place).await?;
+    let mut index = Index::new(revision);
+    let (mut offsets, mut offset) = (Vec::new(), 0);
+    let mut pages = Pages::live(source, place, Some(revision));
+    let mut buffered = BufWriter::new(&mut spool);
+    while let Some(page) = pages.next().await? {
+        for version in &page {
+            index.add(version)?;
+            buffered.write_all(&version.value)?;
+            offsets.push((xxh3_128(&version.key), offset));
+            offset += version.value.len() as u64;
+        }
+    }
+    buffered.flush()?;
+    drop(buffered);
+    offsets.sort_unstable();
+    observer.step(Step::Write);
+    let mut writer = index.finish(&leases, &auth)?;
+    let bytes = writer.size_bytes();
+    loop {
+        match writer.step(BATCH) {
+            WriteStep::Fetch(wanted) => {
+                let values = wanted.iter().map(|wanted| fetch(&mut spool, &offsets, wanted));
+                let values = values.collect::<Result<Vec<_>>>()?;
+                writer.supply(values)?;
+            }
+            WriteStep::Write(bytes) => file.write_all(&bytes)?,
+            WriteStep::Done => break,
+        }
+        yield_now().await;
+    }
+    let (keys, leases, users) =
+        (offsets.len() as u64, leases.len() as u64, auth.users.len() as u64);
+    Ok(Exported { revision, keys, leases, users, bytes, is_suspended: false })
+}
+
+/// Reads a value from the spool. `offsets` is sorted by the hash of the key.
+fn fetch(
+    spool: &mut (impl Read + Seek),
+    offsets: &[(u128, u64)],
+    wanted: &Wanted,
+) -> Result<Bytes> {
+    let found = offsets.binary_search_by_key(&xxh3_128(&wanted.key), |(hash, _)| *hash);
+    let (_, offset) = found.ok().and_then(|at| offsets.get(at)).expect("every key was spooled");
+    let mut value = vec![0; wanted.value_bytes];
+    spool.seek(SeekFrom::Start(*offset))?;
+    spool.read_exact(&mut value)?;
+    Ok(value.into())
+}

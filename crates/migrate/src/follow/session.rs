@@ -1,0 +1,184 @@
+//! The decision which process maintains a copy, and the creation of a copy from a snapshot.
+//!
+//! The cursor names the owner. A cut-over takes the copy from a follower at once, and so does a
+//! follower that has just started. Otherwise a process waits until the owner has stalled.
+
+use std::time::Duration;
+
+use holdfast_runtime::Deadline;
+
+use super::{Follower, Migration};
+use crate::copy::{Copy, State, revision_of};
+use crate::cursor::{Cursor, NOBODY, Origin, Stage};
+use crate::destination::Destination;
+use crate::limits::check_disks;
+use crate::load::load;
+use crate::retry::{PATIENCE, persist};
+use crate::survey::Survey;
+use crate::{Error, Etcd, Result, Step};
+
+/// The time after which an owner that has work to do but stores nothing counts as dead.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// The pause between two looks at a copy that another process owns.
+pub const STANDBY_PAUSE: Duration = Duration::from_millis(200);
+/// The number of snapshots that are imported without ever catching up.
+const RESTARTS_MAX: usize = 5;
+
+/// The result of a look at the keyspace.
+pub enum Turn<'a, E, D> {
+    /// This process owns the copy.
+    Own(Box<Follower<'a, E, D>>),
+    /// Another process owns the copy, which is complete up to this revision.
+    Wait(u64),
+    /// The copy is in service, at this revision.
+    Resumed(u64),
+}
+
+pub struct Session<'a, E, D> {
+    migration: Migration<'a, E, D>,
+    origin: Origin,
+    is_cut_over: bool,
+    /// The ID of the keyspace in which a copy was last seen.
+    seen: Option<u64>,
+    /// The keyspace ID and the sequence number that were last seen, and the end of their time.
+    watched: Option<((u64, u64), Deadline)>,
+    has_owned: bool,
+    /// Whether the copy of this process cannot be continued.
+    has_gap: bool,
+    restarts: usize,
+}
+
+impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
+    pub fn new(migration: Migration<'a, E, D>, cluster_id: u64, is_cut_over: bool) -> Self {
+        Self {
+            migration,
+            origin: Origin::Etcd(cluster_id),
+            is_cut_over,
+            seen: None,
+            watched: None,
+            has_owned: false,
+            has_gap: false,
+            restarts: 0,
+        }
+    }
+
+    /// Looks at the keyspace, and takes it over or fills it if that is this process's turn.
+    pub async fn look(&mut self) -> Result<Turn<'a, E, D>> {
+        let destination = self.migration.destination;
+        let state = State::of(destination).await?;
+        match (state, self.seen) {
+            (State::Copy(copy), _) => self.join(copy).await,
+            (state, None) => {
+                state.admit(destination, self.origin).await?;
+                Box::pin(self.start(state)).await
+            }
+            (State::Other(place, status), Some(id))
+                if !status.suspended && (place.keyspace.id == id || revision_of(&status) > 1) =>
+            {
+                Ok(Turn::Resumed(revision_of(&status)))
+            }
+            // Another process may be about to start the copy again.
+            (_, Some(_)) if !self.is_stalled((0, 0)) => Ok(Turn::Wait(0)),
+            (_, Some(_)) => Err(Error::Failed("the copy was discarded by another command".into())),
+        }
+    }
+
+    /// Returns `error` unless the next look can get past it.
+    pub async fn recover(&mut self, error: Error) -> Result<()> {
+        match &error {
+            Error::Overtaken => Ok(()),
+            Error::Gap(reason) if self.restarts < RESTARTS_MAX => {
+                self.migration.observer.warn(&format!("{reason}; starting again from a snapshot"));
+                (self.has_gap, self.restarts) = (true, self.restarts + 1);
+                Ok(())
+            }
+            Error::Gap(reason) => Err(Error::Failed(format!(
+                "{reason}, after {RESTARTS_MAX} snapshots; let etcd keep its history for longer"
+            ))),
+            Error::Cluster(_) if !error.is_transient() && self.seen.is_some() => {
+                // The range may be gone because another process has dropped the keyspace.
+                let now = self.migration.destination.find().await?.map(|place| place.keyspace.id);
+                if now == self.seen { Err(error) } else { Ok(()) }
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// Notes that the copy has reached etcd's revision.
+    pub fn caught_up(&mut self) {
+        self.restarts = 0;
+    }
+
+    async fn join(&mut self, mut copy: Copy<'a, D>) -> Result<Turn<'a, E, D>> {
+        let Migration { etcd, runner, observer, .. } = self.migration;
+        copy.check_origin(self.origin)?;
+        let is_first = self.seen.replace(copy.place.keyspace.id).is_none();
+        let cursor = copy.cursor.clone();
+        let is_free = cursor.owner == runner || cursor.owner == NOBODY;
+        let is_stalled = self.is_stalled((copy.place.keyspace.id, cursor.sequence));
+        let has_gap = std::mem::take(&mut self.has_gap) && cursor.owner == runner;
+        let takes = match cursor.stage {
+            Stage::Discarded if cursor.owner == NOBODY && !is_first => {
+                return Err(Error::Failed("the copy was discarded by another command".into()));
+            }
+            Stage::Loading | Stage::Discarded if is_free || is_stalled => {
+                return Box::pin(self.start(State::Copy(copy))).await;
+            }
+            Stage::Loading | Stage::Discarded => return Ok(Turn::Wait(0)),
+            Stage::Switched => false,
+            _ if has_gap => {
+                // It applies again if the download fails.
+                self.has_gap = true;
+                return Box::pin(self.start(State::Copy(copy))).await;
+            }
+            _ if is_free => true,
+            _ if self.is_cut_over && cursor.is_cut_over && self.has_owned => {
+                return Err(Error::Failed("another cut-over has taken over the keyspace".into()));
+            }
+            _ if self.is_cut_over || (is_first && !cursor.is_cut_over) => true,
+            _ if etcd.revision().await? > cursor.revision => is_stalled,
+            _ => {
+                self.watched = None;
+                false
+            }
+        };
+        if !takes {
+            return Ok(Turn::Wait(cursor.revision));
+        }
+        let is_cut_over = self.is_cut_over;
+        let claim = |now: &Cursor| {
+            let is_same = (now.stage, now.owner) == (cursor.stage, cursor.owner);
+            is_same.then(|| now.owned_by(runner, is_cut_over))
+        };
+        copy.update(claim).await?;
+        self.has_owned = true;
+        Ok(Turn::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
+    }
+
+    /// Fills the keyspace from a new snapshot. Nothing is changed until that has been checked.
+    async fn start(&mut self, state: State<'a, D>) -> Result<Turn<'a, E, D>> {
+        let Migration { etcd, destination, observer, runner } = self.migration;
+        observer.step(Step::Download);
+        let snapshot = persist(PATIENCE, async || etcd.snapshot().await).await?;
+        observer.step(Step::Check);
+        let settings = state.settings();
+        let survey = Survey::of(&snapshot, true, &settings).await?;
+        if !matches!(state, State::Copy(_)) {
+            check_disks(survey.contents.bytes, &settings, &destination.free_bytes().await?)?;
+        }
+        // Until the new copy exists, its absence is the work of this process.
+        (self.seen, self.has_gap) = (None, false);
+        let first = Cursor::new(self.origin, runner, self.is_cut_over);
+        let mut copy = state.start(destination, first).await?;
+        (self.seen, self.has_owned) = (Some(copy.place.keyspace.id), true);
+        load(&mut copy, &snapshot, &survey, observer).await?;
+        Ok(Turn::Own(Box::new(Follower::new(etcd, copy, observer).await?)))
+    }
+
+    fn is_stalled(&mut self, state: (u64, u64)) -> bool {
+        let watched = self.watched.filter(|(watched, _)| *watched == state);
+        let (_, deadline) =
+            *self.watched.insert(watched.unwrap_or((state, Deadline::after(STALL_MAX))));
+        deadline.has_passed()
+    }
+}

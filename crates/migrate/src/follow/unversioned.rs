@@ -1,0 +1,130 @@
+//! The copy of leases and users, which change in etcd without a revision or an event.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_client::Error as ClusterError;
+use holdfast_wire::v1::{EtcdAuth, ImportRequest, SavedLease};
+
+use super::Follower;
+use crate::copy::BATCH_RECORDS_MAX;
+use crate::destination::{self, Destination, Place};
+use crate::etcd::REQUESTS_AT_ONCE;
+use crate::limits::Offenders;
+use crate::load::{UNKNOWN_TTL_MS, is_same_auth, lease, store_leases};
+use crate::retry::{PATIENCE, persist};
+use crate::{AuthState, Error, Etcd, Result};
+
+/// The number of leases that an error lists.
+const LISTED_MAX: usize = 20;
+
+impl<E: Etcd, D: Destination> Follower<'_, E, D> {
+    /// Copies the differences between the leases, and returns the IDs that etcd has listed. With
+    /// `is_thorough`, it reads every TTL, because an ID can be granted again with another one.
+    pub async fn copy_leases(&mut self, is_thorough: bool) -> Result<BTreeSet<u64>> {
+        let etcd = self.etcd;
+        let known: Vec<u64> = self.leases.keys().copied().collect();
+        let listed = BTreeSet::from_iter(persist(PATIENCE, async || etcd.leases().await).await?);
+        let touched = std::mem::take(&mut self.touched);
+        let is_wanted = |id: &&u64| {
+            let is_unknown = self.leases.get(id).is_none_or(|ttl_ms| *ttl_ms == UNKNOWN_TTL_MS);
+            is_thorough || is_unknown || touched.contains(id)
+        };
+        let wanted: Vec<u64> = listed.iter().filter(is_wanted).copied().collect();
+        let mut changed = self.alongside(read_leases(etcd, &wanted)).await?;
+        changed.retain(|lease| self.leases.get(&lease.id) != Some(&lease.ttl_ms));
+        store_leases(&mut self.copy, &changed).await?;
+        self.leases.extend(changed.iter().map(|lease| (lease.id, lease.ttl_ms)));
+        let revoked: Vec<u64> = known.into_iter().filter(|id| !listed.contains(id)).collect();
+        if !revoked.is_empty() {
+            // Their keys were deleted before the list was made.
+            self.catch_up().await?;
+            self.remove_leases(&revoked).await?;
+        }
+        Ok(listed)
+    }
+
+    /// Requires that the copy has exactly the `listed` leases, each with its real TTL.
+    pub fn check_leases(&self, listed: &BTreeSet<u64>) -> Result<()> {
+        let orphaned = self.leases.keys().filter(|id| !listed.contains(id)).take(LISTED_MAX);
+        let orphaned: Vec<String> = orphaned.map(|id| format!("{id:x}")).collect();
+        if !orphaned.is_empty() {
+            return Err(Error::Invalid(format!(
+                "etcd has keys whose leases no longer exist ({}); delete these keys, or write \
+                 them again without the lease",
+                orphaned.join(", ")
+            )));
+        }
+        match listed.iter().find(|id| self.leases.get(id).is_none_or(|ms| *ms == UNKNOWN_TTL_MS)) {
+            Some(id) => Err(Error::Failed(format!("etcd lists lease {id:x} without a TTL"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes those leases that have no keys. The range refuses a request if any of them has.
+    async fn remove_leases(&mut self, ids: &[u64]) -> Result<()> {
+        let mut groups: Vec<&[u64]> = ids.chunks(BATCH_RECORDS_MAX).collect();
+        while let Some(group) = groups.pop() {
+            let request = ImportRequest { removed_lease_ids: group.to_vec(), ..<_>::default() };
+            match self.copy.add(request).await {
+                Ok(()) => {
+                    for id in group {
+                        self.leases.remove(id);
+                    }
+                }
+                Err(Error::Cluster(
+                    ClusterError::Invalid(_) | ClusterError::FailedPrecondition(_),
+                )) => {
+                    if group.len() > 1 {
+                        groups.extend(group.chunks(group.len().div_ceil(2)));
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the users and roles if they differ.
+    pub async fn copy_users(&mut self) -> Result<()> {
+        let (destination, place) = (self.copy.destination, self.copy.place.clone());
+        match self.alongside(changed_users(self.etcd, destination, &place)).await? {
+            None => Ok(()),
+            etcd_auth => self.copy.add(ImportRequest { etcd_auth, ..<_>::default() }).await,
+        }
+    }
+}
+
+async fn read_leases(etcd: &impl Etcd, ids: &[u64]) -> Result<Vec<SavedLease>> {
+    let reads = stream::iter(ids).map(async |id| {
+        let ttl_ms = persist(PATIENCE, async || etcd.lease_ttl_ms(*id).await).await?;
+        Ok::<_, Error>(ttl_ms.map(|ttl_ms| lease(*id, ttl_ms)))
+    });
+    let leases: Vec<_> = reads.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
+    Ok(leases.into_iter().flatten().collect())
+}
+
+/// Returns etcd's users if they differ from those of the copy. Only a snapshot has the hashes.
+async fn changed_users(
+    etcd: &impl Etcd,
+    destination: &impl Destination,
+    place: &Place,
+) -> Result<Option<EtcdAuth>> {
+    let stored = destination::auth(destination, place).await?;
+    let current = match persist(PATIENCE, async || etcd.auth_state().await).await? {
+        AuthState::Empty => EtcdAuth { revision: stored.revision, ..EtcdAuth::default() },
+        AuthState::Counted { is_enabled, revision }
+            if (is_enabled, revision) == (stored.enabled, stored.revision) =>
+        {
+            return Ok(None);
+        }
+        AuthState::Counted { .. } | AuthState::Opaque => {
+            persist(PATIENCE, async || etcd.snapshot().await).await?.auth()?
+        }
+    };
+    let mut offenders = Offenders::default();
+    offenders.auth(&current);
+    offenders.verdict("change these users or roles in etcd")?;
+    let is_same = is_same_auth(&stored, &current) && stored.revision >= current.revision;
+    Ok((!is_same).then_some(current))
+}

@@ -1,0 +1,96 @@
+//! The import of a snapshot file: check it, fill the keyspace, read it back, and resume it.
+
+use holdfast_etcdfile::Snapshot;
+
+use crate::copy::{Copy, Existing, State, revision_of};
+use crate::cursor::{Cursor, Origin, Stage};
+use crate::destination::Destination;
+use crate::limits::check_disks;
+use crate::load::{load, verify};
+use crate::retry::{PATIENCE, persist};
+use crate::survey::Survey;
+use crate::{Contents, Observer, Result, Step};
+
+/// A snapshot that has been checked, and can be imported.
+pub struct ImportPlan {
+    /// The data to import.
+    pub contents: Contents,
+    /// The state of the keyspace.
+    pub existing: Existing,
+    snapshot: Snapshot,
+    survey: Survey,
+}
+
+/// Checks all of `snapshot` and the keyspace, and changes nothing. An exact import keeps the
+/// revision and the history. Any other one keeps only the live keys, and advances to the floor.
+///
+/// # Errors
+/// The snapshot is damaged or exceeds a limit, or the keyspace has other data.
+pub async fn plan_import(
+    destination: &impl Destination,
+    snapshot: Snapshot,
+    is_exact: bool,
+    observer: &dyn Observer,
+) -> Result<ImportPlan> {
+    let free_bytes = destination.free_bytes().await?;
+    let state = State::of(destination).await?;
+    observer.step(Step::Check);
+    let survey = Survey::of(&snapshot, is_exact, &state.settings()).await?;
+    let existing = state.admit(destination, Origin::File(survey.fingerprint)).await?;
+    if existing != Existing::Copy {
+        check_disks(survey.contents.bytes, &state.settings(), &free_bytes)?;
+    }
+    Ok(ImportPlan { contents: survey.contents, existing, snapshot, survey })
+}
+
+/// Carries out the plan, or continues an interrupted import of the same data. Returns the revision
+/// at which the keyspace serves. `runner` is a random number other than 0.
+///
+/// # Errors
+/// The error describes the state of the keyspace. Clients have seen none of the data, unless it is
+/// [`crate::Error::Unknown`].
+pub async fn import(
+    destination: &impl Destination,
+    plan: &ImportPlan,
+    runner: u64,
+    observer: &dyn Observer,
+) -> Result<u64> {
+    let origin = Origin::File(plan.survey.fingerprint);
+    let state = State::of(destination).await?;
+    state.admit(destination, origin).await?;
+    let mut copy = match state {
+        State::Copy(copy) if copy.cursor.stage != Stage::Discarded => copy,
+        state => state.start(destination, Cursor::new(origin, runner, false)).await?,
+    };
+    let revision = fill(&mut copy, plan, runner, observer).await.map_err(|error| {
+        error.leaving(
+            "the import has stopped, and the keyspace stays suspended; run the same command to \
+             continue, or `holdfast etcd abort` to discard the copy",
+        )
+    })?;
+    copy.resume("import").await?;
+    Ok(revision)
+}
+
+async fn fill<D: Destination>(
+    copy: &mut Copy<'_, D>,
+    plan: &ImportPlan,
+    runner: u64,
+    observer: &dyn Observer,
+) -> Result<u64> {
+    let ImportPlan { snapshot, survey, .. } = plan;
+    copy.set(copy.cursor.owned_by(runner, false)).await?;
+    if copy.cursor.stage == Stage::Loading {
+        load(copy, snapshot, survey, observer).await?;
+    }
+    observer.step(Step::Verify);
+    verify(copy, snapshot, survey).await?;
+    let revision = copy.cursor.revision;
+    // It fails if the copy was discarded during the verification.
+    copy.set(copy.cursor.clone()).await?;
+    if survey.history.is_some() {
+        return Ok(revision);
+    }
+    let advance = async || copy.destination.advance(&copy.place, revision).await;
+    Ok(revision_of(&persist(PATIENCE, advance).await?))
+}

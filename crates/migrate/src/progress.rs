@@ -1,0 +1,44 @@
+//! The progress that a migration reports.
+
+/// The current activity of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Downloading a snapshot from etcd.
+    Download,
+    /// Checking a snapshot against the limits.
+    Check,
+    /// Importing a snapshot.
+    Load {
+        /// The number of versions that have been processed.
+        done: u64,
+        /// The number of versions in the snapshot.
+        total: u64,
+    },
+    /// Comparing the copy with its source.
+    Verify,
+    /// Importing etcd's changes.
+    Follow {
+        /// The revision of the copy.
+        revision: u64,
+        /// The number of revisions that etcd is ahead.
+        behind: u64,
+    },
+    /// Waiting while another command maintains the copy.
+    Standby,
+    /// Copying the last changes while etcd rejects writes.
+    Freeze,
+    /// Waiting for the switch, and for etcd to stop.
+    Switch,
+    /// Reading the keyspace for an export.
+    Read,
+    /// Writing the snapshot.
+    Write,
+}
+
+/// The receiver of progress reports.
+pub trait Observer {
+    /// Reports the current activity. The same kind of step can be reported many times.
+    fn step(&self, step: Step);
+    /// Reports a problem that the command works around.
+    fn warn(&self, text: &str);
+}
