@@ -246,7 +246,7 @@ fn new_password() -> Result<String> {
 }
 
 /// Reads a line from standard input. A terminal does not show it.
-fn password(wanted: &str) -> Result<String> {
+pub fn password(wanted: &str) -> Result<String> {
     let input = io::stdin();
     let mut line = String::new();
     if input.is_terminal() {
@@ -269,7 +269,7 @@ fn password(wanted: &str) -> Result<String> {
 
 /// Returns the password in a line. Editors may begin a file with a byte order mark, and end its
 /// lines in CR LF.
-fn of_line(line: &str) -> &str {
+pub fn of_line(line: &str) -> &str {
     line.strip_prefix('\u{feff}').unwrap_or(line).trim_end_matches(['\r', '\n'])
 }
 

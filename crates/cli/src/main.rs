@@ -17,6 +17,7 @@ mod cluster;
 mod confirm;
 mod data;
 mod deletion_note;
+mod etcd;
 mod hot;
 mod keyspace;
 mod local;
@@ -136,6 +137,9 @@ fn settle(cli: &mut Cli, matches: &ArgMatches) -> Result<()> {
         args::settings::check(cli, matches)?;
         profile::complete(cli, args::is_given(matches, "endpoints"))?;
     }
+    if matches!(cli.command, Command::Etcd(_)) && !cli.names_keyspace {
+        cli.keyspace = holdfast_model::ETCD_KEYSPACE.into();
+    }
     if matches!(&cli.command, Command::Inspect(arguments) if arguments.json) {
         cli.output = Output::Json;
     }
@@ -209,6 +213,7 @@ async fn run(cli: &Cli) -> Result<Exit> {
         Command::Local(verb) => local::run(verb, cli.output).await,
         Command::Backup(command) => backup::run(cli, command).await,
         Command::Restore(arguments) => restore::run(cli, arguments).await,
+        Command::Etcd(command) => Box::pin(etcd::run(cli, command)).await,
         Command::Cluster(command) => cluster::run(cli, command).await,
         Command::Keyspace(command) => keyspace::run(cli, command).await,
         Command::Check { range } => check::run(cli, *range).await,

@@ -16,6 +16,7 @@ mod disk;
 mod dropping;
 mod encryption;
 mod etcd_crashes;
+mod etcd_migration;
 mod examples;
 mod founding;
 mod health;

@@ -28,7 +28,7 @@ use holdfast_runtime::tls::Files;
 use holdfast_transfer::args::{DumpArgs, LoadArgs};
 
 use crate::args::settings::Unquoted;
-use crate::args::values::{duration, time_limit};
+use crate::args::values::duration;
 
 pub use auth::{Auth, AuthKey, AuthRole, AuthUser};
 pub use cluster::Cluster;
@@ -37,7 +37,7 @@ pub use holdfast_terminal::output::Output;
 pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs};
 pub use local::{Local, LocalArgs};
 pub use undelete::{RangeRevision, UndeleteArgs};
-pub use values::Verbs;
+pub use values::{Verbs, time_limit};
 
 const EXAMPLES: &str = "Examples:
   holdfast local start                      Start three nodes on this machine
@@ -371,6 +371,11 @@ pub enum Command {
     ///
     /// If the command is interrupted, run it again to continue.
     Restore(crate::restore::RestoreArgs),
+    /// Migrate from etcd, or back to it.
+    ///
+    /// These commands use the keyspace `etcd`, unless --keyspace or HOLDFAST_KEYSPACE is set.
+    #[command(subcommand)]
+    Etcd(crate::etcd::args::Etcd),
     /// Inspect and manage the cluster.
     #[command(subcommand)]
     Cluster(Cluster),

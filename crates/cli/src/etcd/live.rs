@@ -1,0 +1,129 @@
+//! `holdfast etcd follow` and `holdfast etcd cut-over`: their plans and their results.
+
+use anyhow::Result;
+use holdfast_migrate::{
+    self as migrate, ClusterKeyspace, CutOverOptions, CutOverPlan, Etcd, Identity, Migration,
+};
+use serde_json::json;
+
+use super::args::CutOverArgs;
+use super::progress::Progress;
+use super::switch::ShellCommand;
+use super::{connect, existing_words, failure, random, report, with_warnings};
+use crate::args::Cli;
+use crate::confirm::{Confirmation, Plan};
+use crate::exit::refused;
+use crate::lock::Signals;
+use crate::output;
+
+/// Runs `holdfast etcd follow`.
+pub async fn follow(
+    cli: &Cli,
+    destination: &ClusterKeyspace,
+    etcd: &impl Etcd,
+    is_once: bool,
+    confirmation: Confirmation,
+) -> Result<()> {
+    let progress = Progress::new(cli.output, false);
+    let migration = Migration { etcd, destination, observer: &progress, runner: random() };
+    let plan = migrate::plan_follow(migration).await.map_err(failure)?;
+    let (name, id) = (&cli.keyspace, cluster_id(&plan.identity));
+    let (existing, state) = existing_words(plan.existing);
+    let mut document = json!({
+        "keyspace": name, "existing": existing, "etcd_cluster_id": id, "revision": plan.revision,
+    });
+    let text = format!(
+        "Copy etcd cluster {id}, now at revision {}, into keyspace {name}, which {state}.\n\
+         The keyspace rejects clients until `holdfast etcd cut-over` or `holdfast etcd abort`.",
+        plan.revision
+    );
+    if !confirmation.ask(cli.output, &Plan { text, document: document.clone() })? {
+        return Ok(());
+    }
+    let followed = migrate::follow(migration, &plan, is_once).await.map_err(failure)?;
+    drop(progress);
+    document["revision"] = followed.revision.into();
+    document["resumed"] = followed.is_resumed.into();
+    let state = if followed.is_resumed { "is in service" } else { "has caught up" };
+    report(cli, &document, &format!("keyspace {name} {state} at revision {}", followed.revision))
+}
+
+/// Runs `holdfast etcd cut-over`.
+pub async fn cut_over(
+    cli: &Cli,
+    destination: &ClusterKeyspace,
+    arguments: &CutOverArgs,
+) -> Result<()> {
+    let CutOverArgs { switch_timeout, assume_stopped, .. } = *arguments;
+    if arguments.switch.as_ref().is_some_and(|command| command.trim().is_empty()) {
+        return Err(refused("--switch is empty, perhaps because a shell variable is unset"));
+    }
+    if switch_timeout.is_zero() {
+        return Err(refused("--switch-timeout must be greater than 0"));
+    }
+    let etcd = &connect::etcd(&arguments.urls, &arguments.access)?;
+    let progress = Progress::new(cli.output, arguments.switch.is_none());
+    let migration = Migration { etcd, destination, observer: &progress, runner: random() };
+    let options = CutOverOptions { switch_timeout, assume_stopped };
+    let plan = migrate::plan_cut_over(migration, options).await.map_err(failure)?;
+    let name = &cli.keyspace;
+    let mut document = json!({
+        "keyspace": name, "existing": existing_words(plan.existing).0,
+        "etcd_cluster_id": cluster_id(&plan.identity), "urls": plan.identity.urls,
+        "revision": plan.revision, "continued": plan.is_continued, "warnings": plan.warnings,
+    });
+    let shown = Plan { text: plan_text(name, &plan, arguments), document: document.clone() };
+    if !arguments.confirmation.ask(cli.output, &shown)? {
+        return Ok(());
+    }
+    // From here on, no signal but SIGKILL can prevent a rollback.
+    let mut signals = Signals::listen()?;
+    let interrupt = async {
+        signals.next().await;
+    };
+    let switch = arguments.switch.as_deref().map(ShellCommand);
+    let done = migrate::cut_over(migration, &plan, options, switch.as_ref(), interrupt).await;
+    drop(progress);
+    let done = done.map_err(failure)?;
+    let (pause_ms, switch_ms) = (done.pause.as_millis(), done.switch.as_millis());
+    document["revision"] = done.revision.into();
+    document["pause_ms"] = json!(pause_ms);
+    document["switch_ms"] = json!(switch_ms);
+    document["warnings"] = json!([&plan.warnings[..], &done.warnings].concat());
+    let text = format!(
+        "keyspace {name} is in service at revision {}; writers waited {pause_ms} ms, plus \
+         {switch_ms} ms for the switch\nDo not start etcd again: it would serve stale reads.",
+        done.revision
+    );
+    report(cli, &document, &with_warnings(text, &done.warnings))
+}
+
+fn plan_text(name: &str, plan: &CutOverPlan, arguments: &CutOverArgs) -> String {
+    let (id, state) = (cluster_id(&plan.identity), existing_words(plan.existing).1);
+    let mut lines = match plan.is_continued {
+        true => vec![format!(
+            "Continue the interrupted cut-over from etcd cluster {id} to keyspace {name}, at \
+             revision {}:",
+            plan.revision
+        )],
+        false => vec![
+            format!("Replace etcd cluster {id} with keyspace {name}, which {state}:"),
+            "* bring the copy up to date, and compare it with etcd".into(),
+            "* block etcd's writers with a CORRUPT alarm, and copy the last changes".into(),
+        ],
+    };
+    lines.push(match &arguments.switch {
+        Some(command) => {
+            format!("* unless etcd has stopped, run: {}", output::readable(command.as_bytes()))
+        }
+        None => "* ask you to stop etcd, and to point its addresses at Holdfast".into(),
+    });
+    lines.push(format!("* wait until etcd responds at none of {}", plan.identity.urls.join(", ")));
+    lines.push("* resume the keyspace".into());
+    with_warnings(lines.join("\n"), &plan.warnings)
+}
+
+/// Formats the ID as `etcdctl` does.
+fn cluster_id(identity: &Identity) -> String {
+    format!("{:x}", identity.cluster_id)
+}

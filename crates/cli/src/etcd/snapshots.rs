@@ -1,0 +1,150 @@
+//! `holdfast etcd import` and `holdfast etcd export`: their plans and their results.
+
+use std::fs::File;
+use std::path::Path;
+
+use anyhow::Result;
+use holdfast_migrate::{self as migrate, ClusterKeyspace, Contents, ExportOptions, Snapshot};
+use indicatif::HumanBytes;
+use serde_json::json;
+
+use super::files::{LocalFile, PendingFile, directory_of};
+use super::progress::Progress;
+use super::{count, existing_words, failure, random, report, with_warnings};
+use crate::args::Cli;
+use crate::confirm::{Confirmation, Plan};
+use crate::exit::refused;
+use crate::lock::Signals;
+
+/// Opens a snapshot, and checks its hash.
+pub fn open(path: &Path, may_lack_hash: bool) -> Result<Snapshot> {
+    let refuse = |problem: &dyn std::fmt::Display| refused(format!("{path:?}: {problem}"));
+    // Opening a pipe would block.
+    if !path.metadata().map_err(|error| refuse(&error))?.is_file() {
+        return Err(refuse(&"a snapshot must be a regular file, as it is read several times"));
+    }
+    let file = File::open(path).map_err(|error| refuse(&error))?;
+    let snapshot = Snapshot::open(LocalFile(file)).map_err(|error| refuse(&error))?;
+    if !snapshot.has_hash() && !may_lack_hash {
+        return Err(refuse(
+            &"the file has no SHA-256, so it may be truncated; if it is `member/snap/db` of a \
+              stopped etcd, add --skip-hash-check",
+        ));
+    }
+    Ok(snapshot)
+}
+
+/// Runs `holdfast etcd import`.
+pub async fn import(
+    cli: &Cli,
+    keyspace: &ClusterKeyspace,
+    snapshot: Snapshot,
+    is_exact: bool,
+    confirmation: Confirmation,
+) -> Result<()> {
+    let progress = Progress::new(cli.output, false);
+    let plan = migrate::plan_import(keyspace, snapshot, is_exact, &progress).await;
+    let plan = plan.map_err(failure)?;
+    progress.clear();
+    let (name, contents, warnings) = (&cli.keyspace, plan.contents, warnings(&plan.contents));
+    let (existing, state) = existing_words(plan.existing);
+    let mut document = json!({
+        "keyspace": name, "existing": existing, "exact": is_exact,
+        "snapshot_revision": contents.revision, "keys": contents.keys,
+        "versions": contents.versions, "bytes": contents.bytes, "leases": contents.leases,
+        "users": contents.users, "roles": contents.roles, "auth_enabled": contents.has_auth,
+        "superseded": contents.superseded, "warnings": warnings,
+    });
+    let text = format!(
+        "Import revision {} into keyspace {name}, which {state}:\n\
+         {} in {} ({}), {}, {} and {}{}.\n{}",
+        contents.revision,
+        count(contents.keys, "key"),
+        count(contents.versions, "version"),
+        HumanBytes(contents.bytes),
+        count(contents.leases, "lease"),
+        count(contents.users, "user"),
+        count(contents.roles, "role"),
+        if contents.has_auth { "; authentication is enabled" } else { "" },
+        match is_exact {
+            true => "Revisions continue from there, so etcd must have had no later write.",
+            false => "Revisions continue far above that one, and old watches start over.",
+        }
+    );
+    let shown = Plan { text: with_warnings(text, &warnings), document: document.clone() };
+    if !confirmation.ask(cli.output, &shown)? {
+        return Ok(());
+    }
+    let revision = migrate::import(keyspace, &plan, random(), &progress).await.map_err(failure)?;
+    drop(progress);
+    document["revision"] = revision.into();
+    let keys = count(contents.keys, "key");
+    report(cli, &document, &format!("imported {keys}; keyspace {name} is at revision {revision}"))
+}
+
+fn warnings(contents: &Contents) -> Vec<String> {
+    let superseded = format!(
+        "the history will lack {} that a later change in the same revision replaces",
+        count(contents.superseded, "change")
+    );
+    let orphans = format!(
+        "the snapshot lacks the leases of {}, which will expire right after the import",
+        count(contents.orphans, "key")
+    );
+    let all = [(contents.superseded, superseded), (contents.orphans, orphans)];
+    all.into_iter().filter(|(number, _)| *number > 0).map(|(_, text)| text).collect()
+}
+
+/// Runs `holdfast etcd export`.
+pub async fn export(
+    cli: &Cli,
+    keyspace: &ClusterKeyspace,
+    path: &Path,
+    suspend: bool,
+    yes: bool,
+) -> Result<()> {
+    let name = &cli.keyspace;
+    let existing = path.symlink_metadata().ok();
+    if existing.as_ref().is_some_and(|existing| !existing.is_file()) {
+        return Err(refused(format!("{path:?} exists, and is not a regular file")));
+    }
+    let replaces = existing.is_some();
+    let spool = LocalFile::unnamed(directory_of(path)).map_err(|e| refused(e.to_string()))?;
+    if suspend || replaces {
+        let mut text = format!("Export keyspace {name} to {path:?}.");
+        if replaces {
+            text += "\nThe file exists, and will be replaced.";
+        }
+        if suspend {
+            text += "\nThe keyspace will reject all clients until you run `holdfast etcd resume`.";
+        }
+        let plan = Plan { text, document: json!({}) };
+        Confirmation { yes, dry_run: false }.ask(cli.output, &plan).map_err(|_| {
+            let what = if replaces { "replace the existing file" } else { "suspend the keyspace" };
+            refused(format!("not confirmed, and nothing was changed; add --yes to {what}"))
+        })?;
+    }
+    let mut signals = Signals::listen()?;
+    let interrupt = async {
+        signals.next().await;
+    };
+    let (files, progress) =
+        ((PendingFile::create(path)?, spool.0), Progress::new(cli.output, false));
+    let commit = |file: PendingFile| file.commit(replaces);
+    let options = ExportOptions { suspend, runner: random() };
+    let exported = migrate::export(keyspace, options, files, commit, interrupt, &progress).await;
+    drop(progress);
+    let exported = exported.map_err(failure)?;
+    let document = json!({
+        "keyspace": name, "file": path.to_string_lossy(), "revision": exported.revision,
+        "keys": exported.keys, "leases": exported.leases, "users": exported.users,
+        "bytes": exported.bytes, "replaced": replaces, "suspended": exported.is_suspended,
+    });
+    let (keys, size) = (count(exported.keys, "key"), HumanBytes(exported.bytes));
+    let mut text =
+        format!("exported {keys} at revision {} to {path:?} ({size})", exported.revision);
+    if exported.is_suspended {
+        text += &format!("\n  to serve clients again: holdfast etcd resume --keyspace {name}");
+    }
+    report(cli, &document, &text)
+}

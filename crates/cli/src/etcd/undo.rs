@@ -1,0 +1,64 @@
+//! `holdfast etcd abort` and `holdfast etcd resume`: their plans and their results.
+
+use anyhow::Result;
+use holdfast_migrate::{self as migrate, ClusterKeyspace, Etcd, Existing};
+use serde_json::json;
+
+use super::{count, existing_words, failure, report};
+use crate::args::Cli;
+use crate::confirm::{Confirmation, Plan};
+
+/// Runs `holdfast etcd abort`.
+pub async fn abort(
+    cli: &Cli,
+    keyspace: &ClusterKeyspace,
+    etcd: Option<&impl Etcd>,
+    confirmation: Confirmation,
+) -> Result<()> {
+    let name = &cli.keyspace;
+    let existing = migrate::existing(keyspace).await.map_err(failure)?;
+    let mut text = match existing {
+        Existing::Copy => format!("Delete the unfinished copy in keyspace {name}."),
+        _ => format!("Keyspace {name} has no unfinished copy, and stays as it is."),
+    };
+    text += match etcd {
+        Some(_) => "\nDisarm the alarms that cut-overs have left in etcd.",
+        None => "\nIf a cut-over was killed, pass etcd's URLs to disarm its alarm too.",
+    };
+    let mut document = json!({"keyspace": name, "existing": existing_words(existing).0});
+    if !confirmation.ask(cli.output, &Plan { text, document: document.clone() })? {
+        return Ok(());
+    }
+    let aborted = migrate::abort(keyspace, etcd).await.map_err(failure)?;
+    document["discarded"] = aborted.has_discarded.into();
+    document["disarmed"] = aborted.alarms.into();
+    let mut text = match aborted.has_discarded {
+        true => format!("discarded the copy; keyspace {name} is empty"),
+        false => format!("keyspace {name} had no unfinished copy"),
+    };
+    if etcd.is_some() {
+        text += &format!("; disarmed {}", count(aborted.alarms as u64, "alarm"));
+    }
+    report(cli, &document, &text)
+}
+
+/// Runs `holdfast etcd resume`.
+pub async fn resume(
+    cli: &Cli,
+    keyspace: &ClusterKeyspace,
+    confirmation: Confirmation,
+) -> Result<()> {
+    let name = &cli.keyspace;
+    let text = format!(
+        "Make keyspace {name} serve clients again. It lacks all writes that an etcd has accepted \
+         since the export."
+    );
+    let mut document = json!({"keyspace": name});
+    if !confirmation.ask(cli.output, &Plan { text, document: document.clone() })? {
+        return Ok(());
+    }
+    let was_suspended = migrate::resume(keyspace).await.map_err(failure)?;
+    document["resumed"] = was_suspended.into();
+    let state = if was_suspended { "serves clients again" } else { "was not suspended" };
+    report(cli, &document, &format!("keyspace {name} {state}"))
+}

@@ -1,0 +1,66 @@
+//! `holdfast etcd export` and `holdfast etcd import` with real processes.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use anyhow::{Result, ensure};
+use holdfast_client::{Client, Entry};
+use holdfast_tests::{Cli, Options, scenario};
+use holdfast_wire::etcd::etcdserverpb::PutRequest;
+use serde_json::Value;
+
+use crate::support::etcd;
+
+/// Runs a command that must fail with exit code 2 and print `reason`.
+fn refuses(cli: &Cli, line: &str, reason: &str) -> Result<()> {
+    let finished = cli.run(line)?.expect_code(2)?;
+    ensure!(finished.stderr.contains(reason), "{line}: {finished:?}");
+    Ok(())
+}
+
+fn json(cli: &Cli, line: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&cli.run(&format!("-o json {line}"))?.expect_code(0)?.stdout)?)
+}
+
+async fn entries(address: &str, keyspace: &str) -> Result<Vec<Entry>> {
+    let client = Client::builder([address.to_owned()]).keyspace(keyspace).build()?;
+    Ok(client.scan("").collect().await?)
+}
+
+#[test]
+fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
+    scenario(Options::nodes(1), async |cluster| {
+        let (cli, node) = (cluster.cli(), cluster.node(1));
+        let path = node.folder().join("export.db");
+        let file = path.display();
+        let mut kv = etcd::kv(&node.client).await?;
+        for (key, size) in [("b", 1), ("a", 100_000), ("b", 0), ("c", 10)] {
+            kv.put(PutRequest { value: vec![7; size].into(), ..etcd::put(key, "") }).await?;
+        }
+        let original = entries(&node.client, "etcd").await?;
+
+        let exported = json(&cli, &format!("etcd export {file} --suspend --yes"))?;
+        ensure!(exported["keys"] == 3 && exported["suspended"] == true, "{exported}");
+        ensure!(path.metadata()?.permissions().mode() & 0o777 == 0o600);
+        ensure!(json(&cli, "etcd resume --yes")?["resumed"] == true);
+        refuses(&cli, &format!("etcd export {file}"), "add --yes")?;
+
+        refuses(&cli, &format!("etcd import {file} --yes"), "is not empty")?;
+        ensure!(entries(&node.client, "etcd").await? == original);
+
+        let exact = json(&cli, &format!("--keyspace exact etcd import {file} --exact --yes"))?;
+        ensure!(exact["revision"] == exported["revision"], "{exact}");
+        let later = json(&cli, &format!("--keyspace later etcd import {file} --yes"))?;
+        ensure!(later["revision"].as_u64() > Some(1 << 50), "{later}");
+        for keyspace in ["exact", "later"] {
+            ensure!(entries(&node.client, keyspace).await? == original, "{keyspace}");
+        }
+
+        let mut damaged = fs::read(&path)?;
+        damaged[50_000] ^= 1;
+        fs::write(&path, damaged)?;
+        refuses(&cli, &format!("--keyspace damaged etcd import {file} --yes"), "SHA-256")?;
+        ensure!(!cli.run("keyspace list")?.expect_code(0)?.text().contains("damaged"));
+        Ok(())
+    });
+}
