@@ -11,6 +11,10 @@
 //! than others in level 0, so that it is compacted no more often. A read or a lack of space gives
 //! them their full weight. A pause does not: each burst of writes would end in a compaction.
 //!
+//! The memory of a node may keep memtables short beside much data, too. Level 0 then also collects
+//! more tables in spite of point reads: these pay one filter for each, but a write would pay for
+//! compressing its share of the next level again and again. A scan or a lack of space ends that.
+//!
 //! Invariants:
 //! * A memtable is sealed early only while neither flushes nor compactions are behind. So it slows
 //!   writers down only if its flush takes longer than they need to fill the next one.
@@ -18,6 +22,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::jobs::level0_merge_bytes;
 use crate::options::EngineOptions;
 use crate::tree::{Tree, TreeState};
 use crate::version::Version;
@@ -36,6 +41,12 @@ const CUT_PARTS: u64 = 3;
 const QUIET_BYTES_MIN: u64 = 2 << 20;
 /// A quiet memtable that is sealed has at least one in this many of the bytes of all data.
 const QUIET_SHARE: u64 = 8;
+
+/// Unless it is crowded, level 0 waits until it has one in this many of the bytes that its
+/// compaction would rewrite in the next level.
+const MERGED_SHARE: u64 = 3;
+/// It does not wait if those are fewer than this, bytes.
+const MERGED_BYTES_MIN: u64 = 64 << 20;
 
 /// Bytes of the memtables that were sealed since a memtable or level 0 was last found read.
 #[derive(Debug, Default)]
@@ -88,9 +99,12 @@ impl Tree {
     }
 }
 
-/// Gives all tables of level 0 their full weight.
+/// Gives all tables of level 0 their full weight, whatever the size of the next level.
 pub(crate) fn restore_weights(version: &Version) {
-    version.level(0).iter().for_each(|table| table.set_weight(FULL_WEIGHT));
+    for table in version.level(0).iter() {
+        table.set_weight(FULL_WEIGHT);
+        table.set_pressing();
+    }
 }
 
 /// Whether level 0 has to be compacted. The answer can change to `true` for the same version.
@@ -107,7 +121,18 @@ pub(crate) fn level0_milli(version: &Version, options: &EngineOptions) -> u64 {
         true => FULL_WEIGHT * tables.len() as u64,
         false => tables.iter().map(|table| table.weight()).sum(),
     };
-    weight / options.level0_tables as u64
+    let milli = weight / options.level0_tables as u64;
+    if is_crowded || milli < FULL_WEIGHT || tables.iter().any(|table| table.is_pressing()) {
+        return milli;
+    }
+    let is_early = is_merge_early(version.level_bytes(0), level0_merge_bytes(version, options));
+    if is_early { FULL_WEIGHT - 1 } else { milli }
+}
+
+/// Whether a level 0 of `bytes` is too small to rewrite `merged_bytes` of the next level for it.
+fn is_merge_early(bytes: u64, merged_bytes: u64) -> bool {
+    merged_bytes >= holdfast_env::squeezed!("merges of level 0", MERGED_BYTES_MIN, 4 << 10)
+        && bytes < merged_bytes / MERGED_SHARE
 }
 
 fn is_level0_read(version: &Version) -> bool {
@@ -157,6 +182,13 @@ mod tests {
         assert_eq!(busy.map(|lengths| lengths.cut >> 20), [16, 16, 16, 21]);
         let quiet = [0, 16, 200, 1_024].map(|mib| quiet_bytes(mib << 20) >> 20);
         assert_eq!(quiet, [2, 2, 25, 128]);
+    }
+
+    #[test]
+    fn level_0_waits_only_beside_a_level_that_is_large_and_much_larger() {
+        let is_early = |mib: u64, merged_mib: u64| is_merge_early(mib << 20, merged_mib << 20);
+        assert!(is_early(30, 240));
+        assert!(!is_early(80, 240) && !is_early(1, 63));
     }
 
     #[test]

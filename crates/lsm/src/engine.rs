@@ -17,7 +17,7 @@ use crate::jobs::{Job, next_compaction, next_flush, next_job};
 use crate::open::open_tree;
 use crate::options::EngineOptions;
 use crate::read::{
-    Direction, IsWanted, KeyRange, Scan, VersionCursor, VersionQuery, collect_changes,
+    Direction, IsWanted, KeyRange, List, Scan, VersionCursor, VersionQuery, collect_changes,
     collect_versions, count_keys, get_many,
 };
 use crate::replace::{self, Verified};
@@ -131,11 +131,34 @@ impl Engine {
         at: ReadPoint,
         detach: impl FnOnce(Bytes) -> Bytes,
     ) -> Result<Cached<Option<Record>>> {
-        Ok(match self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly, detach)? {
-            Lookup::Found(record) => Cached::Answer(record),
-            Lookup::Absent => Cached::Answer(None),
-            Lookup::NeedsIo(_) => Cached::NeedsIo,
-        })
+        self.find(&self.tree.state.load(), family, key, at, Fill::CacheOnly, detach).map(cached)
+    }
+
+    /// Like [`Engine::get_cached_with`], but also reads blocks that are in the page cache. It never
+    /// waits for the disk, and costs less than passing a single key to another thread. A miss of
+    /// the block cache still takes many microseconds, so share large numbers of keys among threads.
+    ///
+    /// # Errors
+    /// As [`Engine::get`].
+    pub fn get_resident(
+        &self,
+        family: Family,
+        key: &[u8],
+        at: ReadPoint,
+        detach: impl Fn(Bytes) -> Bytes,
+    ) -> Result<Cached<Option<Record>>> {
+        // A filter may be wrong, so a key can need more than one block.
+        const BLOCKS_MAX: usize = 2;
+        let state = self.tree.state.load();
+        let find = || self.find(&state, family, key, at, Fill::CacheOnly, &detach);
+        let mut found = find()?;
+        for _ in 0..BLOCKS_MAX {
+            found = match &found {
+                Lookup::NeedsIo(Some(cold)) if cold.table.load_resident(cold.handle) => find()?,
+                _ => break,
+            };
+        }
+        Ok(cached(found))
     }
 
     /// Like [`Engine::get`], for many keys and from one consistent state. `keys` may be in any
@@ -252,7 +275,8 @@ impl Engine {
         let sources = state.newest_sources(&range, at.revision.0)?;
         let ranges = state.ranges(Family::Data, &range, at.revision.0);
         let heads = self.tree.options.head_bytes.filter(|_| values == Values::Heads);
-        Ok(Scan::new(state, sources, ranges, range, Direction::Forward).listing(heads))
+        let list = List::new(heads, self.tree.home.shared.clone(), state.rows);
+        Ok(Scan::new(state, sources, ranges, range, Direction::Forward).listing(list))
     }
 
     /// Returns the number of live keys in a range of [`Family::Data`], including those whose values
@@ -563,6 +587,16 @@ impl Engine {
             record.value = detach(std::mem::take(&mut record.value));
         }
         Ok(found)
+    }
+}
+
+/// Converts the result of a lookup that must not wait for the disk.
+#[inline]
+fn cached(found: Lookup) -> Cached<Option<Record>> {
+    match found {
+        Lookup::Found(record) => Cached::Answer(record),
+        Lookup::Absent => Cached::Answer(None),
+        Lookup::NeedsIo(_) => Cached::NeedsIo,
     }
 }
 

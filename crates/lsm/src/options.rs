@@ -74,9 +74,9 @@ pub struct EngineOptions {
     pub bloom_bits_per_key: usize,
     /// Index and filter are cut into partitions of about this size, bytes.
     pub partition_bytes: usize,
-    /// The partitions of a table are always kept in memory if they are together at most this long,
-    /// bytes, or if the table is in level 0. Others are kept while `SharedOptions::index_bytes` has
-    /// room for them, and otherwise go through the block cache.
+    /// The partitions of a table are kept in memory while `SharedOptions::index_bytes` has room for
+    /// them, and otherwise go through the block cache. Its last eighth is only for tables whose
+    /// partitions are together at most this long, bytes. Those of level 0 are always kept.
     pub resident_index_bytes: u64,
     /// Values from this length on are written to blob files, bytes.
     pub blob_bytes_min: usize,
@@ -94,7 +94,7 @@ pub struct EngineOptions {
     /// may run at the same time.
     pub compaction_part_bytes: u64,
     /// Number of tables in level 0 that triggers a compaction; up to three times as many short ones
-    /// of a tree whose newest records are not read.
+    /// of a tree whose newest records are not read, or whose next level is much larger.
     pub level0_tables: usize,
     /// Tables in level 0 at which writers should be slowed down; see `Stats::level_tables`.
     pub level0_tables_slow: usize,

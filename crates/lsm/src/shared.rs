@@ -25,6 +25,8 @@ const ENTRY_BYTES: u64 = 64;
 const BLOCK_CACHE_VALUE_BYTES_MAX: usize = 4 << 20;
 /// The cache of longer values has one in this many bytes of the block cache.
 const LONG_VALUES_SHARE: u64 = 8;
+/// One in this many bytes for filters and indexes is reserved for small tables and level 0.
+const INDEX_RESERVE_SHARE: u64 = 8;
 
 /// Options of [`Shared`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub struct SharedOptions {
     /// bytes. It pays if keys are read before they are written, and adds a copy to each write.
     pub row_cache_bytes: u64,
     /// Memory for filters and indexes that are kept as long as their tables are open, bytes; the
-    /// others go through the block cache. Those of level 0 and of small tables are always kept.
+    /// others go through the block cache. Only those of level 0 may exceed it.
     pub index_bytes: u64,
     /// Maximum number of table files held open.
     pub open_files_max: usize,
@@ -83,6 +85,28 @@ impl SharedOptions {
             }
         }
         Ok(())
+    }
+}
+
+/// The claim of a table to the memory for filters and indexes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IndexClaim {
+    /// It leaves the reserve free.
+    Ordinary,
+    /// It may use the reserve. There can be any number of such tables, so the limit applies.
+    Preferred,
+    /// It may exceed the limit. Writers stop before there are many such tables.
+    Always,
+}
+
+impl IndexClaim {
+    /// Returns the memory that all tables may hold once it is granted, if `limit` is configured.
+    fn bytes_max(self, limit: u64) -> u64 {
+        match self {
+            Self::Ordinary => limit - limit / INDEX_RESERVE_SHARE,
+            Self::Preferred => limit,
+            Self::Always => u64::MAX,
+        }
     }
 }
 
@@ -416,16 +440,16 @@ impl Shared {
     }
 
     /// Whether `bytes` more of filters and indexes may be kept.
-    pub(crate) fn has_room_for_index(&self, bytes: u64) -> bool {
+    pub(crate) fn has_room_for_index(&self, bytes: u64, claim: IndexClaim) -> bool {
         let kept = self.index_bytes.load(Ordering::Relaxed);
-        kept.saturating_add(bytes) <= self.options.index_bytes
+        kept.saturating_add(bytes) <= claim.bytes_max(self.options.index_bytes)
     }
 
     /// Charges `bytes` of filters and indexes that are to be kept. Returns false and charges
-    /// nothing if there is no room for them, unless they `must` be kept.
-    pub(crate) fn keep_index(&self, bytes: u64, must: bool) -> bool {
+    /// nothing if there is no room for them.
+    pub(crate) fn keep_index(&self, bytes: u64, claim: IndexClaim) -> bool {
         let before = self.index_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let fits = must || before.saturating_add(bytes) <= self.options.index_bytes;
+        let fits = before.saturating_add(bytes) <= claim.bytes_max(self.options.index_bytes);
         if !fits {
             self.release_index(bytes);
         }

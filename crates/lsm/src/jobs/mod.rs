@@ -21,7 +21,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub(crate) use pick::debt_bytes;
+pub(crate) use pick::{debt_bytes, level0_merge_bytes};
 
 use crate::early::is_level0_due;
 use crate::error::{Error, Result};

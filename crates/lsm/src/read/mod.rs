@@ -2,6 +2,7 @@
 
 mod changes;
 mod count;
+mod list;
 mod merge;
 mod multi;
 mod scan;
@@ -11,6 +12,7 @@ mod versions;
 
 pub(crate) use changes::collect_changes;
 pub(crate) use count::count_keys;
+pub(crate) use list::List;
 pub(crate) use merge::Merge;
 pub(crate) use multi::get_many;
 pub use scan::{IsWanted, Scan};

@@ -3,10 +3,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::error::{Error, Result};
-use crate::options::HeadBytes;
+use crate::read::list::List;
 use crate::read::merge::Merge;
 use crate::read::source::{Direction, Source};
 use crate::table::{FamilyProperties, Stored};
@@ -16,9 +16,6 @@ use crate::types::Record;
 
 /// A function that returns whether the caller still waits for a read.
 pub type IsWanted = Arc<dyn Fn() -> bool + Send + Sync>;
-
-/// Size of the buffers that the keys and heads of a list share, bytes.
-const LIST_BUFFER_BYTES: usize = 4 << 10;
 
 /// Keys from `lower` (inclusive) to `upper` (exclusive).
 #[derive(Clone, Debug, Default)]
@@ -107,39 +104,6 @@ pub struct Scan {
     _state: Arc<TreeState>,
 }
 
-/// The state of a scan that [`Engine::list`](crate::Engine::list) has begun.
-struct List {
-    /// Set if only the heads of values are returned.
-    heads: Option<HeadBytes>,
-    /// Unused memory for keys and heads; an allocation for each would cost more than finding it.
-    buffer: BytesMut,
-}
-
-impl List {
-    /// Returns the key and the value of a source's record; `None` for a tombstone.
-    fn take(&mut self, source: &Source) -> Result<Option<(Bytes, Bytes)>> {
-        let value = match (self.heads, source.stored()?) {
-            (_, Stored::Tombstone) => None,
-            (Some(heads), Stored::Inline(value)) => Some(self.copy(heads.of(value))),
-            // The rest of a long value must not stay in memory.
-            (Some(heads), Stored::Blob(_)) => {
-                source.value_bytes()?.map(|v| self.copy(heads.of(&v)))
-            }
-            (None, _) => source.value_bytes()?,
-        };
-        Ok(value.map(|value| (self.copy(source.key()), value)))
-    }
-
-    #[inline]
-    fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        if self.buffer.capacity() < bytes.len() {
-            self.buffer = BytesMut::with_capacity(bytes.len().max(LIST_BUFFER_BYTES));
-        }
-        self.buffer.extend_from_slice(bytes);
-        self.buffer.split().freeze()
-    }
-}
-
 impl Scan {
     /// Records read between two checks whether the result is still wanted.
     pub const RECORDS_UNASKED_MAX: usize = 1_024;
@@ -165,9 +129,9 @@ impl Scan {
         }
     }
 
-    /// Makes the scan a list, which returns only the `heads` of values if that is set.
-    pub(crate) fn listing(mut self, heads: Option<HeadBytes>) -> Self {
-        self.list = Some(List { heads, buffer: BytesMut::new() });
+    /// Makes the scan a list.
+    pub(crate) fn listing(mut self, list: List) -> Self {
+        self.list = Some(list);
         self
     }
 

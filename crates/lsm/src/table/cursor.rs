@@ -113,7 +113,7 @@ impl TableSource {
         direction: Direction,
         seqs: SeqRange,
     ) -> Result<Self> {
-        table.count_read(family);
+        table.count_scan(family);
         let mut blocks = table.blocks(family);
         let edge = match direction {
             Direction::Forward => range.lower.clone(),
@@ -287,6 +287,11 @@ impl TableSource {
         self.is_warm && (family != Family::Data || self.table.is_read())
     }
 
+    /// Whether it reads an outline, which does not hold the values.
+    pub(crate) fn is_outline(&self) -> bool {
+        self.content == Content::Outline
+    }
+
     /// Returns the `existed` bit of a record of [`TableSource::whole`], if the table has such bits.
     #[inline]
     pub(crate) fn existed(&self) -> Option<bool> {
@@ -316,7 +321,7 @@ impl TableSource {
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
         Ok(match self.stored()? {
             Stored::Tombstone => None,
-            Stored::Inline(_) if self.content == Content::Outline => Some(self.looked_up()?),
+            Stored::Inline(_) if self.is_outline() => Some(self.looked_up()?),
             Stored::Inline(_) => Some(self.walk.share()),
             Stored::Blob(reference) => match &self.loading {
                 Loading::Cached => self.table.blob(reference, Fill::FromDisk)?,

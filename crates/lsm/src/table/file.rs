@@ -19,7 +19,7 @@ pub(crate) struct Home {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) graveyard: Arc<Graveyard>,
-    /// The partitions of a table are always kept if they are together at most this long, bytes.
+    /// The partitions of a table are preferred if they are together at most this long, bytes.
     pub(crate) resident_index_bytes: u64,
     is_destroyed: Arc<AtomicBool>,
 }

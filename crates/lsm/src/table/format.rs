@@ -27,6 +27,7 @@ use crate::codec::{Decoder, Encode};
 use crate::error::Error;
 use crate::limits::BLOCK_BYTES_MAX;
 use crate::options::Compression;
+use crate::table::lz4;
 
 /// Bytes of a footer.
 pub(crate) const FOOTER_BYTES: usize = 84;
@@ -222,10 +223,8 @@ pub(crate) fn load_block<'a>(
         CODE_NONE if raw_bytes == content_bytes => Ok(content),
         CODE_LZ4 => {
             let raw = room(scratch, raw_bytes);
-            match lz4_flex::block::decompress_into(content, raw) {
-                Ok(n) if n == raw_bytes => Ok(raw),
-                _ => Err("block cannot be decompressed"),
-            }
+            lz4::decompress(content, raw).ok_or("block cannot be decompressed")?;
+            Ok(raw)
         }
         _ => Err("block has an unknown compression"),
     }

@@ -49,7 +49,11 @@ pub(super) fn decompress(mut input: &[u8], output: &mut [u8]) -> Option<()> {
 /// Appends sequences at `done` up to the first one that is long or near an end, or whose match
 /// overlaps itself. Returns the input from that one on; `None` if a distance is too long.
 #[inline(always)]
-fn short_sequences<'a>(mut input: &'a [u8], output: &mut [u8], done: &mut usize) -> Option<&'a [u8]> {
+fn short_sequences<'a>(
+    mut input: &'a [u8],
+    output: &mut [u8],
+    done: &mut usize,
+) -> Option<&'a [u8]> {
     while let Some([token, window @ ..]) = input.first_chunk::<{ 1 + WINDOW_BYTES }>() {
         let (literals, matched) = (usize::from(token >> 4), usize::from(token & 15));
         if literals >= LONG || matched >= LONG || done.wrapping_add(ROOM_BYTES) > output.len() {
@@ -61,7 +65,8 @@ fn short_sequences<'a>(mut input: &'a [u8], output: &mut [u8], done: &mut usize)
             break;
         }
         *output.get_mut(*done..)?.first_chunk_mut()? = *window;
-        let source: [u8; MATCH_COPIED] = *output.get(start.wrapping_sub(distance)..)?.first_chunk()?;
+        let source: [u8; MATCH_COPIED] =
+            *output.get(start.wrapping_sub(distance)..)?.first_chunk()?;
         *output.get_mut(start..)?.first_chunk_mut()? = source;
         *done = start.wrapping_add(matched);
         input = input.get(1 + literals + 2..)?;

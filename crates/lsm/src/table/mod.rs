@@ -42,6 +42,7 @@ mod leftover;
 mod level;
 mod level_cursor;
 mod outline;
+mod lz4;
 mod partition;
 mod parts;
 mod properties;

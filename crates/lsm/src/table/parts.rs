@@ -189,16 +189,24 @@ pub(crate) fn read_block<T>(
     if handle.bytes as usize > BLOCK_BYTES_MAX {
         return Err(Error::corrupt(path, handle.offset, "block is too long"));
     }
+    with_scratch(handle.bytes as usize, |stored, raw| {
+        file.read_exact_at(stored, handle.offset)
+            .map_err(|e| missing_is_corrupt(e, path, "read"))?;
+        let content = load_block(stored, descriptor.birth, handle.offset, raw)
+            .map_err(|what| Error::corrupt(path, handle.offset, what))?;
+        Ok(take(content))
+    })
+}
+
+/// Runs `read` with the buffers of this thread: `bytes` for stored blocks, which are not cleared,
+/// and one for their content.
+pub(super) fn with_scratch<T>(bytes: usize, read: impl FnOnce(&mut [u8], &mut Vec<u8>) -> T) -> T {
     let mut scratch = SCRATCH.take();
-    let stored = room(&mut scratch.stored, handle.bytes as usize);
-    file.read_exact_at(stored, handle.offset).map_err(|e| missing_is_corrupt(e, path, "read"))?;
-    let content = load_block(stored, descriptor.birth, handle.offset, &mut scratch.raw)
-        .map_err(|what| Error::corrupt(path, handle.offset, what))?;
-    let taken = take(content);
+    let result = read(room(&mut scratch.stored, bytes), &mut scratch.raw);
     if scratch.stored.len().max(scratch.raw.len()) <= SCRATCH_BYTES_MAX {
         SCRATCH.set(scratch);
     }
-    Ok(taken)
+    result
 }
 
 /// Converts an I/O error: a file that the manifest names is corrupt if it is missing or too short,

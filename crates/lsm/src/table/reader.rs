@@ -14,7 +14,7 @@ use crate::blob::{BlobFile, BlobRef};
 use crate::early::FULL_WEIGHT;
 use crate::error::{Error, Result};
 use crate::graveyard::Grave;
-use crate::shared::{BlockKey, Shared};
+use crate::shared::{BlockKey, IndexClaim, Shared};
 use crate::sink::Pace;
 use crate::table::block::{Block, BlockSearch, Parsed, Stored};
 use crate::table::file::{Home, TableFile};
@@ -23,7 +23,7 @@ use crate::table::format::{Handle, load_block};
 use crate::table::leftover::Leftover;
 use crate::table::partition::{KeptPartition, PartRef, Partition};
 use crate::table::parts::{
-    Parts, Section, Sections, load_partition, missing_is_corrupt, read_block,
+    Parts, Section, Sections, load_partition, missing_is_corrupt, read_block, with_scratch,
 };
 use crate::table::properties::{FamilyKey, FamilyProperties, Properties};
 use crate::table::tombstones::TableTombstones;
@@ -31,6 +31,9 @@ use crate::table::top::Top;
 use crate::table::writer::FileDescriptor;
 use crate::tombstone::{Fragments, RangeTombstone};
 use crate::types::{Family, Record, StandIn};
+
+/// Longest block that a thread reads if it must not wait, bytes.
+const RESIDENT_BYTES_MAX: u32 = 16 << 10;
 
 /// Whether a read may wait for the disk.
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +128,8 @@ struct Counts {
     useful: AtomicU64,
     /// See [`Table::is_read`].
     is_read: AtomicBool,
+    /// See [`Table::is_pressing`].
+    is_pressing: AtomicBool,
 }
 
 impl fmt::Debug for Table {
@@ -137,7 +142,7 @@ impl Table {
     /// Opens a file as a table of `level`, and checks everything but its data blocks.
     ///
     /// Every read searches the tables of level 0, and they are few, so their partitions are always
-    /// kept; those of other tables if they are small or the node has memory for them.
+    /// kept; those of other tables if the node has memory for them.
     pub(crate) fn open(
         file: Arc<TableFile>,
         descriptor: FileDescriptor,
@@ -148,9 +153,13 @@ impl Table {
         let path = file.path();
         let handle = file.get()?;
         let parts = Parts::load(handle.as_ref(), path, &descriptor)?;
-        let is_always_kept = level == 0 || partition_bytes(&parts.top) <= home.resident_index_bytes;
+        let claim = match level {
+            0 => IndexClaim::Always,
+            _ if partition_bytes(&parts.top) <= home.resident_index_bytes => IndexClaim::Preferred,
+            _ => IndexClaim::Ordinary,
+        };
         let (kept, kept_bytes) =
-            keep_partitions(&home.shared, &parts, handle.as_ref(), path, is_always_kept)?;
+            keep_partitions(&home.shared, &parts, handle.as_ref(), path, claim)?;
         let sections = parts.sections().ok_or_else(|| {
             let offset = parts.footer.properties.offset;
             Error::corrupt(path, offset, "blocks of families do not add up")
@@ -327,6 +336,25 @@ impl Table {
         if family == Family::Data && !self.is_read() {
             self.counts.is_read.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Records that a scan needs a block of `family`.
+    #[inline]
+    pub(crate) fn count_scan(&self, family: Family) {
+        self.count_read(family);
+        if family == Family::Data && !self.is_pressing() {
+            self.set_pressing();
+        }
+    }
+
+    /// Whether it should leave level 0 even at a high cost, because its data was scanned or space
+    /// is wanted.
+    pub(crate) fn is_pressing(&self) -> bool {
+        self.counts.is_pressing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_pressing(&self) {
+        self.counts.is_pressing.store(true, Ordering::Relaxed);
     }
 
     /// Returns the blocks of `family`; empty if it has none.
@@ -527,7 +555,7 @@ impl Table {
         let bytes = partition.bytes();
         let bytes = (bytes.0 + bytes.1) as u64;
         let Some(slot) = self.kept.get(part) else { return false };
-        if !self.home.shared.keep_index(bytes, false) {
+        if !self.home.shared.keep_index(bytes, IndexClaim::Ordinary) {
             return false;
         }
         if slot.set(KeptPartition::new(partition.clone())).is_ok() {
@@ -579,16 +607,33 @@ impl Table {
     pub(crate) fn load_blocks(&self, handles: &[Handle]) -> Result<()> {
         let (Some(first), Some(last)) = (handles.first(), handles.last()) else { return Ok(()) };
         let bytes = usize::try_from(last.end() - first.offset).unwrap_or(0);
-        let mut stored = vec![0; bytes];
-        let mut scratch = Vec::new();
-        self.read_raw(first.offset, &mut stored)?;
-        for handle in handles {
-            let from = usize::try_from(handle.offset - first.offset).unwrap_or(usize::MAX);
-            let stored = stored.get(from..from.saturating_add(handle.bytes as usize));
-            let block = self.block_from(*handle, stored.unwrap_or_default(), &mut scratch)?;
-            let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
-            self.home.shared.cache_content(key, block.content().clone());
-        }
+        with_scratch(bytes, |stored, scratch| {
+            self.read_raw(first.offset, stored)?;
+            handles.iter().try_for_each(|handle| {
+                let from = usize::try_from(handle.offset - first.offset).unwrap_or(usize::MAX);
+                let stored = stored.get(from..from.saturating_add(handle.bytes as usize));
+                self.cache_stored(*handle, stored.unwrap_or_default(), scratch)
+            })
+        })
+    }
+
+    /// Reads a data block into the cache if that needs no wait: the block is short and in the page
+    /// cache, and the file is open. Returns false otherwise, and leaves it to an ordinary read to
+    /// report damage.
+    pub(crate) fn load_resident(&self, handle: Handle) -> bool {
+        let file = self.home.shared.open_file(self.opened_as);
+        let Some(file) = file.filter(|_| handle.bytes <= RESIDENT_BYTES_MAX) else { return false };
+        with_scratch(handle.bytes as usize, |stored, scratch| {
+            file.read_resident(stored, handle.offset)
+                && self.cache_stored(handle, stored, scratch).is_ok()
+        })
+    }
+
+    /// Verifies a data block as it is stored in the file, and caches its content.
+    fn cache_stored(&self, handle: Handle, stored: &[u8], scratch: &mut Vec<u8>) -> Result<()> {
+        let block = self.block_from(handle, stored, scratch)?;
+        let key = BlockKey { opened_as: self.opened_as, offset: handle.offset };
+        self.home.shared.cache_content(key, block.content().clone());
         Ok(())
     }
 
@@ -637,8 +682,8 @@ fn partition_bytes(top: &Top) -> u64 {
     (0..top.len()).filter_map(|part| top.entry(part)).map(|(h, _)| u64::from(h.bytes)).sum()
 }
 
-/// A slot for every partition, filled if the node has memory for all of them or if they `must` be
-/// kept; and the bytes charged for them.
+/// A slot for every partition, filled if their `claim` gets memory for all of them;
+/// and the bytes charged for them.
 type Kept = (Box<[OnceLock<KeptPartition>]>, AtomicU64);
 
 fn keep_partitions(
@@ -646,15 +691,15 @@ fn keep_partitions(
     parts: &Parts,
     file: &dyn File,
     path: &Path,
-    must: bool,
+    claim: IndexClaim,
 ) -> Result<Kept> {
     let empty = || (0..parts.top.len()).map(|_| OnceLock::new()).collect();
-    if !must && !shared.has_room_for_index(partition_bytes(&parts.top)) {
+    if !shared.has_room_for_index(partition_bytes(&parts.top), claim) {
         return Ok((empty(), AtomicU64::new(0)));
     }
     let partitions = parts.partitions(file, path)?;
     let bytes = partitions.iter().map(|p| (p.bytes().0 + p.bytes().1) as u64).sum();
-    if !shared.keep_index(bytes, must) {
+    if !shared.keep_index(bytes, claim) {
         return Ok((empty(), AtomicU64::new(0)));
     }
     let kept = partitions.into_iter().map(KeptPartition::new);

@@ -94,6 +94,16 @@ fn a_list_reads_one_block_for_each_value_and_none_for_keys() {
 }
 
 #[test]
+fn a_list_takes_values_from_the_row_cache() {
+    let mut world = World::with_rows(options(), 4 << 20);
+    let put = |n| (Family::Data, key(n), Some(Bytes::from(vec![7; 2_000])));
+    world.write(&(0..400).map(put).collect::<Vec<_>>());
+    world.flush();
+    let (keys, read) = measured(&world, || listed(&world, Values::Whole));
+    assert!(keys == 400 && read <= 400 * 20, "{read} bytes");
+}
+
+#[test]
 fn a_list_of_keys_reads_no_long_values_before_or_after_a_compaction() {
     for level0_tables in [8, 2] {
         let world = with_history(EngineOptions { level0_tables, ..options() }, 20, 3, 40_000);

@@ -1,6 +1,7 @@
 //! The number of disk reads that the engine's reads need.
 
 use bytes::Bytes;
+use holdfast_env::squeeze::{self, is_squeezed};
 use holdfast_lsm::{Cached, Change, Compression, EngineOptions, Family};
 use holdfast_model::Revision;
 
@@ -63,6 +64,39 @@ fn neighbouring_keys_are_read_from_the_disk_at_once() {
         }
     });
     assert!(apart >= 8 * together, "{apart} reads one by one");
+}
+
+#[test]
+fn blocks_in_the_page_cache_are_read_without_the_disk() {
+    let world = filled(wide_options());
+    let at = world.model.point;
+    let answered = || {
+        let is_answered = |number: &usize| {
+            let key = key(*number);
+            match world.engine.get_resident(Family::Data, key.as_bytes(), at, |v| v).unwrap() {
+                Cached::Answer(record) => {
+                    assert_eq!(record.unwrap().value, format!("{number:060}"))
+                }
+                Cached::NeedsIo => return false,
+            }
+            true
+        };
+        (0..KEYS).filter(is_answered).count()
+    };
+    assert_eq!(answered(), 0, "a simulated disk has no page cache");
+    let with_page_cache = |seed| Some(squeeze::begin(seed)).filter(|_| is_squeezed("page cache"));
+    let _squeezing = (0..64).find_map(with_page_cache).unwrap();
+    assert_eq!(reads(&world, |_| assert!(answered() > 0)), 0);
+}
+
+#[test]
+fn small_tables_stay_within_the_memory_for_indexes() {
+    // The node has four times this for all tables, and each of them counts as small.
+    const SMALL_BYTES: u64 = 1 << 10;
+    let options = EngineOptions { resident_index_bytes: SMALL_BYTES, ..small_options() };
+    let world = filled(EngineOptions { level0_tables: 1, table_bytes: 4 << 10, ..options });
+    let kept = world.shared.stats().index_bytes;
+    assert!((1..=4 * SMALL_BYTES).contains(&kept), "{kept} bytes");
 }
 
 #[test]

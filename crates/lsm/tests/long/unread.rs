@@ -115,7 +115,20 @@ fn a_read_ends_the_cutting_until_a_whole_level0_has_gone_unread() {
     assert_eq!(tree.flushes(), [(16, 1), (16, 2)]);
     tree.scan();
     assert_eq!(tree.work(), 0, "the read makes it due");
-    assert_eq!(tree.flushes(), [(32, 1), (32, 0), (16, 1)]);
+    // Two tables are now less than a third of the next level, and none of them is scanned.
+    assert_eq!(tree.flushes(), [(32, 1), (32, 2), (16, 0)]);
+}
+
+#[test]
+fn level0_that_is_only_read_by_key_waits_for_a_third_of_the_next_level() {
+    let mut tree = Filled::new(options());
+    assert_eq!(tree.flushes(), [(16, 1), (16, 2)]);
+    // The row cache has only the newest version.
+    let revision = Revision(tree.revision - 2 * KEYS);
+    let at = ReadPoint { revision, ..tree.engine.read_point() };
+    assert!(tree.engine.get(Family::Data, b"000", at).unwrap().is_some());
+    assert_eq!(tree.work(), 2);
+    assert_eq!(tree.flush_next(), (32, 0));
 }
 
 #[test]

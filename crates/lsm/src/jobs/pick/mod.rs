@@ -165,6 +165,16 @@ pub(crate) fn debt_bytes(version: &Version, options: &EngineOptions) -> u64 {
     (targets.base_level..LEVELS - 1).map(over).fold(level0, u64::saturating_add)
 }
 
+/// Returns the bytes of the base level that a leveled compaction of level 0 would rewrite; 0 for a
+/// tiered one, which takes no run that is longer than level 0.
+pub(crate) fn level0_merge_bytes(version: &Version, options: &EngineOptions) -> u64 {
+    if options.compaction_style == CompactionStyle::Tiered {
+        return 0;
+    }
+    let base = version.level(Targets::of(version, options).base_level);
+    Hull::of(version.level(0)).map_or(0, |hull| overlapping_bytes(base, &hull))
+}
+
 /// Picks the most urgent compaction that touches no claimed table.
 pub(crate) fn pick(
     version: &Arc<Version>,
