@@ -35,6 +35,10 @@ use crate::{Entry, PerEntry, Result};
 /// Apply itself reads those beyond it.
 const WALK_MAX: usize = 10_000;
 
+/// Number of keys of one batch of entries that are also looked up in the page cache. For so few,
+/// that costs less than waking other threads; more would delay the other ranges of this thread.
+const RESIDENT_KEYS_MAX: usize = 16;
+
 /// Entries that examine more keys than this by an interval or a lease are long: apply takes
 /// some milliseconds.
 const SHORT_KEYS_MAX: usize = 500;
@@ -473,12 +477,19 @@ impl<'a> Look<'a> {
                 let record = self.engine.get(Family::Data, key, self.base)?;
                 record.map(|record| Record { value: detached(record.value), ..record })
             }
-            false => match self.engine.get_cached_with(Family::Data, key, self.base, detached)? {
+            false => match self.entry_in_memory(key)? {
                 Cached::Answer(record) => record,
                 Cached::NeedsIo => return Ok(Cached::NeedsIo),
             },
         };
         Ok(Cached::Answer(record.map(|record| decode(key.clone(), record)).transpose()?))
+    }
+
+    fn entry_in_memory(&self, key: &Bytes) -> Result<Cached<Option<Record>>> {
+        Ok(match self.known.data.len() + self.cold.len() < RESIDENT_KEYS_MAX {
+            true => self.engine.get_resident(Family::Data, key, self.base, detached)?,
+            false => self.engine.get_cached_with(Family::Data, key, self.base, detached)?,
+        })
     }
 
     /// Looks up a key and the lease it is attached to, which a write of the key changes as well.
