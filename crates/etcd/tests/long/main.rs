@@ -1,7 +1,6 @@
 //! The etcd API on a node in this process, called by generated clients.
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 
-mod archives;
 mod audit;
 mod cluster_users;
 mod elections;
@@ -9,6 +8,7 @@ mod gateway;
 mod harness;
 mod health;
 mod http2;
+mod imports;
 mod json;
 mod keys;
 mod keyspaces;
