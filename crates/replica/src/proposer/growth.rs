@@ -94,8 +94,11 @@ pub fn grows(command: &Command) -> bool {
         Operation::Put(_)
         | Operation::Increment(_)
         | Operation::LeaseGrant(_)
-        | Operation::Import(_)
         | Operation::LockAcquire(_) => true,
+        // An import without records only reads or replaces the cursor of its range.
+        Operation::Import(import) => {
+            !import.versions.is_empty() || !import.leases.is_empty() || import.has_users()
+        }
         Operation::Txn(txn) => txn.stores(),
         Operation::Etcd(txn) => txn.stores(),
         Operation::Delete(_)
@@ -164,6 +167,16 @@ mod tests {
         assert_eq!(growth.check(), Err(NoGrowth::Overrun));
         overload.store(500, Ordering::Relaxed);
         assert_eq!(growth.check(), Ok(500), "a refusal is looked at again");
+    }
+
+    #[test]
+    fn import_grows_only_with_records() {
+        use holdfast_kv::command::Import;
+        let bare = || Import { cursor: "next".into(), removed_leases: vec![7], ..<_>::default() };
+        assert!(!grows(&Command::single(bare())));
+        assert!(grows(&Command::single(Import { versions: vec![<_>::default()], ..bare() })));
+        assert!(grows(&Command::single(Import { leases: vec![<_>::default()], ..bare() })));
+        assert!(grows(&Command::single(Import { auth_set: Some(<_>::default()), ..bare() })));
     }
 
     #[test]
