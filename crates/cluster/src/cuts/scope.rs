@@ -23,6 +23,8 @@ pub(super) struct Scope {
     pub(super) keyspaces: Vec<v1::Keyspace>,
     /// The index in `keyspaces` for each range ID.
     ranges: BTreeMap<u64, usize>,
+    /// The ranges that only an export can have suspended, which leaves their data complete.
+    exportable: BTreeSet<u64>,
 }
 
 impl Scope {
@@ -48,7 +50,7 @@ impl Scope {
         let indexes: BTreeMap<u64, usize> = keyspaces.iter().map(|k| k.id).zip(0..).collect();
         let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
         let ranges = ranges.filter_map(|range| Some((range.id, *indexes.get(&range.keyspace_id)?)));
-        Ok(Self { ranges: ranges.collect(), keyspaces })
+        Ok(Self { ranges: ranges.collect(), keyspaces, exportable: exportable(records) })
     }
 
     /// Returns the IDs of the ranges to mark, including range 0.
@@ -100,10 +102,11 @@ impl Scope {
         Err(ApiError::NotReady(self.sentence(first.range_id, &first.reason, others.len())))
     }
 
-    /// Refuses a suspended range of a keyspace in service. The keyspace that replaces it may accept
-    /// writes before range 0 shows the swap.
+    /// Refuses a suspended range of a keyspace in service, unless an export has suspended it. The
+    /// keyspace that replaces it may accept writes before range 0 shows the swap.
     fn check_service(&self, range: &CutRange) -> Result<(), ApiError> {
-        if range.suspended && self.keyspace_of(range.range_id).is_some_and(|k| !k.suspended) {
+        let is_suspect = range.suspended && !self.exportable.contains(&range.range_id);
+        if is_suspect && self.keyspace_of(range.range_id).is_some_and(|k| !k.suspended) {
             let reason = "it is suspended while its keyspace is being restored or replaced";
             return Err(ApiError::NotReady(self.sentence(range.range_id, reason, 0)));
         }
@@ -131,6 +134,18 @@ impl Scope {
 pub(super) fn system_unavailable() -> ApiError {
     let text = format!("cannot take a consistent cut of the system range (range 0): {NO_QUORUM}");
     ApiError::NoQuorum(text)
+}
+
+/// Returns the ranges of etcd keyspaces that are neither part of a replacement nor await a restore.
+fn exportable(records: &Records) -> BTreeSet<u64> {
+    let all = records.keyspaces.values().map(|record| &record.value);
+    let settled = all.filter(|record| record.replacement.is_none() && record.successor_id == 0);
+    let keyspaces = settled.filter_map(|record| record.keyspace.as_ref());
+    let ids: BTreeSet<u64> =
+        keyspaces.filter(|one| one.kind() == v1::KeyspaceKind::Etcd).map(|one| one.id).collect();
+    let filled = records.ranges.iter().filter(|(id, _)| !records.unfilled.contains(id));
+    let ranges = filled.filter_map(|(_, record)| record.value.range.as_ref());
+    ranges.filter(|range| ids.contains(&range.keyspace_id)).map(|range| range.id).collect()
 }
 
 /// Returns a keyspace with the replication factors that the cluster map shows for it.
@@ -243,6 +258,21 @@ mod tests {
             assert_eq!(scope.range_ids().contains(&40), !was_suspended);
             let suspended = CutRange { suspended: true, ..marked(40, 0, 0) };
             assert_eq!(scope.check_service(&suspended).is_ok(), was_suspended);
+        }
+    }
+
+    #[test]
+    fn exported_keyspace_is_cut_unless_it_is_being_replaced_or_awaits_a_restore() {
+        for (successor_id, is_unfilled) in [(0, false), (4, false), (0, true)] {
+            let mut records = records();
+            let shop = &mut records.keyspaces.get_mut("shop").unwrap().value;
+            shop.keyspace.as_mut().unwrap().set_kind(v1::KeyspaceKind::Etcd);
+            shop.successor_id = successor_id;
+            records.unfilled.extend(is_unfilled.then_some(RangeId(10)));
+            let suspended = CutRange { suspended: true, ..marked(10, 0, 0) };
+            let spans = Scope::of(&records, &[]).unwrap().spans(&[suspended]);
+            let is_exported = successor_id == 0 && !is_unfilled;
+            assert_eq!(spans.ok().map(|spans| spans.len()), is_exported.then_some(1));
         }
     }
 
