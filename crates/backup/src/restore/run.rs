@@ -224,6 +224,7 @@ impl Run<'_> {
             with_id: keyspace.id.expect("all keyspaces were created"),
             only_if_empty: !replaces_data,
             above: keyspace.above,
+            discard_id: 0,
         };
         let replaced = self.backups.replace_keyspace(request).await;
         self.is_visible |= replaced.as_ref().err().is_none_or(ClusterError::is_unknown);

@@ -62,7 +62,8 @@ impl World {
     /// Requests that `copy`, with the ID `with_id`, takes the name `shop`.
     async fn request(&self, with_id: u64, only_if_empty: bool) -> Result<String, ApiError> {
         let (name, with) = ("shop".into(), "copy".into());
-        let request = v1::ReplaceKeyspaceRequest { name, with, with_id, only_if_empty, above: 0 };
+        let request =
+            v1::ReplaceKeyspaceRequest { name, with, with_id, only_if_empty, ..<_>::default() };
         let deadline = Deadline::after(Duration::from_secs(1));
         Ok(self.system.keyspaces.replace(&request, deadline).await?.replaced)
     }

@@ -57,6 +57,8 @@ pub(crate) fn replace_keyspace(request: &v1::ReplaceKeyspaceRequest) -> Result<(
         format!("keyspace {with:?} is built in and cannot take the place of another keyspace")
     } else if *with_id == 0 {
         "with_id is required".to_owned()
+    } else if request.discard_id != 0 && (request.only_if_empty || *above != 0) {
+        "cannot combine discard_id with only_if_empty or above".to_owned()
     } else if *above > ABOVE_MAX {
         format!("above must be at most {ABOVE_MAX}, got {above}")
     } else {

@@ -17,6 +17,8 @@ use crate::topology::{Locator, unknown_range};
 /// The highest revision that can be imported or advanced to. JSON clients read higher numbers
 /// inexactly.
 pub(super) const REVISION_MAX: u64 = (1 << 53) - 1;
+/// The start of the cursor of a migration from etcd.
+const MIGRATION_CURSOR: &[u8] = b"etcd";
 
 impl BackupService {
     /// Serves [`crate::api::Gateway::fill`].
@@ -33,6 +35,7 @@ impl BackupService {
         if matches!(fill, Fill::Resume) {
             self.mark_keyspace(call, range, false).await?;
         }
+        let is_suspension = matches!(fill, Fill::Suspend);
         let operation: kv::Operation = match fill {
             Fill::Suspend => Suspend { order: 0 }.into(),
             Fill::Import(request) => {
@@ -49,7 +52,9 @@ impl BackupService {
         else {
             return Err(ApiError::unexpected("fill", &outcome));
         };
-        if suspended && is_empty {
+        // The copy of a migration has lost its mark if a resume has failed halfway.
+        let is_copy = is_suspension && cursor.starts_with(MIGRATION_CURSOR);
+        if suspended && (is_empty || is_copy) {
             self.mark_keyspace(call, range, true).await?;
         }
         (header.revision, header.clock_ms) = (revision, clock_ms);
@@ -67,8 +72,8 @@ impl BackupService {
     /// Sets whether the keyspace of `range` is marked as suspended, if it is an etcd keyspace. Only
     /// those have always one range, and are filled under their final name.
     ///
-    /// Without the mark, every backup of the cluster would fail while a migration fills the range.
-    /// A keyspace with contents must not get it: its users would no longer protect it from a drop.
+    /// Without the mark, backups of the cluster would include the partial copy of a migration. A
+    /// keyspace with data of its own must not get it, or its users would not prevent a drop.
     async fn mark_keyspace(
         &self,
         call: &Call,

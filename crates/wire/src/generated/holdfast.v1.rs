@@ -6621,6 +6621,11 @@ pub struct ReplaceKeyspaceRequest {
     /// The highest revision that the caller knows to have been used.
     #[prost(uint64, tag = "5")]
     pub above: u64,
+    /// If set, the ID of the keyspace `name`, which is dropped with all its data. Both must be
+    /// suspended etcd keyspaces. `with` takes the name in the same step, stays suspended and keeps its
+    /// revision. Excludes `only_if_empty` and `above`.
+    #[prost(uint64, tag = "6")]
+    pub discard_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplaceKeyspaceResponse {

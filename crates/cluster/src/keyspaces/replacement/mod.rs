@@ -11,6 +11,8 @@
 //! **Cancel** takes the place of step 2. It resumes the ranges that served before. A recovery also
 //! cancels, if the successor has lost all replicas of a range.
 //!
+//! A request with `discard_id` has no steps: see `exchange.rs`.
+//!
 //! Invariants:
 //! * At most one keyspace accepts writes under the name, whatever map a node has.
 //! * The revisions under the name only grow.
@@ -18,6 +20,7 @@
 //!   rewrites that record, so a range ignores the late commands of an earlier step.
 //! * Both records are marked until the end, and no other change of either keyspace is accepted.
 
+mod exchange;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -141,6 +144,9 @@ async fn check_ranges(
 ) -> Result<(), ApiError> {
     store.floor(request.above)?;
     ranges::probe(store, records, successor).await?;
+    if request.discard_id != 0 {
+        return Ok(());
+    }
     let Some(replaced) = records.keyspaces.get(&request.name) else { return Ok(()) };
     if !request.only_if_empty {
         return ranges::probe(store, records, &replaced.value).await;
@@ -190,7 +196,8 @@ fn progress<'a>(
         )));
     }
     let is_same = |running: &KeyspaceReplacement| {
-        (&running.name, running.only_if_empty) == (name, request.only_if_empty)
+        request.discard_id == 0
+            && (&running.name, running.only_if_empty) == (name, request.only_if_empty)
     };
     Ok(match successor.value.replacement.as_ref().is_some_and(is_same) {
         true => Progress::Running,
@@ -207,6 +214,9 @@ fn beginning(
     let v1::ReplaceKeyspaceRequest { name, with, .. } = request;
     check_settled(&successor.value)?;
     check_unreserved(records, name)?;
+    if request.discard_id != 0 {
+        return exchange::exchange(records, request, successor);
+    }
     let mut transaction = Transaction::new(records);
     let mut next = successor.value.clone();
     let keyspace = next.keyspace.get_or_insert_default();

@@ -1,0 +1,86 @@
+//! The exchange of a suspended etcd keyspace for another one, with which a migration starts over.
+//!
+//! Neither keyspace serves clients, so one transaction swaps the names and begins the drop. Unlike
+//! a drop and a creation, it never leaves the name unused, so it works for a built-in one too.
+
+use holdfast_gateway::api::ApiError;
+use holdfast_wire::system::v1::KeyspaceRecord;
+use holdfast_wire::v1;
+
+use super::check_replaceable;
+use crate::keyspaces::dropping::id_of;
+use crate::system_range::layout::{self, Records, Versioned};
+use crate::system_range::transaction::Transaction;
+
+/// Returns the transaction that gives the name to `successor`, which must be settled, and drops the
+/// keyspace that had it.
+pub(super) fn exchange(
+    records: &Records,
+    request: &v1::ReplaceKeyspaceRequest,
+    successor: &Versioned<KeyspaceRecord>,
+) -> Result<Transaction, ApiError> {
+    let v1::ReplaceKeyspaceRequest { name, with, discard_id, .. } = request;
+    let replaced = records.keyspaces.get(name);
+    let replaced = replaced.ok_or_else(|| ApiError::UnknownKeyspace(name.clone()))?;
+    let id = id_of(&replaced.value);
+    if id != *discard_id {
+        let text = format!("keyspace {name:?} has ID {id}, not {discard_id}");
+        return Err(ApiError::FailedPrecondition(text));
+    }
+    check_replaceable(records, name, &replaced.value, suspended(with, &successor.value)?)?;
+    suspended(name, &replaced.value)?;
+    let dropped = KeyspaceRecord { dropping: true, ..renamed(&replaced.value, with) };
+    let mut transaction = Transaction::new(records);
+    transaction.put(
+        layout::keyspace_key(name),
+        replaced.revision,
+        &renamed(&successor.value, name),
+    );
+    transaction.put(layout::keyspace_key(with), successor.revision, &dropped);
+    Ok(transaction)
+}
+
+fn suspended<'a>(name: &str, record: &'a KeyspaceRecord) -> Result<&'a v1::Keyspace, ApiError> {
+    let is_fit = |one: &&v1::Keyspace| one.suspended && one.kind() == v1::KeyspaceKind::Etcd;
+    record.keyspace.as_ref().filter(is_fit).ok_or_else(|| {
+        ApiError::FailedPrecondition(format!("keyspace {name:?} is not a suspended etcd keyspace"))
+    })
+}
+
+/// Leaves `original_name` as it is, because it marks the keyspaces that a restore has set aside or
+/// put into service.
+fn renamed(record: &KeyspaceRecord, name: &str) -> KeyspaceRecord {
+    let mut next = record.clone();
+    name.clone_into(&mut next.keyspace.get_or_insert_default().name);
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{begin, records, request};
+    use super::super::{Progress, progress};
+    use super::*;
+
+    fn keyspace<'a>(records: &'a mut Records, name: &str) -> &'a mut v1::Keyspace {
+        records.keyspaces.get_mut(name).unwrap().value.keyspace.as_mut().unwrap()
+    }
+
+    #[test]
+    fn exchange_needs_two_suspended_etcd_keyspaces_and_is_one_step() {
+        let mut records = records();
+        let of =
+            |discard_id| v1::ReplaceKeyspaceRequest { discard_id, ..request("shop", "copy", 4) };
+        assert!(begin(&mut records, &of(3)).unwrap_err().contains("\"copy\" is not a suspended"));
+        for name in ["shop", "copy"] {
+            keyspace(&mut records, name).set_kind(v1::KeyspaceKind::Etcd);
+        }
+        assert!(begin(&mut records, &of(3)).unwrap_err().contains("\"shop\" is not a suspended"));
+        keyspace(&mut records, "shop").suspended = true;
+        assert!(begin(&mut records, &of(5)).unwrap_err().contains("has ID 3, not 5"));
+        begin(&mut records, &of(3)).unwrap();
+        assert!(matches!(progress(&records, &of(3)), Ok(Progress::Done { .. })));
+        assert!(records.keyspaces["copy"].value.dropping);
+        let new = keyspace(&mut records, "shop");
+        assert!(new.id == 4 && new.name == "shop" && new.suspended && new.original_name.is_empty());
+    }
+}
