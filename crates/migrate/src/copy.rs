@@ -89,6 +89,37 @@ impl<'a, D: Destination> State<'a, D> {
         Ok(if is_empty { Existing::Empty } else { Existing::Data })
     }
 
+    /// Returns the keyspace if it is suspended and has never been used, as after an exchange.
+    pub async fn unused(&self, destination: &D) -> Result<Option<Place>> {
+        let Self::Other(place, status) = self else { return Ok(None) };
+        let is_new = revision_of(status) <= 1 && place.keyspace.original_name.is_empty();
+        let is_unused =
+            status.suspended && is_new && self.existing(destination).await? == Existing::Empty;
+        Ok(is_unused.then(|| place.clone()))
+    }
+
+    /// Returns the keyspace and its status, unless it is missing or its data is incomplete.
+    pub async fn complete(self, destination: &D) -> Result<(Place, FillResponse)> {
+        let problem = match &self {
+            Self::Missing => "does not exist",
+            Self::Copy(_) => {
+                "has an unfinished migration; complete it, or run `holdfast etcd abort`"
+            }
+            Self::Other(_, status) if !status.cursor.is_empty() => {
+                "belongs to a restore; use `holdfast restore` or `holdfast keyspace replace`"
+            }
+            Self::Other(place, status)
+                if may_be_recreated(place, status)
+                    && self.existing(destination).await? == Existing::Empty =>
+            {
+                "has lost its data in a recovery, and awaits its restore; complete `holdfast \
+                 cluster recover`"
+            }
+            Self::Other(place, status) => return Ok((place.clone(), status.clone())),
+        };
+        Err(Error::Invalid(format!("keyspace {:?} {problem}", destination.name())))
+    }
+
     /// Refuses a keyspace that has data, or a copy of another source than `origin`.
     pub async fn admit(&self, destination: &D, origin: Origin) -> Result<Existing> {
         if let Self::Copy(copy) = self {
@@ -102,22 +133,26 @@ impl<'a, D: Destination> State<'a, D> {
 
     /// Returns an unused, suspended keyspace with the cursor `first`. Any copy is discarded.
     pub async fn start(self, destination: &'a D, first: Cursor) -> Result<Copy<'a, D>> {
-        let settings = self.settings();
         match self {
-            Self::Missing => {}
-            Self::Copy(copy) => copy.discard(first.owner).await?,
+            Self::Missing => match destination.create(&v1::Keyspace::default(), true).await {
+                Err(Error::Cluster(holdfast_client::Error::AlreadyExists(_))) => {
+                    return Err(Error::Overtaken);
+                }
+                created => created?,
+            },
+            Self::Copy(mut copy) => {
+                // The cursor changes first, so that no process resumes the copy meanwhile.
+                copy.set(Cursor { owner: first.owner, ..copy.cursor.at(Stage::Discarded) }).await?;
+                copy.exchange().await?;
+            }
             Self::Other(place, before) => {
                 let (copy, is_used) = occupy(destination, place, before.suspended, &first).await?;
                 if !is_used {
                     return Ok(copy);
                 }
-                destination.delete(&copy.place).await?;
+                copy.exchange().await?;
             }
         }
-        match destination.create(&settings, true).await {
-            Err(Error::Cluster(holdfast_client::Error::AlreadyExists(_))) => Err(Error::Overtaken),
-            created => created,
-        }?;
         let place = destination.find().await?.ok_or(Error::Overtaken)?;
         match occupy(destination, place, true, &first).await? {
             (copy, false) => Ok(copy),
@@ -186,15 +221,30 @@ impl<D: Destination> Copy<'_, D> {
         Err(Error::Overtaken)
     }
 
-    /// Drops the keyspace. The cursor changes first, so that no process resumes it meanwhile.
-    async fn discard(mut self, owner: u64) -> Result<()> {
-        self.set(Cursor { owner, ..self.cursor.at(Stage::Discarded) }).await?;
-        self.destination.delete(&self.place).await
+    /// Replaces a discarded copy with an unused, suspended keyspace.
+    pub async fn exchange(&self) -> Result<()> {
+        assert_eq!(self.cursor.stage, Stage::Discarded);
+        let Self { destination, place, .. } = self;
+        // This restores the mark of the keyspace if a resume has failed after clearing it.
+        let status = persist(PATIENCE, async || destination.suspend(place).await).await?;
+        if status.cursor.is_empty() {
+            persist(PATIENCE, async || destination.resume(place).await).await?;
+            return Err(Error::Overtaken);
+        }
+        destination.exchange(place).await
     }
 
-    /// Puts the keyspace into service. `command` is the one that can complete the step.
+    /// Puts the keyspace into service. `command` is the one that can complete the step. No attempt
+    /// starts after another process has changed the cursor.
     pub async fn resume(&self, command: &str) -> Result<()> {
-        let resumed = persist(PATIENCE, async || self.destination.resume(&self.place).await).await;
+        let attempt = async || {
+            let status = self.destination.import(probe_of(&self.place)).await?;
+            if status.suspended && status.cursor != self.cursor.encode() {
+                return Err(Error::Overtaken);
+            }
+            self.destination.resume(&self.place).await
+        };
+        let resumed = persist(PATIENCE, attempt).await;
         resumed.map(drop).map_err(|error| {
             Error::Unknown(format!(
                 "the copy is complete, but keyspace {:?} may still be suspended; if `holdfast \
@@ -248,16 +298,28 @@ async fn swap(
     if status.cursor == request.cursor { Ok(()) } else { Err(Error::Overtaken) }
 }
 
-/// Returns the status of the range, through an import after a cursor that no range has.
-async fn probe(destination: &impl Destination, place: &Place) -> Result<FillResponse> {
+/// Returns the status of the range.
+pub async fn probe(destination: &impl Destination, place: &Place) -> Result<FillResponse> {
+    persist(PATIENCE, async || destination.import(probe_of(place)).await).await
+}
+
+/// Returns an import after a cursor that no range has.
+fn probe_of(place: &Place) -> ImportRequest {
     let (after, cursor) = (Bytes::from_static(b"\xff"), Bytes::from_static(b"\xff\xff"));
-    let request = ImportRequest { range_id: place.range_id, after, cursor, ..<_>::default() };
-    persist(PATIENCE, async || destination.import(request.clone()).await).await
+    ImportRequest { range_id: place.range_id, after, cursor, ..<_>::default() }
+}
+
+/// Returns whether an empty range looks as a recovery creates it: suspended and advanced, in a
+/// keyspace without the mark. An export of an empty keyspace sets the mark.
+fn may_be_recreated(place: &Place, status: &FillResponse) -> bool {
+    let is_advanced =
+        status.compact_revision > 1 && status.compact_revision + 1 >= revision_of(status);
+    status.suspended && !place.keyspace.suspended && is_advanced
 }
 
 fn not_empty(name: &str) -> Error {
     Error::Invalid(format!(
         "keyspace {name:?} is not empty, and was left unchanged; unless it has the result of this \
-         migration already, choose another one with --keyspace, or drop it"
+         migration already, choose another one with --keyspace, or delete its data"
     ))
 }

@@ -15,6 +15,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+/// `Backup.Suspend` recognizes a copy by the first four bytes.
 const MAGIC: &[u8] = b"etcd\x01";
 /// The space for member URLs in a cursor, which has at most 8 KiB.
 pub const MEMBERS_BYTES_MAX: usize = 8_000;
@@ -41,8 +42,10 @@ pub enum Stage {
     Switching = 2,
     /// No member of etcd responds, so the keyspace is to be resumed.
     Switched = 3,
-    /// The keyspace is to be dropped.
+    /// The keyspace is to be exchanged for an unused one.
     Discarded = 4,
+    /// A file is imported and verified, so the keyspace is to be resumed.
+    Verified = 5,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +115,7 @@ impl Cursor {
 
     /// Returns `None` for a cursor that no migration has written.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        use Stage::{Discarded, Following, Loading, Switched, Switching};
+        use Stage::{Discarded, Following, Loading, Switched, Switching, Verified};
         let mut rest = bytes.strip_prefix(MAGIC)?;
         let sequence = rest.try_get_u64().ok()?;
         let origin = match (rest.try_get_u8().ok()?, rest.try_get_u64().ok()?) {
@@ -120,7 +123,7 @@ impl Cursor {
             (1, cluster_id) => Origin::Etcd(cluster_id),
             _ => return None,
         };
-        let stages = [Loading, Following, Switching, Switched, Discarded];
+        let stages = [Loading, Following, Switching, Switched, Discarded, Verified];
         Some(Self {
             sequence,
             origin,

@@ -9,7 +9,9 @@ use holdfast_wire::v1::{
     self, BackupPart, BackupReadRequest, BackupReadResponse, EtcdAuth, FillRequest, FillResponse,
     ImportRequest, KeyVersion, KeyspaceKind, SavedLease,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
+use crate::copy::State;
 use crate::retry::{PATIENCE, persist};
 use crate::{Error, Result};
 
@@ -29,7 +31,16 @@ pub struct Place {
     pub range_id: u64,
 }
 
-/// The requests about one keyspace name. All but `create` and `delete` are safe to repeat.
+/// The properties of the cluster that a migration depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterFacts {
+    /// The cluster ID.
+    pub id: Bytes,
+    /// Whether authentication is enabled for the cluster.
+    pub has_users: bool,
+}
+
+/// The requests about one keyspace name. All but `create` and `exchange` are safe to repeat.
 ///
 /// # Errors
 /// Every method returns [`Error::Cluster`] if its request fails.
@@ -40,8 +51,11 @@ pub trait Destination {
     async fn find(&self) -> Result<Option<Place>>;
     /// Creates an etcd keyspace with the settings of `like`.
     async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()>;
-    /// Drops the keyspace by its ID.
-    async fn delete(&self, place: &Place) -> Result<()>;
+    /// Replaces the keyspace, which must be marked as suspended, with an unused, suspended one that
+    /// has the same settings. Returns [`Error::Overtaken`] if the name has another keyspace.
+    async fn exchange(&self, place: &Place) -> Result<()>;
+    /// Returns the properties of the cluster.
+    async fn cluster(&self) -> Result<ClusterFacts>;
     /// Makes the keyspace reject clients.
     async fn suspend(&self, place: &Place) -> Result<FillResponse>;
     /// Makes the keyspace serve clients.
@@ -73,6 +87,46 @@ impl ClusterKeyspace {
     pub fn new(backups: Backups, name: impl Into<String>) -> Self {
         Self { backups, name: name.into() }
     }
+
+    /// Creates this keyspace as the successor of `like`, unless an interrupted exchange has.
+    async fn provide(&self, like: &v1::Keyspace) -> Result<Place> {
+        let state = State::of(self).await?;
+        if !matches!(state, State::Missing) {
+            let Some(place) = state.unused(self).await? else {
+                return Err(Error::Invalid(format!(
+                    "the migration needs the name {:?} for a temporary keyspace, but a keyspace \
+                     with that name is in use; drop it, and try again",
+                    self.name
+                )));
+            };
+            if creation("", &place.keyspace, true) == creation("", like, true) {
+                return Ok(place);
+            }
+            self.delete(&place).await?;
+        }
+        self.create(like, true).await?;
+        self.find().await?.ok_or(Error::Overtaken)
+    }
+
+    async fn delete(&self, place: &Place) -> Result<()> {
+        let (name, id) = (self.name.clone(), place.keyspace.id);
+        Ok(self.backups.drop_keyspace(v1::DropKeyspaceRequest { name, id, force: false }).await?)
+    }
+}
+
+/// Returns the request that creates an etcd keyspace with the settings of `like`.
+fn creation(name: &str, like: &v1::Keyspace, is_suspended: bool) -> v1::CreateKeyspaceRequest {
+    v1::CreateKeyspaceRequest {
+        name: name.to_owned(),
+        ranges: 1,
+        replication_factor: like.replication_factor_requested,
+        history: like.history,
+        compaction: like.compaction,
+        kind: KeyspaceKind::Etcd.into(),
+        quota_bytes: like.quota_bytes,
+        limits: like.limits,
+        suspended: is_suspended,
+    }
 }
 
 impl Destination for ClusterKeyspace {
@@ -95,24 +149,35 @@ impl Destination for ClusterKeyspace {
     }
 
     async fn create(&self, like: &v1::Keyspace, is_suspended: bool) -> Result<()> {
-        let request = v1::CreateKeyspaceRequest {
-            name: self.name.clone(),
-            ranges: 1,
-            replication_factor: like.replication_factor_requested,
-            history: like.history,
-            compaction: like.compaction,
-            kind: KeyspaceKind::Etcd.into(),
-            quota_bytes: like.quota_bytes,
-            limits: like.limits,
-            suspended: is_suspended,
-        };
-        self.backups.create_keyspace(request).await?;
+        self.backups.create_keyspace(creation(&self.name, like, is_suspended)).await?;
         Ok(())
     }
 
-    async fn delete(&self, place: &Place) -> Result<()> {
-        let (name, id) = (self.name.clone(), place.keyspace.id);
-        Ok(self.backups.drop_keyspace(v1::DropKeyspaceRequest { name, id, force: false }).await?)
+    async fn exchange(&self, place: &Place) -> Result<()> {
+        let discard_id = place.keyspace.id;
+        let is_current = |now: &Place| now.keyspace.id == discard_id;
+        // The settings may have been altered while the copy was filled.
+        let settings = self.find().await?.filter(is_current).ok_or(Error::Overtaken)?.keyspace;
+        // The old keyspace has this name until it is gone, so the next exchange needs another one.
+        let with = format!("migration-{:016x}-{discard_id}", xxh3_64(self.name.as_bytes()));
+        let spare = Self::new(self.backups.clone(), with.clone());
+        let successor = spare.provide(&settings).await?;
+        let (name, with_id) = (self.name.clone(), successor.keyspace.id);
+        let request =
+            v1::ReplaceKeyspaceRequest { name, with, with_id, discard_id, ..<_>::default() };
+        let Err(error) = self.backups.replace_keyspace(request).await else { return Ok(()) };
+        match self.find().await.ok().flatten().map(|now| now.keyspace.id) {
+            Some(id) if id == with_id => Ok(()),
+            Some(id) if id != discard_id => {
+                spare.delete(&successor).await.and(Err(Error::Overtaken))
+            }
+            _ => Err(error.into()),
+        }
+    }
+
+    async fn cluster(&self) -> Result<ClusterFacts> {
+        let map = self.backups.current_map().await?;
+        Ok(ClusterFacts { id: map.cluster_id, has_users: map.has_users })
     }
 
     async fn suspend(&self, place: &Place) -> Result<FillResponse> {
@@ -162,7 +227,7 @@ impl Destination for ClusterKeyspace {
             return Err(Error::Invalid(format!(
                 "a migration requires cluster version {CLUSTER_VERSION_MIN}, but the cluster is \
                  at version {version}; upgrade all nodes, then run `holdfast cluster \
-                 finalize-upgrade`"
+                 upgrade --finalize`"
             )));
         }
         let nodes = self.backups.current_map().await?.nodes;

@@ -11,7 +11,7 @@ use holdfast_etcdfile::{Batch, Index, Step as WriteStep, Wanted};
 use holdfast_runtime::yield_now;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::copy::{State, revision_of};
+use crate::copy::{State, probe, revision_of};
 use crate::destination::{self, Destination, Pages, Place};
 use crate::retry::{PATIENCE, persist};
 use crate::{Error, Observer, Result, Step};
@@ -58,15 +58,7 @@ pub async fn export<W: Write>(
     interrupt: impl Future<Output = ()>,
     observer: &dyn Observer,
 ) -> Result<Exported> {
-    let name = source.name();
-    let (place, before) = match State::of(source).await? {
-        State::Other(place, status) => (place, status),
-        State::Missing => return Err(Error::Invalid(format!("keyspace {name:?} does not exist"))),
-        State::Copy(_) => {
-            let text = format!("keyspace {name:?} has an unfinished migration; complete it first");
-            return Err(Error::Invalid(text));
-        }
-    };
+    let (place, before) = State::of(source).await?.complete(source).await?;
     let is_suspended = options.suspend || before.suspended;
     let holder = format!("etcd-export-{:016x}", options.runner);
     // An interruption must not cancel this request, or it could take effect after the cleanup.
@@ -76,6 +68,12 @@ pub async fn export<W: Write>(
     };
     let work = async {
         let exported = write(source, &place, revision?, &mut file, spool, observer).await?;
+        if is_suspended {
+            let now = probe(source, &place).await?;
+            if !now.suspended || revision_of(&now) != exported.revision {
+                return Err(Error::Overtaken);
+            }
+        }
         commit(file)?;
         Ok(Exported { is_suspended, ..exported })
     };
@@ -87,6 +85,11 @@ pub async fn export<W: Write>(
         observer.warn(&format!("the keyspace keeps its history for up to 6 hours: {error}"));
     }
     match result {
+        // If the keyspace is suspended again, that is the work of another command.
+        Err(Error::Overtaken) => Err(Error::Failed(
+            "another command has resumed the keyspace during the export, so no file was written"
+                .into(),
+        )),
         Err(cause) if is_suspended && !before.suspended => Err(undo(source, &place, cause).await),
         result => result,
     }

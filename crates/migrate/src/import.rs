@@ -63,10 +63,11 @@ pub async fn import(
         state => state.start(destination, Cursor::new(origin, runner, false)).await?,
     };
     let revision = fill(&mut copy, plan, runner, observer).await.map_err(|error| {
-        error.leaving(
-            "the import has stopped, and the keyspace stays suspended; run the same command to \
-             continue, or `holdfast etcd abort` to discard the copy",
-        )
+        let ways = match copy.cursor.stage {
+            Stage::Verified => "run the same command to complete it",
+            _ => "run the same command to continue, or `holdfast etcd abort` to discard the copy",
+        };
+        error.leaving(format!("the import has stopped, and the keyspace stays suspended; {ways}"))
     })?;
     copy.resume("import").await?;
     Ok(revision)
@@ -83,11 +84,13 @@ async fn fill<D: Destination>(
     if copy.cursor.stage == Stage::Loading {
         load(copy, snapshot, survey, observer).await?;
     }
-    observer.step(Step::Verify);
-    verify(copy, snapshot, survey).await?;
+    if copy.cursor.stage != Stage::Verified {
+        observer.step(Step::Verify);
+        verify(copy, snapshot, survey).await?;
+        // It fails if the copy was discarded during the verification, and prevents that afterwards.
+        copy.set(copy.cursor.at(Stage::Verified)).await?;
+    }
     let revision = copy.cursor.revision;
-    // It fails if the copy was discarded during the verification.
-    copy.set(copy.cursor.clone()).await?;
     if survey.history.is_some() {
         return Ok(revision);
     }

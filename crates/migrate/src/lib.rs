@@ -7,7 +7,7 @@
 //! * A keyspace that holds data of its own is never changed, and a partial copy is never served.
 //! * Every change of a copy is a compare-and-swap on its cursor, so any process can continue.
 //! * A copy is resumed only while etcd's alarm blocks writes, and after no member responds.
-//! * Only alarms that a cut-over has raised are disarmed.
+//! * Only alarms that a cut-over to the same keyspace has raised are disarmed.
 //! Source: `docs/internals/migration.md`.
 
 // The futures run on the thread of the command, so they need no `Send` bound.
@@ -34,7 +34,7 @@ mod undo;
 
 pub use copy::{Existing, existing};
 pub use cut_over::{CutOver, CutOverOptions, CutOverPlan, Switch, cut_over, plan_cut_over};
-pub use destination::{ClusterKeyspace, Destination, Place};
+pub use destination::{ClusterFacts, ClusterKeyspace, Destination, Place};
 pub use error::{Error, ErrorKind, Result};
 pub use etcd::{
     AuthState, Credentials, Etcd, EtcdClient, Identity, Networks, Presence, WatchStream,

@@ -19,8 +19,8 @@ const HASH_BYTES_MAX: usize = 256;
 const AUTH_BYTES_MAX: usize = 15 << 20;
 /// An upper bound on the encoding of a record, apart from its byte strings.
 pub const RECORD_OVERHEAD_BYTES: usize = 64;
-/// The highest revision that a range accepts.
-const REVISION_MAX: u64 = 1 << 62;
+/// The highest revision that `Backup.Import` accepts.
+const REVISION_MAX: u64 = (1 << 53) - 2;
 
 /// The items that exceed a limit.
 #[derive(Debug, Default)]

@@ -1,10 +1,18 @@
 //! The ways out: abandoning a migration, and resuming a keyspace after an export.
 
-use crate::copy::State;
+use std::time::Duration;
+
+use holdfast_runtime::sleep;
+
+use crate::copy::{Copy, State};
 use crate::cursor::{Cursor, NOBODY, Origin, Stage};
-use crate::cut_over::alarm;
+use crate::cut_over::alarm::{self, Tag};
 use crate::destination::Destination;
+use crate::retry::{PATIENCE, persist};
 use crate::{Error, Etcd, Result};
+
+/// The time for which a cut-over's request to resume the keyspace may still be applied.
+const RESUME_IN_FLIGHT_MAX: Duration = PATIENCE;
 
 /// The result of [`abort`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,49 +21,87 @@ pub struct Aborted {
     pub has_discarded: bool,
     /// The number of alarms that were disarmed.
     pub alarms: usize,
+    /// The number of alarms that were kept, because they belong to another keyspace or cluster.
+    pub foreign_alarms: usize,
 }
 
 /// Replaces an unfinished copy with an empty keyspace that has the same settings. If `etcd` is
-/// given, also disarms the alarms that cut-overs have left there.
+/// given, also disarms the alarms that cut-overs to this keyspace have left there.
 ///
 /// # Errors
 /// [`Error::Invalid`] if the keyspace has replaced etcd, or is about to, or if a switch is in
 /// progress and `etcd` is not given.
 pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> Result<Aborted> {
     let state = State::of(destination).await?;
-    let mut alarms = Vec::new();
+    let (mut alarms, mut foreign) = (Vec::new(), Vec::new());
     if let Some(etcd) = etcd {
         let identity = etcd.identify().await?;
         // An etcd that a keyspace in service has replaced must not accept writes again.
         state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
         etcd.pin(&identity);
-        alarms = alarm::of_cut_overs(etcd).await?;
+        let tag = Tag::of(&destination.cluster().await?, destination.name());
+        (alarms, foreign) =
+            alarm::of_cut_overs(etcd).await?.into_iter().partition(|id| tag.owns(*id));
     }
     let mut copy = match state {
         State::Copy(copy) => Some(copy),
         State::Missing | State::Other(..) => None,
     };
     if let Some(copy) = &mut copy {
-        let stage = copy.cursor.stage;
-        if stage == Stage::Switched || (stage == Stage::Switching && etcd.is_none()) {
-            return Err(Error::Invalid(
-                "a cut-over has reached its switch, so this copy may be the only one; complete it \
-                 with `holdfast etcd cut-over`, or pass the URLs of an etcd that still runs"
-                    .into(),
-            ));
-        }
-        let discarded = |cursor: &Cursor| Cursor { owner: NOBODY, ..cursor.at(Stage::Discarded) };
-        let is_allowed = |now: Stage| now == stage || now == Stage::Following;
-        copy.update(|cursor| is_allowed(cursor.stage).then(|| discarded(cursor))).await?;
+        discard(copy, etcd, &alarms).await?;
     }
     if let Some(etcd) = etcd {
         alarm::disarm(etcd, &alarms).await?;
     }
     if let Some(copy) = &copy {
-        destination.delete(&copy.place).await?;
-        destination.create(&copy.place.keyspace, false).await?;
+        copy.exchange().await?;
     }
-    Ok(Aborted { has_discarded: copy.is_some(), alarms: alarms.len() })
+    // An earlier run may have stopped after its exchange.
+    let unused = State::of(destination).await?.unused(destination).await?;
+    if let Some(place) = &unused {
+        persist(PATIENCE, async || destination.resume(place).await).await?;
+    }
+    let has_discarded = copy.is_some() || unused.is_some();
+    Ok(Aborted { has_discarded, alarms: alarms.len(), foreign_alarms: foreign.len() })
+}
+
+/// Moves the copy to [`Stage::Discarded`], unless it is about to be put into service.
+async fn discard<D: Destination>(
+    copy: &mut Copy<'_, D>,
+    etcd: Option<&impl Etcd>,
+    alarms: &[u64],
+) -> Result<()> {
+    let stage = copy.cursor.stage;
+    let discarded = |cursor: &Cursor| Cursor { owner: NOBODY, ..cursor.at(Stage::Discarded) };
+    let refusal = match (stage, etcd) {
+        (Stage::Verified, _) => {
+            "the import is verified, and may be resuming the keyspace; complete it by running the \
+             same `holdfast etcd import` again"
+        }
+        (Stage::Switching | Stage::Switched, None) => {
+            "a cut-over has reached its switch, so this copy may be the only one; complete it \
+             with `holdfast etcd cut-over`, or pass the URLs of an etcd that still runs"
+        }
+        (Stage::Switched, Some(etcd))
+            if alarms.contains(&copy.cursor.alarm)
+                && etcd.revision().await? <= copy.cursor.revision =>
+        {
+            "a cut-over has switched, and etcd has not changed since; stop etcd and run `holdfast \
+             etcd cut-over`, or, to stay with etcd, run `etcdctl alarm disarm` and then this \
+             command again"
+        }
+        (Stage::Switched, Some(_)) => {
+            // This stops further attempts to resume. One that succeeds still clears the cursor.
+            copy.set(Cursor { owner: NOBODY, ..copy.cursor.clone() }).await?;
+            sleep(RESUME_IN_FLIGHT_MAX).await;
+            return copy.set(discarded(&copy.cursor)).await;
+        }
+        _ => {
+            let is_allowed = |now: Stage| now == stage || now == Stage::Following;
+            return copy.update(|now| is_allowed(now.stage).then(|| discarded(now))).await;
+        }
+    };
+    Err(Error::Invalid(refusal.into()))
 }
 
 /// Makes a keyspace that an export has suspended serve clients again. Returns whether it was
@@ -64,16 +110,7 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
 /// # Errors
 /// [`Error::Invalid`] if the keyspace is missing, or belongs to a migration or a restore.
 pub async fn resume(destination: &impl Destination) -> Result<bool> {
-    let problem = match State::of(destination).await? {
-        State::Missing => "does not exist",
-        State::Copy(_) => "has an unfinished migration; complete it, or run `holdfast etcd abort`",
-        State::Other(_, status) if !status.cursor.is_empty() => {
-            "belongs to a restore; use `holdfast restore` or `holdfast keyspace replace`"
-        }
-        State::Other(place, status) => {
-            destination.resume(&place).await?;
-            return Ok(status.suspended || place.keyspace.suspended);
-        }
-    };
-    Err(Error::Invalid(format!("keyspace {:?} {problem}", destination.name())))
+    let (place, status) = State::of(destination).await?.complete(destination).await?;
+    destination.resume(&place).await?;
+    Ok(status.suspended || place.keyspace.suspended)
 }

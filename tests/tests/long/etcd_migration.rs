@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::{Result, ensure};
 use holdfast_client::{Client, Entry};
 use holdfast_tests::{Cli, Options, scenario};
-use holdfast_wire::etcd::etcdserverpb::PutRequest;
+use holdfast_wire::etcd::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use holdfast_wire::v1::{CutRequest, FillRequest, ImportRequest};
 use serde_json::Value;
 
 use crate::support::etcd;
@@ -42,6 +43,9 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
         let exported = json(&cli, &format!("etcd export {file} --suspend --yes"))?;
         ensure!(exported["keys"] == 3 && exported["suspended"] == true, "{exported}");
         ensure!(path.metadata()?.permissions().mode() & 0o777 == 0o600);
+        let backups = Client::builder([node.client.clone()]).build()?.backups();
+        let cut = CutRequest { holder: "test".into(), keep_ms: 60_000, ..<_>::default() };
+        ensure!(backups.cut(cut).await?.keyspaces.iter().any(|one| one.name == "etcd"));
         ensure!(json(&cli, "etcd resume --yes")?["resumed"] == true);
         refuses(&cli, &format!("etcd export {file}"), "add --yes")?;
 
@@ -61,6 +65,41 @@ fn export_imports_with_equal_keys_and_bad_imports_change_nothing() {
         fs::write(&path, damaged)?;
         refuses(&cli, &format!("--keyspace damaged etcd import {file} --yes"), "SHA-256")?;
         ensure!(!cli.run("keyspace list")?.expect_code(0)?.text().contains("damaged"));
+        Ok(())
+    });
+}
+
+#[test]
+fn built_in_keyspace_is_exchanged_by_an_import_and_by_an_abort() {
+    scenario(Options::nodes(1), async |cluster| {
+        let (cli, node) = (cluster.cli(), cluster.node(1));
+        let file = node.folder().join("export.db").display().to_string();
+        let mut kv = etcd::kv(&node.client).await?;
+        let delete = || DeleteRangeRequest { key: "a".into(), ..<_>::default() };
+        cli.run("keyspace alter etcd --quota 1GiB")?.expect_code(0)?;
+        kv.put(etcd::put("a", "1")).await?;
+        let original = entries(&node.client, "etcd").await?;
+        json(&cli, &format!("etcd export {file} --yes"))?;
+        kv.delete_range(delete()).await?;
+        json(&cli, &format!("etcd import {file} --exact --yes"))?;
+        ensure!(entries(&node.client, "etcd").await? == original);
+
+        // The cursor of an import that was killed at its start.
+        kv.delete_range(delete()).await?;
+        let backups = Client::builder([node.client.clone()]).build()?.backups();
+        let map = backups.current_map().await?;
+        let id = map.keyspaces.iter().find(|one| one.name == "etcd").unwrap().id;
+        let range_id = map.ranges.iter().find(|one| one.keyspace_id == id).unwrap().id;
+        backups.suspend(FillRequest { range_id }).await?;
+        let cursor = [&b"etcd\x01"[..], &[0; 59]].concat().into();
+        backups.import(ImportRequest { range_id, cursor, ..<_>::default() }).await?;
+        ensure!(json(&cli, "etcd abort --yes")?["discarded"] == true);
+
+        kv.put(etcd::put("b", "2")).await?;
+        let keyspaces = backups.current_map().await?.keyspaces;
+        let new = keyspaces.iter().find(|one| one.name == "etcd").unwrap();
+        ensure!(new.id != id && new.quota_bytes == 1 << 30 && !new.suspended, "{new:?}");
+        ensure!(keyspaces.len() == map.keyspaces.len(), "{keyspaces:?}");
         Ok(())
     });
 }

@@ -31,12 +31,14 @@ pub async fn follow(
     let (existing, state) = existing_words(plan.existing);
     let mut document = json!({
         "keyspace": name, "existing": existing, "etcd_cluster_id": id, "revision": plan.revision,
+        "warnings": plan.warnings,
     });
     let text = format!(
         "Copy etcd cluster {id}, now at revision {}, into keyspace {name}, which {state}.\n\
          The keyspace rejects clients until `holdfast etcd cut-over` or `holdfast etcd abort`.",
         plan.revision
     );
+    let text = with_warnings(text, &plan.warnings);
     if !confirmation.ask(cli.output, &Plan { text, document: document.clone() })? {
         return Ok(());
     }

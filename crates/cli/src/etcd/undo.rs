@@ -4,7 +4,7 @@ use anyhow::Result;
 use holdfast_migrate::{self as migrate, ClusterKeyspace, Etcd, Existing};
 use serde_json::json;
 
-use super::{count, existing_words, failure, report};
+use super::{count, existing_words, failure, report, with_warnings};
 use crate::args::Cli;
 use crate::confirm::{Confirmation, Plan};
 
@@ -22,7 +22,7 @@ pub async fn abort(
         _ => format!("Keyspace {name} has no unfinished copy, and stays as it is."),
     };
     text += match etcd {
-        Some(_) => "\nDisarm the alarms that cut-overs have left in etcd.",
+        Some(_) => "\nDisarm the alarms that cut-overs to this keyspace have left in etcd.",
         None => "\nIf a cut-over was killed, pass etcd's URLs to disarm its alarm too.",
     };
     let mut document = json!({"keyspace": name, "existing": existing_words(existing).0});
@@ -39,7 +39,15 @@ pub async fn abort(
     if etcd.is_some() {
         text += &format!("; disarmed {}", count(aborted.alarms as u64, "alarm"));
     }
-    report(cli, &document, &text)
+    document["foreign_alarms"] = aborted.foreign_alarms.into();
+    let warning = (aborted.foreign_alarms > 0).then(|| {
+        format!(
+            "etcd still rejects writes: it has {} from a cut-over to another keyspace or cluster; \
+             check --keyspace and the endpoints",
+            count(aborted.foreign_alarms as u64, "alarm")
+        )
+    });
+    report(cli, &document, &with_warnings(text, warning.as_slice()))
 }
 
 /// Runs `holdfast etcd resume`.

@@ -2,15 +2,17 @@
 //!
 //! etcd accepts an alarm for any member ID, and rejects writes until all alarms are disarmed. Each
 //! cut-over uses an ID of its own with a common prefix. So it never disarms the alarm of a member
-//! that is really corrupt, and it recognizes those that an interrupted cut-over has left.
+//! that is really corrupt, and it recognizes those that an interrupted cut-over has left. The ID
+//! also identifies the keyspace, because only its cursor shows whether an alarm is still needed.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use holdfast_runtime::sleep;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::retry::{PATIENCE, Stopwatch, persist};
-use crate::{Error, Etcd, Result};
+use crate::{ClusterFacts, Error, Etcd, Result};
 
 /// The upper 32 bits of the member IDs: "HOLD".
 const PREFIX: u64 = 0x484f_4c44;
@@ -18,6 +20,37 @@ const PREFIX: u64 = 0x484f_4c44;
 /// timeout with the default election timeout.
 const IN_FLIGHT_MAX: Duration = Duration::from_secs(7);
 const RECHECK_PAUSE: Duration = Duration::from_millis(250);
+
+/// The upper 48 bits of the alarms of one keyspace: the prefix, and a hash of the cluster ID and
+/// the name. The lower 16 bits distinguish its cut-overs.
+#[derive(Clone, Copy, Debug)]
+pub struct Tag(u64);
+
+impl Tag {
+    pub fn of(cluster: &ClusterFacts, keyspace: &str) -> Self {
+        let hash = xxh3_64(&[&cluster.id[..], keyspace.as_bytes()].concat());
+        Self((PREFIX << 16) | (hash >> 48))
+    }
+
+    pub fn owns(self, member_id: u64) -> bool {
+        member_id >> 16 == self.0
+    }
+
+    /// Refuses an etcd that has found itself corrupt, or that another migration has blocked.
+    pub fn check(self, alarms: &[u64]) -> Result<()> {
+        let Some(id) = alarms.iter().find(|id| !self.owns(**id)) else { return Ok(()) };
+        Err(Error::Invalid(match is_of_cut_over(*id) {
+            true => format!(
+                "etcd has the alarm {id:x} of a cut-over to another keyspace or cluster; check \
+                 --keyspace and the endpoints, or abort that migration first"
+            ),
+            false => format!(
+                "etcd has a CORRUPT alarm for member {id:x}, so its data may be damaged; resolve \
+                 that first"
+            ),
+        }))
+    }
+}
 
 /// The alarm of one cut-over. It records its state, so that it survives a canceled request.
 pub struct Alarm {
@@ -29,14 +62,18 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    pub fn of_runner(runner: u64) -> Self {
-        let id = (PREFIX << 32) | (runner & u64::from(u32::MAX));
+    pub fn of_runner(tag: Tag, runner: u64) -> Self {
+        let id = (tag.0 << 16) | (runner & u64::from(u16::MAX));
         Self { id, raised: Cell::new(None), unconfirmed: Cell::new(0) }
     }
 
     /// Takes charge of the alarm of an interrupted cut-over.
     pub fn adopt(id: u64) -> Self {
         Self { id, raised: Cell::new(Some(Stopwatch::start())), unconfirmed: Cell::new(0) }
+    }
+
+    pub fn tag(&self) -> Tag {
+        Tag(self.id >> 16)
     }
 
     /// Returns whether the alarm may have been raised.
@@ -92,15 +129,4 @@ pub async fn disarm(etcd: &impl Etcd, ids: &[u64]) -> Result<()> {
         persist(PATIENCE, async || etcd.set_alarm(*id, false).await).await?;
     }
     Ok(())
-}
-
-/// Refuses an etcd that has found itself corrupt.
-pub fn check_members(alarms: &[u64]) -> Result<()> {
-    match alarms.iter().find(|id| !is_of_cut_over(**id)) {
-        None => Ok(()),
-        Some(id) => Err(Error::Invalid(format!(
-            "etcd has a CORRUPT alarm for member {id:x}, so its data may be damaged; resolve that \
-             first"
-        ))),
-    }
 }

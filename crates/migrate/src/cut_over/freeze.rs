@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use holdfast_runtime::{sleep, timeout};
 
-use super::alarm::{self, Alarm};
+use super::alarm::{self, Alarm, Tag};
 use crate::compare::Sides;
 use crate::copy::Copy;
 use crate::cursor::{Cursor, Stage};
@@ -33,7 +33,7 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
     identity: &Identity,
     alarm: &Alarm,
 ) -> Result<Copy<'a, D>> {
-    let (mut follower, compared) = Box::pin(prepare(migration, identity)).await?;
+    let (mut follower, compared) = Box::pin(prepare(migration, identity, alarm.tag())).await?;
     // Members may have been added since the plan was made.
     let mut members = persist(PATIENCE, async || migration.etcd.identify().await).await?.urls;
     members.extend(identity.urls.iter().cloned());
@@ -51,9 +51,11 @@ pub async fn freeze<'a, E: Etcd, D: Destination>(
 async fn prepare<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
     identity: &Identity,
+    tag: Tag,
 ) -> Result<(Box<Follower<'a, E, D>>, u64)> {
     // They are listed before the copy is taken over, so no cut-over can still rely on them.
     let mut stale = alarm::of_cut_overs(migration.etcd).await?;
+    tag.check(&stale)?;
     let mut session = Session::new(migration, identity.cluster_id, true);
     loop {
         let error = match session.look().await {
@@ -156,7 +158,7 @@ async fn finish<E: Etcd, D: Destination>(
     futures_util::try_join!(sides.compare_changes(compared, revision), unversioned)?;
     follower.compact().await?;
     let alarms = persist(PATIENCE, async || etcd.alarms().await).await?;
-    alarm::check_members(&alarms)?;
+    alarm.tag().check(&alarms)?;
     if !alarms.contains(&alarm.id) || follower.target(PATIENCE).await? != revision {
         return Err(Error::Failed("something else has disarmed the alarm".into()));
     }

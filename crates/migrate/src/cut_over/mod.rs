@@ -22,7 +22,7 @@ use crate::follow::{Follower, plan_follow};
 use crate::retry::{Stopwatch, persist};
 use crate::{AuthState, Error, Etcd, Identity, Migration, Presence, Result, Step};
 
-use alarm::Alarm;
+use alarm::{Alarm, Tag};
 use switch::{Census, Verdict, switch_over, unclear};
 
 /// The time for which a rollback waits for Holdfast, while etcd's writers are still blocked.
@@ -64,6 +64,7 @@ pub struct CutOverPlan {
     pub is_continued: bool,
     /// Facts that the operator should know before confirming.
     pub warnings: Vec<String>,
+    tag: Tag,
 }
 
 /// The result of a cut-over.
@@ -89,24 +90,23 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
     options: CutOverOptions,
 ) -> Result<CutOverPlan> {
     let etcd = migration.etcd;
-    if let Some((copy, identity, is_running)) = interrupted(migration).await? {
+    if let Some((copy, identity, is_running)) = interrupted(migration, options).await? {
         let revision = copy.cursor.revision;
         let warning = format!(
             "etcd does not respond; the copy has all its writes only if nobody has disarmed the \
              alarm at revision {revision}"
         );
-        let is_uncertain = !is_running && copy.cursor.stage == Stage::Switching;
-        let warnings = Vec::from_iter(is_uncertain.then_some(warning));
-        let existing = Existing::Copy;
-        return Ok(CutOverPlan { identity, revision, existing, is_continued: true, warnings });
+        let warnings = Vec::from_iter((!is_running).then_some(warning));
+        let (existing, tag) = (Existing::Copy, Alarm::adopt(copy.cursor.alarm).tag());
+        return Ok(CutOverPlan { identity, revision, existing, is_continued: true, warnings, tag });
     }
     let plan = plan_follow(migration).await.map_err(|error| match error {
         Error::Unavailable(_) => error.leaving("nothing was changed, as a cut-over needs etcd"),
         error => error,
     })?;
-    alarm::check_members(&etcd.alarms().await?)?;
+    plan.tag.check(&etcd.alarms().await?)?;
     check_size(&plan.identity.urls)?;
-    let mut warnings = Vec::new();
+    let mut warnings = plan.warnings;
     for (url, presence) in Census::take(etcd, &plan.identity.urls).await.0 {
         match presence {
             Presence::Member(_) => {}
@@ -128,7 +128,7 @@ pub async fn plan_cut_over<E: Etcd, D: Destination>(
         warnings.push(text.into());
     }
     let (identity, revision, existing) = (plan.identity, plan.revision, plan.existing);
-    Ok(CutOverPlan { identity, revision, existing, is_continued: false, warnings })
+    Ok(CutOverPlan { identity, revision, existing, is_continued: false, warnings, tag: plan.tag })
 }
 
 /// Carries out the cut-over. Without `switch`, it waits for the operator to stop etcd. When
@@ -148,7 +148,7 @@ pub async fn cut_over<E: Etcd, D: Destination>(
     if plan.is_continued {
         return Box::pin(continue_switch(migration, options, switch, interrupt)).await;
     }
-    let alarm = Alarm::of_runner(migration.runner);
+    let alarm = Alarm::of_runner(plan.tag, migration.runner);
     let frozen = tokio::select! {
         biased;
         () = &mut interrupt => Err(Error::Interrupted),
@@ -161,9 +161,10 @@ pub async fn cut_over<E: Etcd, D: Destination>(
 }
 
 /// Returns the copy of a cut-over that has reached its switch, unless etcd shows that the alarm is
-/// gone. Also returns whether a member responds.
+/// gone. Also returns whether a member responds, which is an error after the switch.
 async fn interrupted<'a, E: Etcd, D: Destination>(
     migration: Migration<'a, E, D>,
+    options: CutOverOptions,
 ) -> Result<Option<(Copy<'a, D>, Identity, bool)>> {
     let etcd = migration.etcd;
     let State::Copy(copy) = State::of(migration.destination).await? else { return Ok(None) };
@@ -175,8 +176,12 @@ async fn interrupted<'a, E: Etcd, D: Destination>(
     }
     let identity = Identity { cluster_id, urls: copy.cursor.members.clone() };
     etcd.pin(&identity);
-    let is_running = Census::take(etcd, &identity.urls).await.has_member();
-    if is_running && stage == Stage::Switching {
+    let census = Census::take(etcd, &identity.urls).await;
+    if stage == Stage::Switched {
+        census.check_still_stopped(copy.cursor.revision, options.assume_stopped)?;
+    }
+    let is_running = census.has_member();
+    if is_running {
         let state = async || Ok((etcd.alarms().await?, etcd.revision().await?));
         match persist(QUORUM_MAX, state).await {
             Ok((alarms, at))
@@ -200,7 +205,7 @@ async fn continue_switch<E: Etcd, D: Destination>(
 ) -> Result<CutOver> {
     let Migration { etcd, observer, runner, .. } = migration;
     let changed = || Error::Failed("the state has changed since the plan; try again".into());
-    let (mut copy, _, is_running) = interrupted(migration).await?.ok_or_else(changed)?;
+    let (mut copy, _, is_running) = interrupted(migration, options).await?.ok_or_else(changed)?;
     if !alarm::is_of_cut_over(copy.cursor.alarm) {
         return Err(changed());
     }
@@ -320,7 +325,9 @@ async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alar
         }
         State::Missing | State::Other(..) => return Ok(true),
     };
-    let is_own = |cursor: &Cursor| cursor.owner == migration.runner;
+    // After the switch, a request to resume the keyspace may be in flight.
+    let is_own =
+        |cursor: &Cursor| cursor.owner == migration.runner && cursor.stage != Stage::Switched;
     match copy.update(|cursor| is_own(cursor).then(|| cursor.owned_by(NOBODY, false))).await {
         Err(Error::Overtaken) => Ok(copy.cursor.alarm != alarm.id),
         result => result.map(|()| true),

@@ -49,6 +49,26 @@ impl Census {
         self.0.iter().filter_map(obstacle).collect()
     }
 
+    /// Refuses an etcd that has returned after a switch at `revision`.
+    pub fn check_still_stopped(&self, revision: u64, assume_stopped: bool) -> crate::Result<()> {
+        let obstacles = self.obstacles(assume_stopped).join("; ");
+        let text = if self.is_beyond(revision) {
+            "etcd has accepted writes since the switch, so the copy is outdated; discard it by \
+             running `holdfast etcd abort` with etcd's URLs"
+                .to_owned()
+        } else if !obstacles.is_empty() {
+            format!(
+                "a cut-over has switched, but {obstacles}. Either stop all members without \
+                 disarming the alarm and run this command again, with --assume-stopped if an \
+                 address times out, or run `etcdctl alarm disarm` and then `holdfast etcd abort` \
+                 with etcd's URLs"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(Error::Invalid(text))
+    }
+
     fn is_beyond(&self, revision: u64) -> bool {
         self.0
             .iter()

@@ -11,9 +11,10 @@ use holdfast_runtime::{Deadline, sleep};
 
 use crate::copy::{Existing, State};
 use crate::cursor::Origin;
+use crate::cut_over::alarm::Tag;
 use crate::destination::Destination;
 use crate::retry::PATIENCE;
-use crate::{Error, Etcd, Identity, Observer, Result, Step};
+use crate::{AuthState, Error, Etcd, Identity, Observer, Result, Step};
 
 pub(crate) use follower::Follower;
 use follower::LINGER;
@@ -53,6 +54,9 @@ pub struct FollowPlan {
     pub revision: u64,
     /// The state of the keyspace.
     pub existing: Existing,
+    /// Facts that the operator should know before confirming.
+    pub warnings: Vec<String>,
+    pub(crate) tag: Tag,
 }
 
 /// The result of [`follow`].
@@ -76,7 +80,19 @@ pub async fn plan_follow<E: Etcd, D: Destination>(
     let identity = etcd.identify().await?;
     etcd.pin(&identity);
     let existing = state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
-    Ok(FollowPlan { identity, revision: etcd.revision().await?, existing })
+    let cluster = destination.cluster().await?;
+    // etcd 3.4 does not reveal whether its users are enforced.
+    let is_exposed = !cluster.has_users
+        && matches!(
+            etcd.auth_state().await?,
+            AuthState::Opaque | AuthState::Counted { is_enabled: true, .. }
+        );
+    let warning = "etcd has users, but the Holdfast cluster has none, so until the cut-over anyone \
+                   who can connect to it can read the copy and etcd's password hashes; enable \
+                   authentication for the cluster first";
+    let warnings = Vec::from_iter(is_exposed.then(|| warning.to_owned()));
+    let tag = Tag::of(&cluster, destination.name());
+    Ok(FollowPlan { identity, revision: etcd.revision().await?, existing, warnings, tag })
 }
 
 /// Follows etcd until the keyspace is resumed, and waits indefinitely for a side that is

@@ -14,7 +14,7 @@ use crate::{
 const OPTIONS: CutOverOptions =
     CutOverOptions { switch_timeout: Duration::from_secs(20), assume_stopped: false };
 /// More requests to either side, and more milliseconds, than a cut-over takes.
-const REQUESTS: usize = 90;
+const REQUESTS: usize = 99;
 const MILLISECONDS: u64 = 300;
 
 impl<F: AsyncFn() -> Result<(), String>> Switch for F {
@@ -42,7 +42,11 @@ impl World {
         cut_over(self.migration(runner), &plan, options, Some(&switch), interrupt).await
     }
 
-    async fn cut_over(&self, runner: u64, interrupt: impl Future<Output = ()>) -> Result<CutOver> {
+    pub async fn cut_over(
+        &self,
+        runner: u64,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<CutOver> {
         let switch = async || self.stop_etcd(Presence::Other).await;
         self.cut_over_with(runner, OPTIONS, switch, interrupt).await
     }

@@ -1,4 +1,5 @@
-//! A keyspace in memory, which enforces the rules of `Backup.Import`.
+//! A keyspace in memory, which enforces the rules of `Backup.Import`. Like the built-in keyspace
+//! `etcd`, it cannot be dropped.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use holdfast_wire::v1::{
 
 use super::{Wire, live};
 use crate::load::lease;
-use crate::{Destination, Error, Place, Result};
+use crate::{ClusterFacts, Destination, Error, Place, Result};
 
 pub const FLOOR: u64 = 1 << 50;
 /// The number of pages that a read has at most.
@@ -22,6 +23,7 @@ const PAGES: usize = 3;
 pub struct FakeKeyspace {
     pub state: RefCell<Option<Range>>,
     pub wire: Wire,
+    pub cluster: RefCell<ClusterFacts>,
     created: Cell<u64>,
 }
 
@@ -44,6 +46,7 @@ impl Range {
             header: Some(Header { revision: self.revision, ..Header::default() }),
             suspended: self.is_suspended,
             cursor: self.cursor.clone(),
+            compact_revision: self.compacted,
             empty: live(&self.versions, u64::MAX).is_empty() && self.leases.is_empty(),
             ..FillResponse::default()
         }
@@ -146,24 +149,35 @@ impl Destination for FakeKeyspace {
                 return Err(ClusterError::AlreadyExists("etcd".into()).into());
             }
             self.created.update(|count| count + 1);
-            let settings = Keyspace { id: self.created.get(), ..like.clone() };
+            let settings =
+                Keyspace { id: self.created.get(), suspended: is_suspended, ..like.clone() };
             *state = Some(Range { settings, is_suspended, revision: 1, ..Range::default() });
             Ok(())
         })
         .await
     }
 
-    async fn delete(&self, place: &Place) -> Result<()> {
+    async fn exchange(&self, place: &Place) -> Result<()> {
         self.serve(|state| {
-            state.take_if(|range| range.settings.id == place.keyspace.id);
+            let old = state.as_mut().filter(|range| range.settings.id == place.keyspace.id);
+            let old = old.ok_or(Error::Overtaken)?;
+            assert!(old.settings.suspended && old.is_suspended);
+            self.created.update(|count| count + 1);
+            let settings = Keyspace { id: self.created.get(), ..old.settings.clone() };
+            *old = Range { settings, is_suspended: true, revision: 1, ..Range::default() };
             Ok(())
         })
         .await
     }
 
+    async fn cluster(&self) -> Result<ClusterFacts> {
+        self.serve(|_| Ok(self.cluster.borrow().clone())).await
+    }
+
     async fn suspend(&self, place: &Place) -> Result<FillResponse> {
         self.at(place.range_id, |range| {
             range.is_suspended = true;
+            range.settings.suspended |= range.status().empty || range.cursor.starts_with(b"etcd");
             Ok(range.status())
         })
         .await
@@ -172,6 +186,7 @@ impl Destination for FakeKeyspace {
     async fn resume(&self, place: &Place) -> Result<FillResponse> {
         self.at(place.range_id, |range| {
             (range.is_suspended, range.cursor) = (false, Bytes::new());
+            range.settings.suspended = false;
             Ok(range.status())
         })
         .await

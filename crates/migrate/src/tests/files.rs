@@ -9,7 +9,7 @@ use super::fake_keyspace::FLOOR;
 use super::{Fault, World, assert_says, live};
 use crate::{Destination, ExportOptions, Result, Snapshot, export, import, plan_import, resume};
 
-async fn import_file(world: &World, file: &[u8], is_exact: bool) -> Result<u64> {
+pub async fn import_file(world: &World, file: &[u8], is_exact: bool) -> Result<u64> {
     let plan =
         plan_import(&world.keyspace, Snapshot::open(file.to_vec())?, is_exact, world).await?;
     import(&world.keyspace, &plan, 1, world).await
@@ -17,12 +17,12 @@ async fn import_file(world: &World, file: &[u8], is_exact: bool) -> Result<u64> 
 
 #[tokio::test(start_paused = true)]
 async fn import_continues_after_an_outage_at_any_request() {
-    for (at, is_exact) in (0..30).flat_map(|at| [(at, true), (at, false)]) {
+    for (at, is_exact) in (0..34).flat_map(|at| [(at, true), (at, false)]) {
         let world = World::new();
         let file = world.etcd.state.borrow().file();
         world.keyspace.wire.fail_after(at, Fault::Outage);
         if import_file(&world, &file, is_exact).await.is_err() {
-            assert!(at < 29 && !world.keyspace.is_serving(), "{at}");
+            assert!(at < 33 && !world.keyspace.is_serving(), "{at}");
             world.keyspace.wire.fault.set(None);
             import_file(&world, &file, is_exact).await.unwrap();
         }

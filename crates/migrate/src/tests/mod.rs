@@ -5,6 +5,7 @@ mod fake_etcd;
 mod fake_keyspace;
 mod files;
 mod follows;
+mod ways_out;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
