@@ -386,6 +386,9 @@ impl Writer {
 
     /// Makes the recovered state durable, since it may be unsynced, and prepares the reserve.
     fn settle_end(&mut self) -> Result<()> {
+        // The reserve must hold the live records of any segment in use.
+        let short_bytes = self.options.short_bytes();
+        self.sizing.is_long |= self.journal.lock().ledger.has_longer_than(short_bytes);
         while self.keep_spares()? {}
         self.current.file.allocate(self.current.bytes).at("allocate", &self.current.path)?;
         if self.offset == SEGMENT_HEADER_BYTES {

@@ -82,7 +82,7 @@ impl Writer {
         if !self.is_shrinking() || state.disk_full || state.queue.urgent {
             return Ok(false);
         }
-        let is_long_used = state.ledger.segments.values().any(|s| s.segment.bytes > short_bytes);
+        let is_long_used = state.ledger.has_longer_than(short_bytes);
         drop(state);
         let long = self.spares.longer_than(short_bytes);
         let is_long_surplus = long > usize::from(is_long_used);

@@ -171,6 +171,19 @@ fn votes_continue_on_a_full_disk_whichever_segments_hold_the_log() {
 }
 
 #[test]
+fn the_reserve_is_long_after_a_restart_that_finds_only_a_long_segment() {
+    let rig = with_group(one_size());
+    // A restart removes spares whose preparation was not finished.
+    for (path, _) in rig.disk.files(Path::new(DIR)).unwrap() {
+        if path.extension().is_some_and(|extension| extension == "spare") {
+            rig.disk.remove_file(&path).unwrap();
+        }
+    }
+    assert_eq!(sizes(&rig), [LONG]);
+    assert_eq!(sizes(&rig.reopen(two_sizes())), [LONG; 3]);
+}
+
+#[test]
 fn a_journal_survives_an_upgrade_from_one_size_and_the_way_back() {
     let mut rig = with_group(one_size());
     turn_over(&mut rig, 100, Duration::ZERO);

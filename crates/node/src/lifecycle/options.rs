@@ -12,6 +12,10 @@ use crate::config::Config;
 use crate::peers::TransportOptions;
 use crate::registry::{RegistryOptions, SpaceOptions};
 
+/// The journal uses short segments only if its limit holds this many long ones. Earlier releases
+/// limit the number of files instead of their size, and could not append after a rollback.
+const SEGMENTS_FOR_SHORT: u64 = 24;
+
 /// Missed heartbeats after which a peer counts as lost.
 const HEARTBEATS_MISSED_MAX: u32 = 3;
 /// One in this many bytes of the engine's cache holds rows instead of blocks.
@@ -53,8 +57,16 @@ fn journal_options(config: &Config) -> JournalOptions {
     let segment_bytes = config.journal.segment_bytes;
     // The few clients of a simulation would hardly ever fill the queue, even if the disk hangs.
     let queue_bytes = squeezed!("journal queue", segment_bytes, segment_bytes / 8);
+    let has_short_segments =
+        config.journal.limit_bytes / segment_bytes.max(1) >= SEGMENTS_FOR_SHORT;
+    let short_bytes = JournalOptions::default().segment_bytes_min;
     JournalOptions {
         segment_bytes,
+        segment_bytes_min: if has_short_segments {
+            short_bytes
+        } else {
+            short_bytes.max(segment_bytes)
+        },
         limit_bytes: config.journal.limit_bytes,
         cache_bytes: config.journal.cache_bytes,
         queue_bytes_max: JournalOptions::default().queue_bytes_max.min(queue_bytes),

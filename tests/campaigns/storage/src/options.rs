@@ -39,10 +39,10 @@ pub fn engine(random: &mut Random) -> EngineOptions {
 
 /// Returns options that make a journal rotate, move and free segments within a few hundred entries.
 pub fn journal(random: &mut Random) -> JournalOptions {
-    let segment_bytes = 32 << 10;
+    let segment_bytes = pick(random, &[32 << 10, 48 << 10]);
     JournalOptions {
         segment_bytes,
-        segment_bytes_min: segment_bytes,
+        segment_bytes_min: 32 << 10,
         limit_bytes: (6 + random.below(10)) * segment_bytes,
         cache_bytes: pick(random, &[0, 4 << 10, 1 << 20]),
         queue_bytes_max: 16 << 10,
