@@ -150,9 +150,9 @@ fn merge_family(
             let value = fetched.as_deref().map_or(value, Stored::Inline);
             let outlined = match (value, head.table()) {
                 (Stored::Blob(_), Some(table))
-                    if family == Family::Data && output.wants_heads() =>
+                    if family == Family::Data && output.wants_head(key) =>
                 {
-                    table.outlined_head()?
+                    table.head_of_blob()?
                 }
                 _ => None,
             };

@@ -134,9 +134,12 @@ impl<'a> Output<'a> {
         self.below = Some(below);
     }
 
-    /// Whether the next data key needs the head of its value.
-    pub(crate) fn wants_heads(&self) -> bool {
-        self.below.is_some() && self.writer.as_ref().is_none_or(TableWriter::has_outline)
+    /// Whether the next record, which has this data key, needs the head of its value.
+    pub(crate) fn wants_head(&self, key: &[u8]) -> bool {
+        self.below.is_some()
+            && self.tree.options.head_bytes.is_some()
+            && self.writer.as_ref().is_none_or(TableWriter::has_outline)
+            && self.last_key.as_ref().is_none_or(|(_, last)| last != key)
     }
 
     /// Gives the last record of `key` the `existed` bit of the data record that the job has just
@@ -186,8 +189,8 @@ impl<'a> Output<'a> {
     }
 
     /// Adds a record. Begins another table if the current one is full, but never between versions
-    /// of a key. A long value goes to a blob file. `head` is the head of a value that is in one
-    /// already, if it is known.
+    /// of a key. A long value goes to a blob file. `head` has at least the head of a value that
+    /// is in one already, if that is known.
     pub(crate) fn add(
         &mut self,
         family: Family,
@@ -226,7 +229,7 @@ impl<'a> Output<'a> {
         {
             let head = match value {
                 Stored::Inline(value) => Stored::Inline(heads.of(value)),
-                _ => head.map_or(value, Stored::Inline),
+                _ => head.map_or(value, |head| Stored::Inline(heads.of(head))),
             };
             writer.outline(key, (seq, ordinal), head);
         }

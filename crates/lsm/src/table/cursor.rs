@@ -298,8 +298,12 @@ impl TableSource {
         self.table.has_sums().then(|| self.walk.existed())
     }
 
-    /// Returns the head of the value of a data record, if the outline of the table has it.
-    pub(crate) fn outlined_head(&self) -> Result<Option<Bytes>> {
+    /// Returns at least the head of a data value in a blob file, if the outline has it. In a table
+    /// without sums, which is rewritten only once, it reads the value instead.
+    pub(crate) fn head_of_blob(&self) -> Result<Option<Bytes>> {
+        if !self.table.has_sums() {
+            return self.value_bytes();
+        }
         if self.table.outline().is_none() {
             return Ok(None);
         }

@@ -19,6 +19,9 @@ use crate::tombstone::Stamp;
 const DATA_SHARE: u64 = 8;
 /// Bytes by which it may exceed that share meanwhile, since short records may come first.
 const ADVANCE_BYTES: u64 = 64 << 10;
+/// An outline is given up when it takes this much memory, bytes. Data that compresses very well
+/// puts millions of keys into one table.
+const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// Usual length of a record in a block, without its key and value.
 const FIXED_BYTES: u64 = 8;
 
@@ -72,7 +75,10 @@ impl OutlineBuilder {
 
     /// Whether it may still turn out small enough.
     pub(super) fn is_worth_continuing(&self, data_bytes: u64) -> bool {
+        let memory_bytes =
+            self.bytes.len() + size_of_val(&*self.records) + size_of_val(&*self.references);
         self.stored_bytes() <= data_bytes / DATA_SHARE + ADVANCE_BYTES
+            && memory_bytes < MEMORY_BYTES_MAX
     }
 
     fn stored_bytes(&self) -> u64 {
@@ -89,5 +95,20 @@ impl OutlineBuilder {
             };
             (&self.bytes[key.clone()], *stamp, value)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outline_is_given_up_before_it_takes_much_memory() {
+        let mut outline = OutlineBuilder::default();
+        let add = |seq: &u64| {
+            outline.add(&[0; 1_000], (*seq, 0), Stored::Tombstone);
+            outline.is_worth_continuing(u64::MAX / 2)
+        };
+        assert!((0..20_000).take_while(add).count() < 17_000);
     }
 }

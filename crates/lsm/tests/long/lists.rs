@@ -115,6 +115,17 @@ fn a_list_of_keys_reads_no_long_values_before_or_after_a_compaction() {
 }
 
 #[test]
+fn a_list_of_keys_reads_no_long_values_of_an_older_format_once_it_is_rewritten() {
+    let mut world = with_history(EngineOptions { head_bytes: None, ..options() }, 20, 3, 40_000);
+    world.options = options();
+    world.restart();
+    world.work().unwrap();
+    let (keys, read) = measured(&world, || listed(&world, Values::Heads));
+    assert!(keys == 20 && read < 4_000, "{read} bytes");
+    world.check();
+}
+
+#[test]
 fn a_scan_seeks_past_a_long_history() {
     let world = with_history(EngineOptions { head_bytes: None, ..options() }, 10, 1_500, 500);
     let scan = || world.engine.scan(Family::Data, EVERYTHING, world.model.point, false).unwrap();
