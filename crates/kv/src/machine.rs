@@ -348,6 +348,10 @@ impl StateMachine {
 
     /// Takes the batch and the published state out of `changes`, and makes them visible.
     fn write(&self, changes: &mut Changes, gate: u64) -> Result<()> {
+        // Before readers see the span: the sums of a count would include its foreign keys.
+        if let Some(config) = changes.config {
+            self.tell_span(config, changes.point.index);
+        }
         // This comes before the batch: a reader may refuse a state that is still readable, but must
         // never read one that is not.
         let published = changes.published.take().map(Arc::new);
@@ -366,9 +370,6 @@ impl StateMachine {
         // Before the write: a reader that sees these entries must not see an older count.
         self.shared.live.set(changes.tally.known());
         self.engine.write(std::mem::take(&mut changes.batch), changes.point, gate)?;
-        if let Some(config) = changes.config {
-            self.tell_span(config, changes.point.index);
-        }
         if changes.compacted.is_some() {
             holdfast_env::sometimes!(HISTORY_COMPACTED);
         }
