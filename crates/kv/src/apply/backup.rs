@@ -67,7 +67,12 @@ impl Applier<'_> {
                 kept.push(KeptMark { holder, cut: mark.cut, revision, expires_at_ms });
             }
         }
-        kept.drain(..kept.len().saturating_sub(KEPT_MARKS_MAX));
+        // Snapshots keep marks for a shorter time than backups, and must not displace theirs.
+        if kept.len() > KEPT_MARKS_MAX
+            && let Some(first) = (0..kept.len()).min_by_key(|at| kept[*at].expires_at_ms)
+        {
+            kept.remove(first);
+        }
         self.work.earliest_due_ms = self.work.earliest_due_ms.min(expires_at_ms);
         Ok(marked)
     }

@@ -19,7 +19,7 @@ use super::AuthSet;
 pub const MARK_KEEP_MS_MAX: u64 = 24 * 3_600 * 1_000;
 /// Longest name of the holder of a mark, bytes.
 pub const MARK_HOLDER_BYTES_MAX: usize = 255;
-/// Maximum number of kept marks of a range. A further one evicts the oldest.
+/// Maximum number of kept marks of a range. A further one evicts the one that expires first.
 pub const KEPT_MARKS_MAX: usize = 128;
 /// Maximum number of leases, versions, auth records and removed leases of one [`Import`] together.
 pub const IMPORT_RECORDS_MAX: usize = 10_000;

@@ -251,13 +251,14 @@ fn kept_marks_come_with_a_snapshot_and_hold_back_only_the_engine() {
 }
 
 #[test]
-fn a_mark_beyond_the_limit_evicts_the_oldest() {
+fn a_mark_beyond_the_limit_evicts_the_one_that_expires_first() {
     let mut world = World::new();
     for cut in 0..=KEPT_MARKS_MAX as u64 {
-        world.one(Mark { holder: cut.to_string().into(), cut, keep_ms: 1_000, retain_cut: 0 });
+        let keep_ms = if cut == 0 { 1_000_000 } else { 1_000 };
+        world.one(Mark { holder: cut.to_string().into(), cut, keep_ms, retain_cut: 0 });
     }
     let kept = world.reader().kept_marks();
-    assert_eq!((kept.len(), kept[0].cut), (KEPT_MARKS_MAX, 1));
+    assert_eq!((kept.len(), kept[0].cut, kept[1].cut), (KEPT_MARKS_MAX, 0, 2));
 }
 
 #[test]
