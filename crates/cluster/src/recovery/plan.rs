@@ -58,7 +58,9 @@ pub(super) fn plan(
         silent_ms: u64::try_from(silence.as_millis()).unwrap_or(u64::MAX),
         range_count: u32::try_from(inventory.remains.len()).unwrap_or(u32::MAX),
         ranges,
-        unfinished: surveys.is_unfinished(),
+        // The marker of a range that has been filled must go before it is suspended again.
+        unfinished: surveys.is_unfinished()
+            || records.unfilled.iter().any(|id| !unfilled.contains(id)),
     }
 }
 

@@ -303,6 +303,14 @@ fn range_that_waits_for_its_backup_is_never_presented_as_kept() {
 }
 
 #[test]
+fn recovery_is_unfinished_until_the_marker_of_a_filled_range_is_gone() {
+    let mut scene = with_unfilled_range(false);
+    assert!(!scene.plan().unwrap().unfinished);
+    scene.node.replicas[1].suspended = false;
+    assert!(scene.plan().unwrap().unfinished);
+}
+
+#[test]
 fn old_marker_does_not_put_a_replaced_keyspace_back_into_service() {
     let mut scene = with_unfilled_range(true);
     scene.recover();
