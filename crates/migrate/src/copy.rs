@@ -247,7 +247,7 @@ impl<D: Destination> Copy<'_, D> {
         let resumed = persist(PATIENCE, attempt).await;
         resumed.map(drop).map_err(|error| {
             Error::Unknown(format!(
-                "the copy is complete, but keyspace {:?} may still be suspended; if `holdfast \
+                "only the last step is left: keyspace {:?} may still be suspended; if `holdfast \
                  keyspace list` shows that, run `holdfast etcd {command}` again. The cause: \
                  {error}",
                 self.destination.name()
@@ -263,7 +263,7 @@ pub fn revision_of(status: &FillResponse) -> u64 {
 
 /// Suspends an empty keyspace and gives it a cursor. Also returns whether it has revisions of its
 /// own, in which case it is marked as discarded.
-async fn occupy<'a, D: Destination>(
+pub async fn occupy<'a, D: Destination>(
     destination: &'a D,
     place: Place,
     was_suspended: bool,

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use holdfast_runtime::sleep;
 
-use crate::copy::{Copy, State};
+use crate::copy::{Copy, State, occupy};
 use crate::cursor::{Cursor, NOBODY, Origin, Stage};
 use crate::cut_over::alarm::{self, Tag};
 use crate::destination::Destination;
-use crate::retry::{PATIENCE, persist};
+use crate::retry::PATIENCE;
 use crate::{Error, Etcd, Result};
 
 /// The time for which a cut-over's request to resume the keyspace may still be applied.
@@ -58,10 +58,12 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     }
     // An earlier run may have stopped after its exchange.
     let unused = State::of(destination).await?.unused(destination).await?;
-    if let Some(place) = &unused {
-        persist(PATIENCE, async || destination.resume(place).await).await?;
-    }
     let has_discarded = copy.is_some() || unused.is_some();
+    if let Some(place) = unused {
+        // With a cursor in place, a migration that starts now cannot fill this keyspace.
+        let cursor = Cursor::new(Origin::File(0), NOBODY, false).at(Stage::Discarded);
+        occupy(destination, place, true, &cursor).await?.0.resume("abort").await?;
+    }
     Ok(Aborted { has_discarded, alarms: alarms.len(), foreign_alarms: foreign.len() })
 }
 

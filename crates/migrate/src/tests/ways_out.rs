@@ -61,6 +61,22 @@ async fn abort_completes_after_an_outage_at_any_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn abort_that_retries_never_resumes_the_copy_of_a_later_follow() {
+    for at in 0..30 {
+        let world = World::new();
+        world.follow(1, true).await.unwrap();
+        world.keyspace.wire.fail_after(at, Fault::Outage);
+        let later = async {
+            sleep(SECOND).await;
+            world.keyspace.wire.fault.set(None);
+            world.follow(2, true).await
+        };
+        let _ = tokio::join!(abort(&world.keyspace, NO_ETCD), later);
+        assert!(!world.keyspace.is_serving() || world.keyspace.range().versions.is_empty(), "{at}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn switched_copy_is_not_resumed_while_etcd_runs_and_is_discarded_once_outdated() {
     let world = switched().await;
     // A resume that fails halfway clears the mark.
