@@ -9,11 +9,13 @@ use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, Call, Gateway};
 use holdfast_gateway::auth::Identity;
 use holdfast_runtime::request::contain;
-use holdfast_runtime::{Deadline, spawn};
+use holdfast_runtime::{Deadline, sleep, spawn};
 use holdfast_wire::v1::{BackupReadRequest, BackupReadResponse, CutRequest, ReleaseMarksRequest};
 
 /// Time for which a mark is kept if its node crashes or its client stalls: one hour.
 const KEEP_MS: u64 = 3_600 * 1_000;
+/// Number of times that a mark is released.
+const RELEASES: usize = 2;
 /// Longest wait for keeping or releasing a mark. A snapshot can succeed without either.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -84,8 +86,12 @@ impl Drop for Mark {
         let keyspaces = vec![self.keyspace.clone()];
         let request = ReleaseMarksRequest { keyspaces, holder, retain_cut_id: 0 };
         spawn(contain(Box::pin(async move {
-            // A mark that is not released expires.
-            let _ = gateway.release_marks(&of_cluster(Deadline::after(WAIT_MAX)), request).await;
+            // A cut whose request was canceled may still follow. A mark that stays expires.
+            for _ in 0..RELEASES {
+                let call = of_cluster(Deadline::after(WAIT_MAX));
+                let _ = gateway.release_marks(&call, request.clone()).await;
+                sleep(WAIT_MAX).await;
+            }
         })));
     }
 }

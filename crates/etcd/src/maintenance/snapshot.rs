@@ -10,7 +10,10 @@ use futures_util::stream::{self, BoxStream};
 use holdfast_etcdfile::{Batch, Index, Step, WriteError, Writer};
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::{Arrival, Arrivals};
+use holdfast_runtime::thread;
 use holdfast_wire::etcd::etcdserverpb::SnapshotResponse;
+use holdfast_wire::v1::{EtcdAuth, SavedLease};
+use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::state::{PART_BYTES, State};
@@ -59,7 +62,7 @@ pub(super) async fn snapshot(
         let Some(more) = state.next_keys().await? else { break };
         keys = more;
     }
-    let writer = index.finish(&leases, &auth).map_err(unwritable)?;
+    let writer = lay_out(index, leases, auth).await?;
     let batch = Batch { keys_max, bytes_max: PART_BYTES as usize };
     let unsent = Bytes::new();
     let snapshot = Snapshot { state, writer, batch, unsent, version, _memory: memory };
@@ -71,6 +74,20 @@ pub(super) async fn snapshot(
         }
     });
     Ok(blobs.boxed())
+}
+
+/// Plans the pages of the file on a thread of its own. Sorting millions of keys on the reactor
+/// would stall its ranges. The memory that each snapshot reserves bounds the number of threads.
+async fn lay_out(
+    index: Index,
+    leases: Vec<SavedLease>,
+    auth: EtcdAuth,
+) -> Result<Writer, ApiError> {
+    let (sender, receiver) = oneshot::channel();
+    let failed = |error| ApiError::Internal(format!("cannot lay out the snapshot: {error}"));
+    thread("snapshot", move || drop(sender.send(index.finish(&leases, &auth))))
+        .map_err(|error| failed(error.to_string()))?;
+    receiver.await.map_err(|error| failed(error.to_string()))?.map_err(unwritable)
 }
 
 impl Snapshot {
