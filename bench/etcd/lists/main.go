@@ -128,6 +128,12 @@ func compare(ctx context.Context, o options, data dataSet) (rows []row, err erro
 				return nil, err
 			}
 		}
+		// The first read of a load may start a compaction, which is not the cost of a list.
+		for _, s := range []*store{holdfast, etcd} {
+			if _, err := data.requests[0].send(ctx, s.kv); err != nil {
+				return nil, err
+			}
+		}
 		if err := errors.Join(holdfast.awaitIdle(ctx), etcd.awaitIdle(ctx)); err != nil {
 			return nil, err
 		}

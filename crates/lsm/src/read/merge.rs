@@ -41,31 +41,45 @@ impl Merge {
     /// Moves past the record at the head.
     #[inline]
     pub(crate) fn advance(&mut self) -> Result<()> {
-        self.move_head(Source::advance)
-    }
-
-    /// Moves the source at the head, which goes forward, past all its versions of `key`.
-    #[inline]
-    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
-        self.move_head(|source| source.pass_key(key))
-    }
-
-    #[inline]
-    fn move_head(&mut self, step: impl FnOnce(&mut Source) -> Result<()>) -> Result<()> {
         let Some(number) = self.order.last().copied() else { return Ok(()) };
         let Some(source) = self.sources.get_mut(number as usize) else { return Ok(()) };
-        step(source)?;
+        source.advance()?;
         if !source.is_valid() {
             self.order.pop();
             return Ok(());
         }
-        self.sink();
+        self.sink(self.order.len() - 1);
         Ok(())
     }
 
-    /// Moves the last number in `order` to its place.
-    fn sink(&mut self) {
-        let mut at = self.order.len() - 1;
+    /// Moves forward past all records of `key`, which is the key at the head. Returns the number of
+    /// sources that had any.
+    ///
+    /// The oldest source moves first. If they have the next key in common too, they then keep their
+    /// order, whereas one by one each would have to pass all others.
+    #[inline]
+    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<usize> {
+        let has_key = |number: &&u32| self.sources[**number as usize].key() == key;
+        let count = 1 + self.order.iter().rev().skip(1).take_while(has_key).count();
+        let first = self.order.len().saturating_sub(count);
+        let mut sorted = first;
+        for at in first..self.order.len() {
+            let number = self.order[at];
+            let source = &mut self.sources[number as usize];
+            source.pass_key(key)?;
+            if source.is_valid() {
+                self.order[sorted] = number;
+                self.sink(sorted);
+                sorted += 1;
+            }
+        }
+        self.order.truncate(sorted);
+        Ok(count)
+    }
+
+    /// Moves the number `at` this place in `order` to its place among those before it.
+    #[inline]
+    fn sink(&mut self, mut at: usize) {
         while at > 0 && self.compare(self.order[at], self.order[at - 1]) == Ordering::Greater {
             self.order.swap(at, at - 1);
             at -= 1;

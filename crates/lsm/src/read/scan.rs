@@ -92,8 +92,8 @@ pub struct Scan {
     merge: Merge,
     range: KeyRange,
     direction: Direction,
-    /// The key that was decided last; older versions of it are skipped.
-    decided: Option<Vec<u8>>,
+    /// The key that was passed last.
+    key: Vec<u8>,
     failed: bool,
     passed: Passed,
     /// Range tombstones that apply to the scan; usually none.
@@ -120,7 +120,7 @@ impl Scan {
             merge,
             range,
             direction,
-            decided: None,
+            key: Vec::new(),
             failed: false,
             passed: Passed::default(),
             ranges,
@@ -161,26 +161,18 @@ impl Scan {
             if self.range.is_passed(key, self.direction) {
                 break;
             }
-            self.passed.count()?;
-            if self.decided.as_deref() != Some(key) {
-                let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
-                let expiry = match head.stored()? {
-                    _ if is_hidden => None,
-                    Stored::Tombstone => None,
-                    Stored::Inline(value) => Some(expires_at(value)),
-                    Stored::Blob(reference) if blobs_know_expiry => Some(reference.expires_at),
-                    Stored::Blob(_) => head.value_bytes()?.map(|value| expires_at(&value)),
-                };
-                if let Some(expiry) = expiry
-                    && !visit(key, expiry)
-                {
-                    break;
-                }
-                let decided = self.decided.get_or_insert_default();
-                decided.clear();
-                decided.extend_from_slice(key);
+            let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
+            let expiry = match head.stored()? {
+                _ if is_hidden => None,
+                Stored::Tombstone => None,
+                Stored::Inline(value) => Some(expires_at(value)),
+                Stored::Blob(reference) if blobs_know_expiry => Some(reference.expires_at),
+                Stored::Blob(_) => head.value_bytes()?.map(|value| expires_at(&value)),
+            };
+            if expiry.is_some_and(|expiry| !visit(key, expiry)) {
+                break;
             }
-            self.pass_decided()?;
+            self.pass_key()?;
         }
         Ok(())
     }
@@ -207,41 +199,26 @@ impl Scan {
             if self.range.is_passed(key, self.direction) {
                 return Ok(false);
             }
-            self.passed.count()?;
-            if self.decided.as_deref() != Some(key) {
-                let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
-                let bytes = match head.stored()? {
-                    _ if is_hidden => None,
-                    Stored::Tombstone => None,
-                    Stored::Inline(value) => Some(value.len()),
-                    Stored::Blob(reference) => Some(reference.raw as usize),
-                };
-                goes_on = bytes.is_none_or(|bytes| visit(key, bytes));
-                let decided = self.decided.get_or_insert_default();
-                decided.clear();
-                decided.extend_from_slice(key);
-            }
-            self.pass_decided()?;
+            let is_hidden = self.ranges.hides(key, (head.seq(), head.ordinal()), u64::MAX);
+            let bytes = match head.stored()? {
+                _ if is_hidden => None,
+                Stored::Tombstone => None,
+                Stored::Inline(value) => Some(value.len()),
+                Stored::Blob(reference) => Some(reference.raw as usize),
+            };
+            goes_on = bytes.is_none_or(|bytes| visit(key, bytes));
+            self.pass_key()?;
         }
         Ok(!goes_on)
     }
 
     fn forward(&mut self) -> Result<Option<(Bytes, Record)>> {
         while let Some(head) = self.merge.head() {
-            let key = head.key();
-            if self.range.is_passed(key, self.direction) {
+            if self.range.is_passed(head.key(), self.direction) {
                 return Ok(None);
             }
-            self.passed.count()?;
-            if self.decided.as_deref() == Some(key) {
-                self.pass_decided()?;
-                continue;
-            }
-            let decided = self.decided.get_or_insert_default();
-            decided.clear();
-            decided.extend_from_slice(key);
             let found = record(head, &self.ranges, self.list.as_mut())?;
-            self.pass_decided()?;
+            self.pass_key()?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -249,10 +226,12 @@ impl Scan {
         Ok(None)
     }
 
-    /// Moves the source at the head past the key that was decided last, which is its current key.
+    /// Moves forward past all versions of the key at the head.
     #[inline]
-    fn pass_decided(&mut self) -> Result<()> {
-        self.merge.pass_key(self.decided.as_deref().unwrap_or_default())
+    fn pass_key(&mut self) -> Result<()> {
+        self.key.clear();
+        self.key.extend_from_slice(self.merge.head().map_or(&[], Source::key));
+        (0..self.merge.pass_key(&self.key)?).try_for_each(|_| self.passed.count())
     }
 
     fn backward(&mut self) -> Result<Option<(Bytes, Record)>> {

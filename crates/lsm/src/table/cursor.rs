@@ -134,16 +134,21 @@ impl TableSource {
     /// Creates a forward stream with at least the newest version up to `seq_max` of each data key
     /// in `range`; the reader checks the far end. It reads the outline if that has these versions.
     pub(crate) fn newest(table: Arc<Table>, range: &KeyRange, seq_max: u64) -> Result<Self> {
-        let (forward, seqs) = (Direction::Forward, SeqRange::to(seq_max));
-        let Some(outline) = table.outline().filter(|o| o.properties.seq_max <= seq_max) else {
-            return Self::new(table, Family::Data, range, forward, seqs);
-        };
-        let mut blocks = outline.blocks.clone();
-        if let Some(lower) = &range.lower {
+        if table.outline().is_some_and(|outline| outline.properties.seq_max <= seq_max) {
+            table.count_scan(Family::Data);
+            return Self::outline(table, range.lower.clone());
+        }
+        Self::new(table, Family::Data, range, Direction::Forward, SeqRange::to(seq_max))
+    }
+
+    /// Creates a forward stream of the outline from `lower` on; it is empty without an outline.
+    fn outline(table: Arc<Table>, lower: Option<Bytes>) -> Result<Self> {
+        let mut blocks = table.outline().map_or(0..0, |outline| outline.blocks.clone());
+        if let (Some(outline), Some(lower)) = (table.outline(), &lower) {
             blocks.start = table.seek_in(outline, lower)?;
         }
-        Self::at(table, Content::Outline, forward, seqs, Loading::Cached, blocks)
-            .entered(range.lower.clone())
+        let (forward, all) = (Direction::Forward, SeqRange::ALL);
+        Self::at(table, Content::Outline, forward, all, Loading::Cached, blocks).entered(lower)
     }
 
     /// Creates a forward stream of the records of `family` in `range`, read past the cache in large
@@ -304,11 +309,7 @@ impl TableSource {
         if !self.table.has_sums() {
             return self.value_bytes();
         }
-        if self.table.outline().is_none() {
-            return Ok(None);
-        }
-        let range = KeyRange { lower: Some(Bytes::copy_from_slice(self.key())), upper: None };
-        let outline = Self::newest(self.table.clone(), &range, u64::MAX)?;
+        let outline = Self::outline(self.table.clone(), Some(Bytes::copy_from_slice(self.key())))?;
         let is_same =
             outline.is_valid() && (outline.key(), outline.seq()) == (self.key(), self.seq());
         let has_head = is_same && matches!(outline.stored()?, Stored::Inline(_));

@@ -35,14 +35,15 @@ mod filter;
 mod format;
 #[cfg(test)]
 pub(crate) mod fuzz;
+mod history;
 mod index;
 mod inspect;
 mod inspect_summary;
 mod leftover;
 mod level;
 mod level_cursor;
-mod outline;
 mod lz4;
+mod outline;
 mod partition;
 mod parts;
 mod properties;

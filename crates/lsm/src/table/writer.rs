@@ -17,6 +17,7 @@ use crate::table::block::Stored;
 use crate::table::builder::BlockBuilder;
 use crate::table::filter::key_hash;
 use crate::table::format::{FOOTER_BYTES, Footer, Handle, TRAILER_BYTES, VERSION_WITH_SUMS};
+use crate::table::history::History;
 use crate::table::index::separator;
 use crate::table::outline::OutlineBuilder;
 use crate::table::partition::{BuiltPartition, PartitionBuilder};
@@ -93,6 +94,7 @@ pub(crate) struct TableWriter {
     section_blocks: u32,
     /// Whether the records that are being added have weights.
     is_weighted: bool,
+    history: History,
     /// `None` if the table gets no outline.
     outline: Option<OutlineBuilder>,
     properties: Properties,
@@ -126,6 +128,7 @@ impl TableWriter {
             open_entry: None,
             section_blocks: 0,
             is_weighted: false,
+            history: History::new(options.block_bytes),
             outline: options.has_sums.then(OutlineBuilder::default),
             properties: Properties::default(),
             ranges: Vec::new(),
@@ -155,6 +158,10 @@ impl TableWriter {
             );
         } else {
             self.begin_family(family, key)?;
+        }
+        let record_bytes = BlockBuilder::record_bytes(key, value);
+        if self.is_weighted && self.history.parts_before(same_key, record_bytes) {
+            self.finish_block()?;
         }
         self.make_room(key, seq, value)?;
         if !same_key || self.partition.has_no_keys() {
@@ -233,7 +240,7 @@ impl TableWriter {
 
     fn begin_family(&mut self, family: Family, key: &[u8]) -> Result<()> {
         self.end_family()?;
-        self.is_weighted = family == Family::Data;
+        self.is_weighted = self.options.has_sums && family == Family::Data;
         let last = self.properties.families.last();
         assert!(last.is_none_or(|f| f.family < family), "families of a table are sorted");
         self.properties.families.push(FamilyProperties {

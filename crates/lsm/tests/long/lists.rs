@@ -85,12 +85,12 @@ fn a_count_at_an_older_revision_reads_no_blocks_for_later_updates() {
 }
 
 #[test]
-fn a_list_reads_one_block_for_each_value_and_none_for_keys() {
+fn a_list_reads_only_the_values_that_it_returns() {
     let world = with_history(options(), 400, 12, 2_000);
     let (keys, read) = measured(&world, || listed(&world, Values::Heads));
     assert!(keys == 400 && read <= 3 * 400 * 20, "{read} bytes");
     let (keys, read) = measured(&world, || listed(&world, Values::Whole));
-    assert!(keys == 400 && read <= 400 * (9 << 10), "{read} bytes");
+    assert!(keys == 400 && read <= 400 * 2_200, "{read} bytes");
 }
 
 #[test]
