@@ -17,6 +17,7 @@ pub struct BackupPage {
 
 /// A step in filling a range; see the service `Backup`.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "there is one for each request")]
 pub enum Fill {
     /// Makes the range reject clients.
     Suspend,

@@ -32,8 +32,8 @@ pub use coordination::LeaseInfo;
 pub use count::CountPage;
 pub use history::{ChangesPage, Versions};
 pub use history_hash::HistoryHash;
-pub use pages::{Page, ScanRequest};
 pub(crate) use pages::successor;
+pub use pages::{Page, ScanRequest};
 pub use size::SizePage;
 
 use crate::apply::compactable;
