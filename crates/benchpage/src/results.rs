@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 /// The published workloads: label, name in `bench/etcd`, and number of clients.
-pub(crate) const WORKLOADS: [(&str, &str, u32); 9] = [
+pub(crate) const WORKLOADS: [(&str, &str, u32); 7] = [
     ("Put", "put", 64),
     ("Put, one client", "put", 1),
     ("Put, moderate load", "put, rate 50 %", 512),
@@ -12,8 +12,6 @@ pub(crate) const WORKLOADS: [(&str, &str, u32); 9] = [
     ("Linearizable get", "range linearizable", 64),
     ("Serializable get", "range serializable", 64),
     ("Watch event", "watch", 64),
-    ("List 500 keys", "list 500", 4),
-    ("List 10,000 keys", "list 10000", 4),
 ];
 
 /// The numbers of ranges that the suite compares.
@@ -35,7 +33,6 @@ pub(crate) struct Comparison {
     pub processor: String,
     pub rounds: u32,
     pub seconds: f64,
-    pub list_seconds: f64,
     cells: Vec<Cell>,
     outages: Vec<Outage>,
     failed: u32,

@@ -54,15 +54,8 @@ fn machine(run: &Comparison) -> String {
         "* Holdfast {}, built with `--profile dist`, and {}.\n\
          * Default settings, except that the storage quota of etcd is raised.\n\
          * One machine with {} cores ({}), shared by all nodes and the client.\n\
-         * Each workload is the median of {} rounds of {} s ({} s for lists), in which the \
-         systems alternate.",
-        run.holdfast_version,
-        run.etcd_version,
-        run.cores,
-        run.processor,
-        run.rounds,
-        run.seconds,
-        run.list_seconds,
+         * Each workload is the median of {} rounds of {} s, in which the systems alternate.",
+        run.holdfast_version, run.etcd_version, run.cores, run.processor, run.rounds, run.seconds,
     )
 }
 
@@ -85,16 +78,14 @@ fn workloads(results: &Results) -> Result<String> {
 }
 
 fn resources(results: &Results) -> Result<String> {
-    let (puts, lists) = (results.cell("put", 64)?, results.cell("list 500", 4)?);
+    let puts = results.cell("put", 64)?;
     let row = |label: &str, ours: f64, etcd: f64| {
         let size = |bytes: f64| format!("{} MiB", number(bytes / MIB));
         vec![label.to_owned(), size(ours), size(etcd)]
     };
     let rows = [
         row("Memory during puts", puts.holdfast.memory_bytes, puts.etcd.memory_bytes),
-        row("Memory during lists", lists.holdfast.memory_bytes, lists.etcd.memory_bytes),
         row("Disk space after puts", puts.holdfast.disk_bytes, puts.etcd.disk_bytes),
-        row("Disk space after lists", lists.holdfast.disk_bytes, lists.etcd.disk_bytes),
     ];
     Ok(table(&["Sum of three nodes", "Holdfast", "etcd"], &rows))
 }

@@ -8,14 +8,14 @@ use crate::{Results, charts, page};
 
 const PAGE: &str = include_str!("../../../docs/benchmarks.md");
 
-/// Holdfast takes a quarter of etcd's CPU time, and four times as much for lists.
+/// Holdfast takes a quarter of etcd's CPU time, and four times as much for watches.
 fn comparison() -> Value {
     let medians = |cpu_us: f64| {
         json!({"cpu_us": cpu_us, "per_second": 12_345, "p99_ms": 5, "memory_bytes": 1 << 30,
             "disk_bytes": 1 << 20})
     };
     let cells = WORKLOADS.map(|(_, workload, clients)| {
-        let ratio = if workload.starts_with("list") { 4.0 } else { 0.25 };
+        let ratio = if workload == "watch" { 4.0 } else { 0.25 };
         json!({"workload": workload, "clients": clients, "at_leader": clients == 1,
             "etcd": medians(400.0), "holdfast": medians(400.0 * ratio),
             "cpu_ratio": vec![ratio; 3]})
@@ -24,8 +24,7 @@ fn comparison() -> Value {
         ["etcd", "Holdfast"].map(|system| json!({"fault": fault, "system": system, "seconds": 1}))
     });
     json!({"holdfast_version": "9.9.9", "etcd_version": "etcd 3", "cores": 2, "processor": "CPU",
-        "rounds": 3, "seconds": 4, "list_seconds": 16,
-        "cells": cells, "outages": outages.concat(), "failed": 0})
+        "rounds": 3, "seconds": 4, "cells": cells, "outages": outages.concat(), "failed": 0})
 }
 
 fn suite(errors: u64) -> Value {
@@ -54,7 +53,7 @@ fn figures_are_replaced_and_prose_is_kept() {
     let results = results(&comparison(), &suite(0)).unwrap();
     let updated = page(PAGE, &results).unwrap();
     assert!(updated.contains("| Put | 100 µs / 400 µs | 0.25 (0.25–0.25) | 12,300 / 12,300 |"));
-    assert!(updated.contains("| List 500 keys | 1.60 ms / 400 µs | 4.00 "));
+    assert!(updated.contains("| Watch event | 1.60 ms / 400 µs | 4.00 "));
     assert_eq!(updated.matches("| Put |").count(), 1);
     assert!(PAGE.lines().filter(|line| line.starts_with('#')).all(|line| updated.contains(line)));
     assert_eq!(page(&updated, &results).unwrap(), updated);
@@ -63,8 +62,8 @@ fn figures_are_replaced_and_prose_is_kept() {
 #[test]
 fn wins_and_losses_by_the_same_factor_have_equal_bars() {
     let [(_, chart), _] = charts(&results(&comparison(), &suite(0)).unwrap()).unwrap();
-    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#1f6feb\"").count(), 7);
-    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#c2570c\"").count(), 2);
+    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#1f6feb\"").count(), 6);
+    assert_eq!(chart.matches("width=\"210.0\" height=\"20\" fill=\"#c2570c\"").count(), 1);
 }
 
 #[test]
