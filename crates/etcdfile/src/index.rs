@@ -92,7 +92,7 @@ impl Index {
             value_bytes: value_bytes as u32,
         });
         grow(&mut self.heads, head_bytes);
-        head.encode(&mut self.heads).expect("a vector has room");
+        head.encode(&mut self.heads).expect("a vector grows as needed");
         if version.lease_id != 0 {
             self.lease_ids.insert(version.lease_id);
         }

@@ -128,7 +128,7 @@ impl<'a> Output<'a> {
         self.spared_bytes = bytes;
     }
 
-    /// Gives the tables sums and outlines. The job must then call [`Output::inherit`] for every data
+    /// Gives the tables sums and outlines. The job must then call [`Output::inherit`] for each data
     /// record that it reads. Bits that no record has are looked up in the deeper levels of `below`.
     pub(crate) fn summarize(&mut self, below: Arc<Version>) {
         self.below = Some(below);

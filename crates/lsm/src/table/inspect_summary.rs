@@ -5,7 +5,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::table::sum::{Sum, weight};
 use crate::table::walk::BlockWalk;
 
-/// What the data records of a table that were read so far imply.
+/// The sum and the outline that follow from the data records read so far.
 #[derive(Default)]
 pub(super) struct Implied {
     /// The sum of the current block.

@@ -46,8 +46,8 @@ fn raised(name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
         "MANIFEST" => bytes[8] += 1,
         "CURRENT" => seal(&mut bytes, 8, 0..24, xxh3_64_with_seed(&[0; 16], 0)),
         _ if name.ends_with(".tbl") => {
-            // The table is in format 1, but format 2 exists.
-            bytes[end - 24] += 1;
+            // The table may be in any format up to this one.
+            bytes[end - 24] = 3;
             let seed = born(&bytes, end - 40, end as u64 - 84);
             seal(&mut bytes, end - 24, end - 84..end - 16, seed);
         }
@@ -85,7 +85,7 @@ async fn a_file_of_a_newer_format_ends_the_start_by_its_name_before_anything_is_
         assert!(error.contains(if kind == "VERSION" { "data" } else { &name }), "{error}");
         let (found, known) = match kind {
             "VERSION" => (NEWEST + 1, NEWEST),
-            ".tbl" => (3, 2),
+            ".tbl" => (4, 3),
             _ => (2, 1),
         };
         assert!(error.contains(&format!("format {found}")), "{error}");
