@@ -67,8 +67,6 @@ pub(crate) struct Output<'a> {
     written: Written,
     writer: Option<TableWriter>,
     last_key: Option<(Family, Vec<u8>)>,
-    /// Whether the last record is the first of its key.
-    is_newest: bool,
     /// The family being written, and those of its range tombstones that no table has yet.
     ranges: Option<(Family, VecDeque<RangeTombstone>)>,
     /// Tables, each with the number of the opening that its blocks are cached under.
@@ -104,7 +102,6 @@ impl<'a> Output<'a> {
             written,
             writer: None,
             last_key: None,
-            is_newest: false,
             ranges: None,
             finished: Vec::new(),
             blob_writer: None,
@@ -201,7 +198,6 @@ impl<'a> Output<'a> {
     ) -> Result<()> {
         let same_key = self.last_key.as_ref().is_some_and(|(f, k)| *f == family && k == key);
         self.close_bit(same_key.then_some(value))?;
-        self.is_newest = !same_key;
         if !same_key && self.is_full() {
             self.cut()?;
         }
@@ -239,10 +235,9 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    /// Puts the block of the last record into the cache when it is written, unless the record is an
-    /// old version: most readers need only the newest.
+    /// Puts the block of the last record into the cache when it is written.
     pub(crate) fn keep_warm(&mut self) {
-        if let Some(writer) = self.writer.as_mut().filter(|_| self.is_newest) {
+        if let Some(writer) = &mut self.writer {
             writer.keep_warm();
         }
     }

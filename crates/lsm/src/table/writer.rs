@@ -85,6 +85,8 @@ pub(crate) struct TableWriter {
     shared: Arc<Shared>,
     /// Whether the block that is being built goes to the cache, too.
     is_warm: bool,
+    /// Whether that block has the newest version of any key.
+    has_newest: bool,
     partition: PartitionBuilder,
     /// Complete partitions, each with the end of the data it describes; written after all data.
     partitions: Vec<(BuiltPartition, u64)>,
@@ -119,6 +121,7 @@ impl TableWriter {
             opened_as: shared.next_opening(),
             shared,
             is_warm: false,
+            has_newest: false,
             sink: Sink::create(disk, path, number, birth, pace)?,
             options,
             block: BlockBuilder::new(options.restart_interval),
@@ -168,6 +171,7 @@ impl TableWriter {
             self.partition.add_key(key_hash(family, key));
         }
         self.block.add(key, seq, ordinal, value);
+        self.has_newest |= !same_key;
         self.count(same_key, key, seq, value);
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
@@ -314,9 +318,10 @@ impl TableWriter {
         self.opened_as
     }
 
-    /// Puts the block of the last record into the cache when it is complete.
+    /// Puts the block of the last record into the cache when it is complete, unless it has only old
+    /// versions, which few readers need.
     pub(crate) fn keep_warm(&mut self) {
-        self.is_warm = true;
+        self.is_warm |= self.has_newest;
     }
 
     fn finish_block(&mut self) -> Result<()> {
@@ -338,6 +343,7 @@ impl TableWriter {
         let sum = self.options.has_sums.then_some(sum);
         self.open_entry = Some(OpenEntry { handle, seqs: self.block.seq_bounds(), sum, last_key });
         self.block.clear();
+        self.has_newest = false;
         self.section_blocks += 1;
         self.sink.write_if_full()
     }
