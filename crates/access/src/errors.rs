@@ -178,8 +178,8 @@ pub enum ApiError {
     NotReady(String),
     /// The range rejects clients on purpose; nothing was executed.
     #[error(
-        "the keyspace is suspended, because a restore is in progress or it has been replaced; \
-         nothing was executed"
+        "the keyspace is suspended, because a restore or a migration is in progress or it has \
+         been replaced; nothing was executed"
     )]
     Suspended,
     /// The deadline passed before anything was proposed.

@@ -50,14 +50,22 @@ impl Target {
         state
     }
 
-    /// Drops the keyspace and creates it again.
+    /// Exchanges the keyspace for a new one.
     async fn start_over(self, running: &Running) -> Self {
         let mut cluster = ClusterClient::new(running.channel().await);
-        let v1::Keyspace { id, name, kind, .. } = self.keyspace;
-        let drop = v1::DropKeyspaceRequest { name: name.clone(), id, ..Default::default() };
-        soon(cluster.drop_keyspace(drop)).await.unwrap();
-        let create = v1::CreateKeyspaceRequest { name, kind, suspended: true, ..<_>::default() };
-        soon(cluster.create_keyspace(create)).await.unwrap();
+        let v1::Keyspace { id: discard_id, name, kind, .. } = self.keyspace;
+        let with = "next".to_owned();
+        let create = v1::CreateKeyspaceRequest {
+            name: with.clone(),
+            kind,
+            suspended: true,
+            ..<_>::default()
+        };
+        let created = soon(cluster.create_keyspace(create)).await.unwrap().into_inner();
+        let with_id = created.keyspace.unwrap().id;
+        let exchange =
+            v1::ReplaceKeyspaceRequest { name, with, with_id, discard_id, ..<_>::default() };
+        soon(cluster.replace_keyspace(exchange)).await.unwrap();
         Self::suspend(running).await
     }
 }
@@ -119,7 +127,7 @@ fn watch_from(start_revision: i64) -> impl futures_util::Stream<Item = WatchRequ
 
 async fn assert_unavailable(running: &Running) {
     let renewal = tokio_stream::once(LeaseKeepAliveRequest { id: LEASE });
-    let refused: [Result<(), Status>; 5] = tokio::join!(
+    let refused: [Result<(), Status>; 4] = tokio::join!(
         async { running.kv().await.range(one("a")).await.map(drop) },
         async { running.kv().await.put(put_request("a", "1")).await.map(drop) },
         async { login(&mut auth(running).await, "root", "sesame").await.map(drop) },
@@ -127,14 +135,22 @@ async fn assert_unavailable(running: &Running) {
             let mut answers = running.leases().await.lease_keep_alive(renewal).await?;
             answers.get_mut().message().await.map(drop)
         },
-        async {
-            let mut answers = running.watch().await.watch(watch_from(4)).await?;
-            answers.get_mut().message().await.map(drop)
-        },
     )
     .into();
     let codes = refused.each_ref().map(|one| one.as_ref().err().map(Status::code));
-    assert_eq!(codes, [Some(Code::Unavailable); 5], "{refused:?}");
+    assert_eq!(codes, [Some(Code::Unavailable); 4], "{refused:?}");
+}
+
+/// Clients open a watch again if its stream fails, but not if it is canceled.
+async fn assert_watch_unavailable(running: &Running) {
+    let watch = async {
+        let mut answers = running.watch().await.watch(watch_from(4)).await?.into_inner();
+        while let Some(answer) = answers.message().await? {
+            assert!(answer.created && !answer.canceled, "{answer:?}");
+        }
+        Ok::<_, Status>(())
+    };
+    assert_eq!(soon(watch).await.unwrap_err().code(), Code::Unavailable);
 }
 
 async fn assert_history(running: &Running, token: &str) {
@@ -163,6 +179,7 @@ async fn imported_keyspace_serves_its_history_leases_and_users_once_it_is_resume
     let mut target = Target::suspend(&running).await;
     fill(&mut target).await;
     let mut target = target.start_over(&running).await;
+    assert_watch_unavailable(&running).await;
     fill(&mut target).await;
     soon(assert_unavailable(&running)).await;
 
