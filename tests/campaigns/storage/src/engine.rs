@@ -62,7 +62,7 @@ enum Reader {
     /// The files of a snapshot.
     Pin(Snapshot),
     /// A scan, and its expected results.
-    Scan(Scan, Vec<(Bytes, Record)>),
+    Scan(Box<Scan>, Vec<(Bytes, Record)>),
 }
 
 impl Reader {
@@ -153,7 +153,7 @@ impl Run {
         }
         let everything = (Bound::Unbounded, Bound::Unbounded);
         let scan = engine.scan(Family::Data, everything, model.point, false).unwrap();
-        self.readers.push(Reader::Scan(scan, model.live(Family::Data, model.point)));
+        self.readers.push(Reader::Scan(Box::new(scan), model.live(Family::Data, model.point)));
     }
 
     /// Deletes all data, and many records that were written only for this. Once the history has
