@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use holdfast_client::{Backups, NodeId};
+use holdfast_runtime::timeout;
 use holdfast_wire::v1::{
     self, BackupPart, BackupReadRequest, BackupReadResponse, EtcdAuth, FillRequest, FillResponse,
     ImportRequest, KeyVersion, KeyspaceKind, SavedLease,
@@ -17,6 +18,8 @@ use crate::{Error, Result};
 
 /// The time for which the marks of an export outlive a process that was killed.
 const MARKS_KEPT: Duration = Duration::from_secs(6 * 3_600);
+/// The time after which the free disk space of a node counts as unknown, because it may be down.
+const STATUS_MAX: Duration = Duration::from_secs(3);
 /// The first cluster version that can fill ranges.
 const CLUSTER_VERSION_MIN: u32 = 5;
 /// The size of a page of keys. It also bounds the matching response of etcd.
@@ -231,9 +234,10 @@ impl Destination for ClusterKeyspace {
             )));
         }
         let nodes = self.backups.current_map().await?.nodes;
-        let statuses = join_all(nodes.iter().map(|node| self.backups.status(NodeId(node.id))));
+        let ask = async |id| timeout(STATUS_MAX, self.backups.status(NodeId(id))).await.ok()?.ok();
+        let statuses = join_all(nodes.iter().map(|node| ask(node.id)));
         let known = |status: &v1::StatusResponse| status.room_bytes > 0 || status.disk_full;
-        let statuses = statuses.await.into_iter().map(|status| status.ok().filter(known));
+        let statuses = statuses.await.into_iter().map(|status| status.filter(known));
         Ok(statuses.map(|status| status.map(|status| status.room_bytes)).collect())
     }
 }
