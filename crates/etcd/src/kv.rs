@@ -204,7 +204,7 @@ impl Service {
         Ok((answer, Some(held)))
     }
 
-    /// Reads a range with a single read. Returns `None` if there is no room for its answer.
+    /// Reads a range with a single read. Returns `None` if its answer lacks memory.
     async fn read_once(
         &self,
         asked: &KeyspaceCall,

@@ -51,8 +51,8 @@ fn is_plain(range: &EtcdRange) -> bool {
 }
 
 impl Service {
-    /// Reads a range that [`may_be_large`]. Returns `None` if there is no room for its answer at
-    /// the moment: nothing may be held while waiting for room.
+    /// Reads a range that [`may_be_large`]. Returns `None` if its answer lacks memory at
+    /// the moment: nothing may be held while waiting for it.
     pub(crate) async fn read_without_waiting(
         &self,
         asked: &KeyspaceCall,

@@ -446,7 +446,7 @@ impl Shared {
     }
 
     /// Charges `bytes` of filters and indexes that are to be kept. Returns false and charges
-    /// nothing if there is no room for them.
+    /// nothing if they exceed the limit.
     pub(crate) fn keep_index(&self, bytes: u64, claim: IndexClaim) -> bool {
         let before = self.index_bytes.fetch_add(bytes, Ordering::Relaxed);
         let fits = before.saturating_add(bytes) <= claim.bytes_max(self.options.index_bytes);

@@ -20,7 +20,7 @@ const MAGIC: &[u8] = b"etcd\x01";
 /// The space for member URLs in a cursor, which has at most 8 KiB.
 pub const MEMBERS_BYTES_MAX: usize = 8_000;
 /// The owner of a copy that any process may take over.
-pub const NOBODY: u64 = 0;
+pub const NO_OWNER: u64 = 0;
 
 /// The source of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Cursor {
     pub origin: Origin,
     pub stage: Stage,
     pub is_cut_over: bool,
-    /// The process that wrote the cursor, or [`NOBODY`].
+    /// The process that wrote the cursor, or [`NO_OWNER`].
     pub owner: u64,
     /// The last revision that is stored completely.
     pub revision: u64,
@@ -156,7 +156,7 @@ mod tests {
             members,
             ..first
         };
-        let second = Cursor { sequence: 256, ..Cursor::new(Origin::File(0), NOBODY, false) };
+        let second = Cursor { sequence: 256, ..Cursor::new(Origin::File(0), NO_OWNER, false) };
         assert!(first.encode() < second.encode());
         for cursor in [first, second.clone()] {
             assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));

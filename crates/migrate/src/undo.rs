@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_runtime::sleep;
 
 use crate::copy::{Copy, State, occupy};
-use crate::cursor::{Cursor, NOBODY, Origin, Stage};
+use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::cut_over::alarm::{self, Tag};
 use crate::destination::Destination;
 use crate::retry::PATIENCE;
@@ -61,7 +61,7 @@ pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> 
     let has_discarded = copy.is_some() || unused.is_some();
     if let Some(place) = unused {
         // With a cursor in place, a migration that starts now cannot fill this keyspace.
-        let cursor = Cursor::new(Origin::File(0), NOBODY, false).at(Stage::Discarded);
+        let cursor = Cursor::new(Origin::File(0), NO_OWNER, false).at(Stage::Discarded);
         occupy(destination, place, true, &cursor).await?.0.resume("abort").await?;
     }
     Ok(Aborted { has_discarded, alarms: alarms.len(), foreign_alarms: foreign.len() })
@@ -74,7 +74,7 @@ async fn discard<D: Destination>(
     alarms: &[u64],
 ) -> Result<()> {
     let stage = copy.cursor.stage;
-    let discarded = |cursor: &Cursor| Cursor { owner: NOBODY, ..cursor.at(Stage::Discarded) };
+    let discarded = |cursor: &Cursor| Cursor { owner: NO_OWNER, ..cursor.at(Stage::Discarded) };
     let refusal = match (stage, etcd) {
         (Stage::Verified, _) => {
             "the import is verified, and may be resuming the keyspace; complete it by running the \
@@ -94,7 +94,7 @@ async fn discard<D: Destination>(
         }
         (Stage::Switched, Some(_)) => {
             // This stops further attempts to resume. One that succeeds still clears the cursor.
-            copy.set(Cursor { owner: NOBODY, ..copy.cursor.clone() }).await?;
+            copy.set(Cursor { owner: NO_OWNER, ..copy.cursor.clone() }).await?;
             sleep(RESUME_IN_FLIGHT_MAX).await;
             return copy.set(discarded(&copy.cursor)).await;
         }

@@ -69,9 +69,9 @@ func checkLogins(t *rig.T, store string, endpoints []string) {
 	}
 	_, err := t.Dial(endpoints, rig.Login{Name: alice.Name, Password: root.Password})
 	expect("wrong password", rpctypes.ErrAuthFailed, err)
-	nobody := t.Client(endpoints, rig.Login{})
-	expect("no login", rpctypes.ErrUserEmpty, errorOf(nobody.Get(t.Ctx, "app/01")))
-	_, err = nobody.Authenticate(t.Ctx, "robot", "")
+	anonymous := t.Client(endpoints, rig.Login{})
+	expect("no login", rpctypes.ErrUserEmpty, errorOf(anonymous.Get(t.Ctx, "app/01")))
+	_, err = anonymous.Authenticate(t.Ctx, "robot", "")
 	t.Check(err != nil, "%s: a user without a password has logged in", store)
 
 	c, denied := t.Client(endpoints, alice), rpctypes.ErrPermissionDenied

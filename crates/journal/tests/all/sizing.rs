@@ -46,7 +46,7 @@ fn last_index(rig: &Rig) -> u64 {
     rig.journal.log_state(group(1)).last.map_or(0, |last| last.index)
 }
 
-/// Queues an entry of `bytes`; returns false if there is no room.
+/// Queues an entry of `bytes`; returns false if the journal is full.
 fn queue(rig: &Rig, bytes: usize) -> bool {
     let next = last_index(rig) + 1;
     match rig.journal.append(group(1), entries(1, next..next + 1, bytes), ignore()) {

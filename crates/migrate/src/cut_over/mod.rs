@@ -16,7 +16,7 @@ use futures_util::future::FusedFuture;
 use holdfast_runtime::timeout;
 
 use crate::copy::{Copy, Existing, State, revision_of};
-use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NOBODY, Origin, Stage};
+use crate::cursor::{Cursor, MEMBERS_BYTES_MAX, NO_OWNER, Origin, Stage};
 use crate::destination::Destination;
 use crate::follow::{Follower, plan_follow};
 use crate::retry::{Stopwatch, persist};
@@ -328,7 +328,7 @@ async fn release<E, D: Destination>(migration: Migration<'_, E, D>, alarm: &Alar
     // After the switch, a request to resume the keyspace may be in flight.
     let is_own =
         |cursor: &Cursor| cursor.owner == migration.runner && cursor.stage != Stage::Switched;
-    match copy.update(|cursor| is_own(cursor).then(|| cursor.owned_by(NOBODY, false))).await {
+    match copy.update(|cursor| is_own(cursor).then(|| cursor.owned_by(NO_OWNER, false))).await {
         Err(Error::Overtaken) => Ok(copy.cursor.alarm != alarm.id),
         result => result.map(|()| true),
     }

@@ -9,7 +9,7 @@ use holdfast_runtime::Deadline;
 
 use super::{Follower, Migration};
 use crate::copy::{Copy, State, revision_of};
-use crate::cursor::{Cursor, NOBODY, Origin, Stage};
+use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::destination::Destination;
 use crate::limits::check_disks;
 use crate::load::load;
@@ -114,11 +114,11 @@ impl<'a, E: Etcd, D: Destination> Session<'a, E, D> {
         copy.check_origin(self.origin)?;
         let is_first = self.seen.replace(copy.place.keyspace.id).is_none();
         let cursor = copy.cursor.clone();
-        let is_free = cursor.owner == runner || cursor.owner == NOBODY;
+        let is_free = cursor.owner == runner || cursor.owner == NO_OWNER;
         let is_stalled = self.is_stalled((copy.place.keyspace.id, cursor.sequence));
         let has_gap = std::mem::take(&mut self.has_gap) && cursor.owner == runner;
         let takes = match cursor.stage {
-            Stage::Discarded if cursor.owner == NOBODY && !is_first => {
+            Stage::Discarded if cursor.owner == NO_OWNER && !is_first => {
                 return Err(Error::Failed("the copy was discarded by another command".into()));
             }
             Stage::Loading | Stage::Discarded if is_free || is_stalled => {
