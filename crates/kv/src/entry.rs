@@ -118,7 +118,20 @@ impl Entry {
     }
 
     /// Decodes the record of `key` at `revision`. Cost: no copy, the value is a slice of `record`.
-    pub(crate) fn decode(key: Bytes, revision: Revision, record: Bytes) -> Result<Self> {
+    pub(crate) fn decode(key: Bytes, revision: Revision, mut record: Bytes) -> Result<Self> {
+        let mut entry = Self::decode_head(key, revision, &record)?;
+        // Unlike a slice, this changes no reference count.
+        record.advance(record_head_bytes(&record));
+        // An empty value must not keep its block in memory.
+        if !record.is_empty() {
+            entry.value = record;
+        }
+        Ok(entry)
+    }
+
+    /// Like [`Entry::decode`], but leaves out the value. Only the head of the record is needed.
+    #[inline]
+    pub(crate) fn decode_head(key: Bytes, revision: Revision, record: &[u8]) -> Result<Self> {
         let mut reader = Fields { record, at: 0 };
         let format = reader.byte()?;
         if format & FORMAT_MASK != FORMAT || format & !(FORMAT_MASK | HAS_LEASE | HAS_EXPIRY) != 0 {
@@ -128,34 +141,28 @@ impl Entry {
         let version = reader.word()?;
         let lease = if format & HAS_LEASE == 0 { 0 } else { reader.word()? };
         let expires_at_ms = if format & HAS_EXPIRY == 0 { 0 } else { reader.word()? };
-        let value = reader.into_rest();
-        let lease = LeaseId(lease);
+        let (value, lease) = (Bytes::new(), LeaseId(lease));
         Ok(Self { key, value, revision, create_revision, version, lease, expires_at_ms })
     }
 }
 
 /// Reads fixed-width fields from the front of a record.
-struct Fields {
-    record: Bytes,
+struct Fields<'a> {
+    record: &'a [u8],
     at: usize,
 }
 
-impl Fields {
+impl Fields<'_> {
     const SHORT: Error = Error::MalformedRecord { family: "data", what: "record too short" };
 
-    /// Returns the bytes after the fields. Unlike a slice, this changes no reference count.
-    fn into_rest(mut self) -> Bytes {
-        self.record.advance(self.at);
-        // An empty value must not keep its block in memory.
-        if self.record.is_empty() { Bytes::new() } else { self.record }
-    }
-
+    #[inline]
     fn byte(&mut self) -> Result<u8> {
         let byte = *self.record.get(self.at).ok_or(Self::SHORT)?;
         self.at += 1;
         Ok(byte)
     }
 
+    #[inline]
     fn word(&mut self) -> Result<u64> {
         let bytes = self.record.get(self.at..self.at + 8).ok_or(Self::SHORT)?;
         self.at += 8;

@@ -28,7 +28,7 @@ use crate::span::{Owns, SpanFilter};
 use crate::stats::{Stats, overload_milli};
 use crate::table::{Fill, Lookup, SeqRange, key_hash};
 use crate::tree::{Durable, Tree, TreeState};
-use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn, Values};
+use crate::types::{Batch, Cached, Change, Changes, Family, ReadPoint, Record, StandIn};
 
 /// The LSM tree of one replica: one writer (apply), many readers, no threads of its own.
 ///
@@ -259,23 +259,17 @@ impl Engine {
 
     /// Like a forward [`Engine::scan`] of [`Family::Data`], but reads the outlines of tables that
     /// have one and nothing newer than `at`. It then reads neither old versions nor values that are
-    /// hidden, and with [`Values::Heads`] no values at all.
+    /// hidden, and with [`Scan::visit_heads`] no values at all.
     ///
     /// # Errors
     /// As [`Engine::get`]; also from the iterator.
-    pub fn list(
-        &self,
-        range: (Bound<Bytes>, Bound<Bytes>),
-        at: ReadPoint,
-        values: Values,
-    ) -> Result<Scan> {
+    pub fn list(&self, range: (Bound<Bytes>, Bound<Bytes>), at: ReadPoint) -> Result<Scan> {
         let state = self.tree.state.load_full();
         check_floor(&state, Family::Data, at)?;
         let range = KeyRange::new(range);
         let sources = state.newest_sources(&range, at.revision.0)?;
         let ranges = state.ranges(Family::Data, &range, at.revision.0);
-        let heads = self.tree.options.head_bytes.filter(|_| values == Values::Heads);
-        let list = List::new(heads, self.tree.home.shared.clone(), state.rows);
+        let list = List::new(self.tree.home.shared.clone(), state.rows);
         Ok(Scan::new(state, sources, ranges, range, Direction::Forward).listing(list))
     }
 
@@ -318,7 +312,7 @@ impl Engine {
         is_wanted: Option<IsWanted>,
         visit: impl FnMut(&[u8], Option<u64>) -> bool,
     ) -> Result<()> {
-        let scan = self.list(range, at, Values::Heads)?.while_wanted(is_wanted);
+        let scan = self.list(range, at)?.while_wanted(is_wanted);
         scan.visit_keys(self.blobs_know_expiry(), expires_at, visit)
     }
 

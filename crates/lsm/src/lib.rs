@@ -80,5 +80,5 @@ pub use span::Owns;
 pub use stats::Stats;
 pub use tree::Durable;
 pub use types::{
-    Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn, Values,
+    Batch, Cached, Change, Changes, Family, RangeDeletion, ReadPoint, Record, StandIn,
 };

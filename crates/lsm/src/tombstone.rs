@@ -237,6 +237,7 @@ impl Fragments {
     }
 
     /// Whether a record with this key and stamp is hidden from readers at `seq_max`.
+    #[inline]
     pub(crate) fn hides(&self, key: &[u8], stamp: Stamp, seq_max: u64) -> bool {
         !self.is_empty() && self.covering(key, seq_max).is_some_and(|newest| newest > stamp)
     }

@@ -104,15 +104,6 @@ pub struct Record {
 /// its length in bytes.
 pub type StandIn = fn(Option<u64>, usize) -> Bytes;
 
-/// The part of each value that [`Engine::list`](crate::Engine::list) returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Values {
-    /// All of it.
-    Whole,
-    /// At least its head: see [`HeadBytes`](crate::HeadBytes).
-    Heads,
-}
-
 /// The result of a read that must not wait for a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cached<T> {

@@ -1,7 +1,10 @@
 //! Pages of keys in order.
 
+use std::ops::ControlFlow;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_lsm::{Family, ReadPoint, Values};
+use holdfast_lsm::{Family, ReadPoint};
+use holdfast_model::Revision;
 use holdfast_model::limits::{SCAN_PAGE_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
 use super::{At, Reader, View};
@@ -113,25 +116,46 @@ impl Reader {
             return Ok(None);
         }
         let bounds = interval(&request.start, &request.end);
-        let values = if request.keys_only { Values::Heads } else { Values::Whole };
         let scan = match request.reverse {
             true => self.engine.scan(Family::Data, bounds, view.point, true)?,
-            false => self.engine.list(bounds, view.point, values)?,
+            false => self.engine.list(bounds, view.point)?,
         };
-        for (examined, found) in (1..).zip(scan.while_wanted(self.is_wanted.clone())) {
+        let scan = scan.while_wanted(self.is_wanted.clone());
+        let mut examined = 0;
+        let mut examine = |entry: Entry| -> Result<ControlFlow<Option<Bytes>>> {
+            examined += 1;
             self.check_wanted(examined)?;
-            let (key, record) = found?;
             // The first clone of a key allocates, so only the last one is cloned.
             let resume = (examined >= examined_max)
-                .then(|| if request.reverse { key.clone() } else { successor(&key) });
-            let mut entry = decode(key, record)?;
-            if request.keys_only {
-                entry.value = Bytes::new();
-            }
+                .then(|| if request.reverse { entry.key.clone() } else { successor(&entry.key) });
             if view.shows(&entry) && view.config.owns(&entry.key) && take(entry) == Visit::Stop {
-                return Ok(None);
+                return Ok(ControlFlow::Break(None));
             }
-            if resume.is_some() {
+            Ok(if resume.is_some() {
+                ControlFlow::Break(resume)
+            } else {
+                ControlFlow::Continue(())
+            })
+        };
+        if request.keys_only && !request.reverse {
+            let mut end = Ok(None);
+            scan.visit_heads(|key, seq, head| {
+                match Entry::decode_head(key, Revision(seq), head).and_then(&mut examine) {
+                    Ok(ControlFlow::Continue(())) => return true,
+                    Ok(ControlFlow::Break(resume)) => end = Ok(resume),
+                    Err(error) => end = Err(error),
+                }
+                false
+            })?;
+            return end;
+        }
+        for found in scan {
+            let (key, record) = found?;
+            let entry = match request.keys_only {
+                true => Entry::decode_head(key, Revision(record.seq), &record.value)?,
+                false => decode(key, record)?,
+            };
+            if let ControlFlow::Break(resume) = examine(entry)? {
                 return Ok(resume);
             }
         }

@@ -5,42 +5,34 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use crate::error::Result;
-use crate::options::HeadBytes;
 use crate::read::source::Source;
 use crate::rows::RowSet;
 use crate::shared::Shared;
 use crate::table::{Stored, key_hash};
 use crate::types::Family;
 
-/// Size of the buffers that keys and heads share, bytes.
+/// Size of the buffers that keys share, bytes.
 const BUFFER_BYTES: usize = 4 << 10;
 
 /// The state of a scan that [`Engine::list`](crate::Engine::list) has begun.
 pub(crate) struct List {
-    /// Set if only the heads of values are returned.
-    heads: Option<HeadBytes>,
     shared: Arc<Shared>,
     rows: RowSet,
-    /// Unused memory for keys and heads; an allocation for each would cost more than finding it.
+    /// Unused memory for keys; an allocation for each would cost more than finding it.
     buffer: BytesMut,
 }
 
 impl List {
-    pub(crate) fn new(heads: Option<HeadBytes>, shared: Arc<Shared>, rows: RowSet) -> Self {
-        Self { heads, shared, rows, buffer: BytesMut::new() }
+    pub(crate) fn new(shared: Arc<Shared>, rows: RowSet) -> Self {
+        Self { shared, rows, buffer: BytesMut::new() }
     }
 
     /// Returns the key and the value of a source's record; `None` for a tombstone.
     #[inline]
     pub(super) fn take(&mut self, source: &Source) -> Result<Option<(Bytes, Bytes)>> {
-        let value = match (self.heads, source.stored()?) {
-            (_, Stored::Tombstone) => None,
-            (Some(heads), Stored::Inline(value)) => Some(self.copy(heads.of(value))),
-            // The rest of a long value must not stay in memory.
-            (Some(heads), Stored::Blob(_)) => {
-                source.value_bytes()?.map(|value| self.copy(heads.of(&value)))
-            }
-            (None, _) => self.row(source).map_or_else(|| source.value_bytes(), |v| Ok(Some(v)))?,
+        let value = match source.stored()? {
+            Stored::Tombstone => None,
+            _ => self.row(source).map_or_else(|| source.value_bytes(), |value| Ok(Some(value)))?,
         };
         Ok(value.map(|value| (self.copy(source.key()), value)))
     }
@@ -54,8 +46,9 @@ impl List {
         (row.seq == seq).then_some(row.value)
     }
 
+    /// Returns a copy of a key.
     #[inline]
-    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if self.buffer.capacity() < bytes.len() {
             self.buffer = BytesMut::with_capacity(bytes.len().max(BUFFER_BYTES));
         }

@@ -16,33 +16,44 @@ use crate::read::source::{Direction, Source};
 pub(crate) struct Merge {
     /// Newest first.
     sources: Vec<Source>,
-    /// Numbers of the sources that have a current record, the one with the next record last.
-    order: Vec<u32>,
+    /// The sources that have a current record, the one with the next record last.
+    order: Vec<Place>,
     direction: Direction,
+}
+
+/// The place of a source in the order.
+#[derive(Clone, Copy)]
+struct Place {
+    number: u32,
+    /// Whether the source at the place before this one has the same key.
+    is_tied: bool,
 }
 
 impl Merge {
     /// Merges `sources`, newest first.
     pub(crate) fn new(sources: Vec<Source>, direction: Direction) -> Self {
         let mut merge = Self { order: Vec::with_capacity(sources.len()), sources, direction };
-        let valid = (0..).zip(&merge.sources).filter(|(_, s)| s.is_valid());
-        let mut order: Vec<u32> = valid.map(|(number, _)| number).collect();
-        order.sort_unstable_by(|a, b| merge.compare(*b, *a));
-        merge.order = order;
+        // Oldest first, so that sources with the same key arrive in their order.
+        for number in (0..merge.sources.len() as u32).rev() {
+            if merge.sources[number as usize].is_valid() {
+                merge.order.push(Place { number, is_tied: false });
+                merge.sink(merge.order.len() - 1);
+            }
+        }
         merge
     }
 
     /// Returns the source that has the next record; `None` at the end.
     #[inline]
     pub(crate) fn head(&self) -> Option<&Source> {
-        self.sources.get(*self.order.last()? as usize)
+        self.sources.get(self.order.last()?.number as usize)
     }
 
     /// Moves past the record at the head.
     #[inline]
     pub(crate) fn advance(&mut self) -> Result<()> {
-        let Some(number) = self.order.last().copied() else { return Ok(()) };
-        let Some(source) = self.sources.get_mut(number as usize) else { return Ok(()) };
+        let Some(place) = self.order.last() else { return Ok(()) };
+        let Some(source) = self.sources.get_mut(place.number as usize) else { return Ok(()) };
         source.advance()?;
         if !source.is_valid() {
             self.order.pop();
@@ -52,50 +63,95 @@ impl Merge {
         Ok(())
     }
 
-    /// Moves forward past all records of `key`, which is the key at the head. Returns the number of
-    /// sources that had any.
+    /// Moves forward past all records of the key at the head. Returns the number of sources that
+    /// had any. `key` is a buffer, which the caller keeps to save allocations.
     ///
     /// The oldest source moves first. If they have the next key in common too, they then keep their
     /// order, whereas one by one each would have to pass all others.
-    #[inline]
-    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<usize> {
-        let has_key = |number: &&u32| self.sources[**number as usize].key() == key;
-        let count = 1 + self.order.iter().rev().skip(1).take_while(has_key).count();
-        let first = self.order.len().saturating_sub(count);
+    pub(crate) fn pass_key(&mut self, key: &mut Vec<u8>) -> Result<usize> {
+        let first = self.order.iter().rposition(|place| !place.is_tied).unwrap_or(0);
+        let end = self.order.len();
         let mut sorted = first;
-        for at in first..self.order.len() {
-            let number = self.order[at];
-            let source = &mut self.sources[number as usize];
-            source.pass_key(key)?;
-            if source.is_valid() {
-                self.order[sorted] = number;
+        for at in first..end {
+            let place = self.order[at];
+            if self.sources[place.number as usize].pass_key(key)? {
+                self.order[sorted] = place;
                 self.sink(sorted);
                 sorted += 1;
             }
         }
         self.order.truncate(sorted);
-        Ok(count)
+        Ok(end - first)
     }
 
-    /// Moves the number `at` this place in `order` to its place among those before it.
-    #[inline]
+    /// Moves the source `at` this place in `order` to its place among those before it.
+    #[inline(always)]
     fn sink(&mut self, mut at: usize) {
-        while at > 0 && self.compare(self.order[at], self.order[at - 1]) == Ordering::Greater {
-            self.order.swap(at, at - 1);
-            at -= 1;
+        let number = self.order[at].number;
+        let one = &self.sources[number as usize];
+        let mut is_tied = false;
+        // Whether the source that was passed last has the same key.
+        let mut was_tied = None;
+        while let Some(before) = at.checked_sub(1).map(|before| self.order[before]) {
+            let other = &self.sources[before.number as usize];
+            let keys = compare_keys(one.key(), other.key());
+            let forward = keys
+                .then_with(|| other.seq().cmp(&one.seq()))
+                .then_with(|| number.cmp(&before.number));
+            if forward.is_lt() == (self.direction == Direction::Forward) {
+                is_tied = keys.is_eq();
+                break;
+            }
+            self.order[at] = before;
+            (at, was_tied) = (at - 1, Some(keys.is_eq()));
+        }
+        self.order[at] = Place { number, is_tied };
+        if let Some(was_tied) = was_tied {
+            self.order[at + 1].is_tied = was_tied;
         }
     }
+}
 
-    /// Compares the current records of two sources.
-    fn compare(&self, a: u32, b: u32) -> Ordering {
-        let one = &self.sources[a as usize];
-        let other = &self.sources[b as usize];
-        let forward = (one.key().cmp(other.key()))
-            .then_with(|| other.seq().cmp(&one.seq()))
-            .then_with(|| a.cmp(&b));
-        match self.direction {
-            Direction::Forward => forward,
-            Direction::Backward => forward.reverse(),
+/// Compares keys like `Ord` does. For keys of usual lengths, calling `memcmp` costs more than this.
+#[inline(always)]
+fn compare_keys(one: &[u8], other: &[u8]) -> Ordering {
+    const WORD_BYTES: usize = size_of::<u64>();
+    let length = one.len().min(other.len());
+    let (common, other_common) = (&one[..length], &other[..length]);
+    let (Some(last), Some(other_last)) = (common.last_chunk(), other_common.last_chunk()) else {
+        return one.cmp(other);
+    };
+    let compare = |a: &[u8; WORD_BYTES], b: &[u8; WORD_BYTES]| {
+        u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b))
+    };
+    let (mut words, mut other_words) = (common.as_chunks().0, other_common.as_chunks().0);
+    while let ([word, rest @ ..], [other_word, other_rest @ ..]) = (words, other_words) {
+        if word != other_word {
+            return compare(word, other_word);
+        }
+        (words, other_words) = (rest, other_rest);
+    }
+    // The last word overlaps bytes that are equal.
+    compare(last, other_last).then(one.len().cmp(&other.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_compare_as_slices_do_wherever_they_differ() {
+        let mut keys = Vec::new();
+        for length in 0..26 {
+            keys.push(vec![7; length]);
+            for (at, byte) in (0..length).flat_map(|at| [(at, 0), (at, 255)]) {
+                let mut key = vec![7; length];
+                key[at] = byte;
+                keys.push(key);
+            }
+        }
+        for (one, other) in keys.iter().flat_map(|one| keys.iter().map(move |other| (one, other))) {
+            assert_eq!(compare_keys(one, other), one.cmp(other), "{one:?} {other:?}");
         }
     }
 }

@@ -57,6 +57,7 @@ impl KeyRange {
     }
 
     /// Whether `key` is past the end that a stream in `direction` runs towards.
+    #[inline]
     pub(crate) fn is_passed(&self, key: &[u8], direction: Direction) -> bool {
         match direction {
             Direction::Forward => self.upper.as_ref().is_some_and(|u| key >= u.as_ref()),
@@ -74,13 +75,15 @@ pub(crate) struct Passed {
 
 impl Passed {
     pub(crate) fn count(&mut self) -> Result<()> {
-        self.records += 1;
+        self.add(1)
+    }
+
+    #[inline]
+    fn add(&mut self, records: usize) -> Result<()> {
+        self.records += records;
+        let is_due = self.records % Scan::RECORDS_UNASKED_MAX < records;
         match &self.is_wanted {
-            Some(is_wanted)
-                if self.records.is_multiple_of(Scan::RECORDS_UNASKED_MAX) && !is_wanted() =>
-            {
-                Err(Error::GivenUp)
-            }
+            Some(is_wanted) if is_due && !is_wanted() => Err(Error::GivenUp),
             _ => Ok(()),
         }
     }
@@ -92,7 +95,7 @@ pub struct Scan {
     merge: Merge,
     range: KeyRange,
     direction: Direction,
-    /// The key that was passed last.
+    /// A buffer for the key that is being passed.
     key: Vec<u8>,
     failed: bool,
     passed: Passed,
@@ -177,6 +180,39 @@ impl Scan {
         Ok(())
     }
 
+    /// Visits the live keys of a list in order until `visit` returns false, each with its sequence
+    /// number and at least the head of its value (see [`HeadBytes`](crate::HeadBytes)). Reads a
+    /// value only if no outline has its head.
+    ///
+    /// # Panics
+    /// On a scan that is no list.
+    ///
+    /// # Errors
+    /// As the iterator.
+    pub fn visit_heads(mut self, mut visit: impl FnMut(Bytes, u64, &[u8]) -> bool) -> Result<()> {
+        let Some(mut list) = self.list.take() else { panic!("only a list has heads") };
+        while let Some(head) = self.merge.head() {
+            let (key, seq) = (head.key(), head.seq());
+            if self.range.is_passed(key, self.direction) {
+                break;
+            }
+            let is_hidden = self.ranges.hides(key, (seq, head.ordinal()), u64::MAX);
+            let goes_on = match head.stored()? {
+                _ if is_hidden => true,
+                Stored::Tombstone => true,
+                Stored::Inline(value) => visit(list.copy(key), seq, value),
+                Stored::Blob(_) => {
+                    head.value_bytes()?.is_none_or(|value| visit(list.copy(key), seq, &value))
+                }
+            };
+            if !goes_on {
+                break;
+            }
+            self.pass_key()?;
+        }
+        Ok(())
+    }
+
     /// Visits the live keys in order, each with the length of its value, until `visit` returns
     /// false; the next call goes on behind that key. Returns false once there are no more keys.
     /// Reads no long value.
@@ -229,9 +265,7 @@ impl Scan {
     /// Moves forward past all versions of the key at the head.
     #[inline]
     fn pass_key(&mut self) -> Result<()> {
-        self.key.clear();
-        self.key.extend_from_slice(self.merge.head().map_or(&[], Source::key));
-        (0..self.merge.pass_key(&self.key)?).try_for_each(|_| self.passed.count())
+        self.passed.add(self.merge.pass_key(&mut self.key)?)
     }
 
     fn backward(&mut self) -> Result<Option<(Bytes, Record)>> {

@@ -31,41 +31,33 @@ pub(crate) enum Source {
 }
 
 impl Source {
+    #[inline]
     pub(crate) fn is_valid(&self) -> bool {
-        match self {
-            Self::Memory(s) => s.entry().is_some(),
-            Self::Logged(s) => s.entry().is_some(),
-            Self::Table(s) => s.is_valid(),
-            Self::Level(s) => s.current().is_some(),
-        }
+        self.table().map_or_else(|| self.entry().is_some(), TableSource::is_valid)
     }
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        match self {
-            Self::Memory(s) => s.entry().map_or(&[], |e| e.key),
-            Self::Logged(s) => s.entry().map_or(&[], |e| e.key),
-            Self::Table(s) => s.key(),
-            Self::Level(s) => s.current().map_or(&[], TableSource::key),
-        }
+        self.table().map_or_else(|| self.entry().map_or(&[][..], |e| e.key), TableSource::key)
     }
 
     #[inline]
     pub(crate) fn seq(&self) -> u64 {
-        match self {
-            Self::Memory(s) => s.entry().map_or(0, |e| e.seq),
-            Self::Logged(s) => s.entry().map_or(0, |e| e.seq),
-            Self::Table(s) => s.seq(),
-            Self::Level(s) => s.current().map_or(0, TableSource::seq),
-        }
+        self.table().map_or_else(|| self.entry().map_or(0, |e| e.seq), TableSource::seq)
     }
 
+    #[inline]
     pub(crate) fn ordinal(&self) -> u32 {
+        self.table().map_or_else(|| self.entry().map_or(0, |e| e.ordinal), TableSource::ordinal)
+    }
+
+    /// Returns the record if it is in a memtable. As a call, it keeps the code for tables short.
+    #[inline(never)]
+    fn entry(&self) -> Option<Entry<'_>> {
         match self {
-            Self::Memory(s) => s.entry().map_or(0, |e| e.ordinal),
-            Self::Logged(s) => s.entry().map_or(0, |e| e.ordinal),
-            Self::Table(s) => s.ordinal(),
-            Self::Level(s) => s.current().map_or(0, TableSource::ordinal),
+            Self::Memory(s) => s.entry(),
+            Self::Logged(s) => s.entry(),
+            Self::Table(_) | Self::Level(_) => None,
         }
     }
 
@@ -91,27 +83,20 @@ impl Source {
     }
 
     /// Returns the value as it is stored, without a copy. An outline stores only its head.
+    #[inline]
     pub(crate) fn stored(&self) -> Result<Stored<'_>> {
-        let value = match self {
-            Self::Memory(s) => s.entry().and_then(|e| e.value.as_slice()),
-            Self::Logged(s) => s.entry().and_then(|e| e.value.as_slice()),
-            Self::Table(s) => return s.stored(),
-            Self::Level(s) => match s.current() {
-                Some(table) => return table.stored(),
-                None => None,
-            },
-        };
-        Ok(value.map_or(Stored::Tombstone, Stored::Inline))
+        if let Some(table) = self.table() {
+            return table.stored();
+        }
+        Ok(self.entry().and_then(|e| e.value.as_slice()).map_or(Stored::Tombstone, Stored::Inline))
     }
 
     /// Returns the value as a buffer of its own; `None` for a tombstone. Waits for the disk if the
     /// value is in a blob file.
     pub(crate) fn value_bytes(&self) -> Result<Option<Bytes>> {
-        match self {
-            Self::Memory(s) => Ok(s.entry().and_then(|e| e.value.to_bytes())),
-            Self::Logged(s) => Ok(s.entry().and_then(|e| e.value.to_bytes())),
-            Self::Table(s) => s.value_bytes(),
-            Self::Level(s) => s.current().map_or(Ok(None), TableSource::value_bytes),
+        match self.table() {
+            Some(table) => table.value_bytes(),
+            None => Ok(self.entry().and_then(|e| e.value.to_bytes())),
         }
     }
 
@@ -130,8 +115,26 @@ impl Source {
         }
     }
 
-    /// Moves a forward stream past all versions of `key`, which is its current key.
-    pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
+    /// Moves a forward stream past all versions of its current key, which it may copy into `key`.
+    /// Returns whether it has a further record.
+    #[inline(always)]
+    pub(crate) fn pass_key(&mut self, key: &mut Vec<u8>) -> Result<bool> {
+        let table = match self {
+            Self::Memory(_) | Self::Logged(_) => None,
+            Self::Table(s) => Some(s),
+            Self::Level(s) => s.current_mut(),
+        };
+        if table.is_some_and(TableSource::step_in_outline) {
+            return Ok(true);
+        }
+        self.pass_versions(key)?;
+        Ok(self.is_valid())
+    }
+
+    #[inline(never)]
+    fn pass_versions(&mut self, key: &mut Vec<u8>) -> Result<()> {
+        key.clear();
+        key.extend_from_slice(self.key());
         match self {
             Self::Memory(s) => {
                 s.pass_key(key);

@@ -162,11 +162,13 @@ impl Block {
     }
 
     /// Returns the content.
+    #[inline]
     pub(crate) fn content(&self) -> &Arc<[u8]> {
         &self.content
     }
 
     /// Whether `position` is past the last record.
+    #[inline]
     pub(crate) fn is_end(&self, position: Position) -> bool {
         position.key >= self.keys_end
     }
@@ -188,11 +190,13 @@ impl Block {
         self.restarts
     }
 
+    #[inline]
     pub(crate) fn slice(&self, range: Range<usize>) -> &[u8] {
         self.content.get(range).unwrap_or_default()
     }
 
     /// Returns the value of a record; `None` if its reference is damaged.
+    #[inline]
     pub(crate) fn stored(&self, record: &Parsed) -> Option<Stored<'_>> {
         let bytes = self.slice(record.value.clone());
         Some(match (record.is_tombstone, record.is_reference) {
@@ -208,7 +212,7 @@ impl Block {
     }
 
     /// Returns the record at `position`; `None` if the block is damaged.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn parse(&self, mut position: Position) -> Option<Parsed> {
         let mut rest = self.content.get(position.key..)?;
         let mut base_seq = self.base_seq;
@@ -218,10 +222,14 @@ impl Block {
             position.key += rest.len() - record.len();
             rest = record;
         }
-        match rest.first_chunk() {
-            Some(fixed) => self.parse_fixed(fixed, position, base_seq),
-            None => self.parse_fixed(&self.last_fixed(position.key), position, base_seq),
-        }
+        let last;
+        let fixed = if let Some(fixed) = rest.first_chunk() {
+            fixed
+        } else {
+            last = self.last_fixed(position.key);
+            &last
+        };
+        self.parse_fixed(fixed, position, base_seq)
     }
 
     #[inline(always)]

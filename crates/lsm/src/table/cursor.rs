@@ -237,6 +237,13 @@ impl TableSource {
         edge.map_or(Ok(()), |edge| self.pass(&edge))
     }
 
+    /// Moves to the next key if this is an outline whose block has one. Otherwise it returns false
+    /// and changes nothing, even if the block is damaged.
+    #[inline(always)]
+    pub(crate) fn step_in_outline(&mut self) -> bool {
+        self.is_outline() && self.walk.forward() == Some(true)
+    }
+
     /// Moves a forward stream past all versions of `key`, which is its current key.
     #[inline]
     pub(crate) fn pass_key(&mut self, key: &[u8]) -> Result<()> {
@@ -281,6 +288,7 @@ impl TableSource {
         self.walk.record().map_or(0, |r| r.seq)
     }
 
+    #[inline]
     pub(crate) fn ordinal(&self) -> u32 {
         self.walk.record().map_or(0, |r| r.ordinal)
     }
@@ -293,6 +301,7 @@ impl TableSource {
     }
 
     /// Whether it reads an outline, which does not hold the values.
+    #[inline]
     pub(crate) fn is_outline(&self) -> bool {
         self.content == Content::Outline
     }

@@ -135,8 +135,15 @@ impl LevelSource {
     }
 
     /// Returns the table stream that has the current record, if any is left.
+    #[inline]
     pub(crate) fn current(&self) -> Option<&TableSource> {
         self.current.as_ref()
+    }
+
+    /// The same, for a step that stays within the table.
+    #[inline]
+    pub(crate) fn current_mut(&mut self) -> Option<&mut TableSource> {
+        self.current.as_mut()
     }
 
     pub(crate) fn advance(&mut self) -> Result<()> {

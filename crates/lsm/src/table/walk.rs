@@ -5,7 +5,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use crate::prefetch::prefetch;
 use crate::table::block::{Block, Parsed, Position, Stored};
+
+/// Most keys differ from the previous one in at most this many bytes.
+const SHORT_BYTES: usize = 16;
+/// The distance at which keys and values are prefetched, bytes.
+const PREFETCH_BYTES: usize = 128;
 
 /// A position at a record of a block, with its whole key. The methods that move return `None` if
 /// the block is damaged, and otherwise whether they found a record.
@@ -86,6 +92,7 @@ impl BlockWalk {
     }
 
     /// The value as it is stored; `None` if there is no record or its reference is damaged.
+    #[inline]
     pub(crate) fn stored(&self) -> Option<Stored<'_>> {
         let (record, block) = (self.record.as_ref()?, self.block.as_ref()?);
         block.stored(record)
@@ -99,7 +106,7 @@ impl BlockWalk {
     }
 
     /// Moves to the next record.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn forward(&mut self) -> Option<bool> {
         let Some(block) = &self.block else { return Some(false) };
         if block.is_end(self.next) {
@@ -110,7 +117,18 @@ impl BlockWalk {
             return None;
         }
         self.key.truncate(record.shared);
-        self.key.extend_from_slice(block.slice(record.key.clone()));
+        for ahead in [record.key.end, record.value.end] {
+            prefetch(block.content().as_ptr().wrapping_add(ahead + PREFETCH_BYTES));
+        }
+        let length = record.key.len();
+        match block.content().get(record.key.start..).and_then(<[u8]>::first_chunk::<SHORT_BYTES>) {
+            // A copy of a fixed length needs no call.
+            Some(short) if length <= SHORT_BYTES => {
+                self.key.extend_from_slice(short);
+                self.key.truncate(record.shared + length);
+            }
+            _ => self.key.extend_from_slice(block.slice(record.key.clone())),
+        }
         (self.next, self.steps) = (record.next(), self.steps + 1);
         self.record = Some(record);
         Some(true)

@@ -12,8 +12,7 @@ use holdfast_env::Disk;
 use holdfast_env::sim::{SimDisk, SimEntropy};
 use holdfast_lsm::{
     Batch, Cached, CompactionStyle, Completed, Compression, Durable, Engine, EngineOptions, Error,
-    Family, HeadBytes, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging, Values,
-    Verified,
+    Family, HeadBytes, Job, JobKind, ReadPoint, Record, Shared, SharedOptions, Staging, Verified,
 };
 use holdfast_model::{LogIndex, Revision};
 
@@ -522,20 +521,33 @@ fn check_lists(
         (Bound::Excluded(key(5)), Bound::Included(key(7))),
         (Bound::Included(key(13)), Bound::Included(key(13))),
     ];
-    let cut = |(key, mut record): (Bytes, Record), values| {
-        if values == Values::Heads {
-            record.value.truncate(HEAD.0(&record.value));
-        }
-        (key, record)
+    let head_of = |key, seq, value: &[u8]| {
+        (
+            key,
+            Record {
+                seq,
+                ordinal: 0,
+                value: Bytes::copy_from_slice(&value[..HEAD.0(value).min(value.len())]),
+            },
+        )
     };
-    let ways = [Values::Whole, Values::Heads].into_iter().cycle();
-    for (range, values) in ranges.into_iter().zip(ways.skip(at.index.0 as usize % 2)) {
-        let expected = live.iter().filter(|(key, _)| range.contains(key));
-        let expected: Vec<_> = expected.map(|found| cut(found.clone(), values)).collect();
-        let listed = engine.list(range.clone(), at, values)?.collect::<Result<Vec<_>, _>>()?;
+    let ways = [false, true].into_iter().cycle();
+    for (range, only_heads) in ranges.into_iter().zip(ways.skip(at.index.0 as usize % 2)) {
+        let mut expected: Vec<_> =
+            live.iter().filter(|(key, _)| range.contains(key)).cloned().collect();
+        let (list, mut listed) = (engine.list(range.clone(), at)?, Vec::new());
+        if only_heads {
+            let cut = |(key, record): (Bytes, Record)| head_of(key, record.seq, &record.value);
+            expected = expected.into_iter().map(cut).collect();
+            list.visit_heads(|key, seq, head| {
+                listed.push(head_of(key, seq, head));
+                true
+            })?;
+        } else {
+            listed = list.collect::<Result<_, _>>()?;
+        }
         let stored = listed.len() as u64;
-        let listed = listed.into_iter().filter(|(key, _)| model.owns(key));
-        let listed: Vec<_> = listed.map(|found| cut(found, values)).collect();
+        listed.retain(|(key, _)| model.owns(key));
         assert_eq!(listed, expected, "list of {range:?} at {at:?}");
         let count = engine.count(range.clone(), at, None)?;
         assert!(count.is_none_or(|n| n == stored), "{count:?} keys in {range:?} at {at:?}");

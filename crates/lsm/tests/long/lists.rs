@@ -4,9 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_lsm::{
-    Batch, Compression, EngineOptions, Error, Family, ReadPoint, Scan, Values, inspect,
-};
+use holdfast_lsm::{Batch, Compression, EngineOptions, Error, Family, ReadPoint, Scan, inspect};
 use holdfast_model::{LogIndex, Revision};
 
 use crate::harness::{HEAD, World, files_of, small_options};
@@ -54,8 +52,19 @@ fn count(world: &World) -> Option<u64> {
     world.engine.count(EVERYTHING, world.model.point, None).unwrap()
 }
 
-fn listed(world: &World, values: Values) -> usize {
-    world.engine.list(EVERYTHING, world.model.point, values).unwrap().map(Result::unwrap).count()
+fn listed(world: &World) -> usize {
+    world.engine.list(EVERYTHING, world.model.point).unwrap().map(Result::unwrap).count()
+}
+
+fn listed_heads(world: &World) -> usize {
+    let mut keys = 0;
+    let list = world.engine.list(EVERYTHING, world.model.point).unwrap();
+    list.visit_heads(|_, _, _| {
+        keys += 1;
+        true
+    })
+    .unwrap();
+    keys
 }
 
 fn formats(world: &World) -> Vec<u32> {
@@ -87,9 +96,9 @@ fn a_count_at_an_older_revision_reads_no_blocks_for_later_updates() {
 #[test]
 fn a_list_reads_only_the_values_that_it_returns() {
     let world = with_history(options(), 400, 12, 2_000);
-    let (keys, read) = measured(&world, || listed(&world, Values::Heads));
+    let (keys, read) = measured(&world, || listed_heads(&world));
     assert!(keys == 400 && read <= 3 * 400 * 20, "{read} bytes");
-    let (keys, read) = measured(&world, || listed(&world, Values::Whole));
+    let (keys, read) = measured(&world, || listed(&world));
     assert!(keys == 400 && read <= 400 * 2_200, "{read} bytes");
 }
 
@@ -99,7 +108,7 @@ fn a_list_takes_values_from_the_row_cache() {
     let put = |n| (Family::Data, key(n), Some(Bytes::from(vec![7; 2_000])));
     world.write(&(0..400).map(put).collect::<Vec<_>>());
     world.flush();
-    let (keys, read) = measured(&world, || listed(&world, Values::Whole));
+    let (keys, read) = measured(&world, || listed(&world));
     assert!(keys == 400 && read <= 400 * 20, "{read} bytes");
 }
 
@@ -108,7 +117,7 @@ fn a_list_of_keys_reads_no_long_values_before_or_after_a_compaction() {
     for level0_tables in [8, 2] {
         let world = with_history(EngineOptions { level0_tables, ..options() }, 20, 3, 40_000);
         assert_eq!(world.engine.stats().level_tables[0] < 3, level0_tables == 2);
-        let (keys, read) = measured(&world, || listed(&world, Values::Heads));
+        let (keys, read) = measured(&world, || listed_heads(&world));
         assert!(keys == 20 && read < 4_000, "{read} bytes");
         world.check();
     }
@@ -120,7 +129,7 @@ fn a_list_of_keys_reads_no_long_values_of_an_older_format_once_it_is_rewritten()
     world.options = options();
     world.restart();
     world.work().unwrap();
-    let (keys, read) = measured(&world, || listed(&world, Values::Heads));
+    let (keys, read) = measured(&world, || listed_heads(&world));
     assert!(keys == 20 && read < 4_000, "{read} bytes");
     world.check();
 }
@@ -140,7 +149,7 @@ fn short_records_get_no_outline() {
         let table = inspect::table(&world.disk, &path, false, &mut |_| false).unwrap();
         assert!(table.sections.iter().all(|section| section.name != "outline"));
     }
-    assert_eq!((count(&world), listed(&world, Values::Heads)), (Some(5_000), 5_000));
+    assert_eq!((count(&world), listed_heads(&world)), (Some(5_000), 5_000));
 }
 
 /// Creates, updates and deletes keys until there are tables in several levels.
