@@ -68,8 +68,9 @@ impl Applier<'_> {
             }
         }
         // Snapshots keep marks for a shorter time than backups, and must not displace theirs.
+        // The last mark is the one that this command acknowledges.
         if kept.len() > KEPT_MARKS_MAX
-            && let Some(first) = (0..kept.len()).min_by_key(|at| kept[*at].expires_at_ms)
+            && let Some(first) = (0..kept.len() - 1).min_by_key(|at| kept[*at].expires_at_ms)
         {
             kept.remove(first);
         }

@@ -259,6 +259,9 @@ fn a_mark_beyond_the_limit_evicts_the_one_that_expires_first() {
     }
     let kept = world.reader().kept_marks();
     assert_eq!((kept.len(), kept[0].cut, kept[1].cut), (KEPT_MARKS_MAX, 0, 2));
+    // Its holder relies on a mark that was just acknowledged.
+    world.one(Mark { holder: "brief".into(), cut: 500, keep_ms: 100, retain_cut: 0 });
+    assert_eq!(world.reader().kept_marks().last().map(|mark| mark.cut), Some(500));
 }
 
 #[test]

@@ -5,11 +5,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use holdfast_env::sim::{Effect, Fault, Operation as DiskOperation, SimDisk};
-use holdfast_kv::command::{EtcdOperation, EtcdRange, EtcdTxn, Expire, Put};
-use holdfast_kv::{At, Entry, EtcdResult, Operation, Reader, ScanRequest};
+use holdfast_kv::command::{Command, EtcdOperation, EtcdRange, EtcdTxn, Expire, Put};
+use holdfast_kv::{At, Entry, EtcdResult, Kind, Operation, Reader, ScanRequest};
 use holdfast_lsm::Family;
 use holdfast_model::{History, Revision, Span};
 use proptest::prelude::*;
+use prost::Message;
 
 use crate::stream::{cases, stream_with_restores};
 use crate::world::{World, configure, open_before_upgrade, open_tiny, run_jobs};
@@ -143,6 +144,26 @@ fn expired_key_is_not_counted_before_or_after_its_removal() {
     assert!(check_sum(&world));
     let states = [At::Current, At::Point(hidden), At::Point(alive), At::Revision(hidden.revision)];
     assert_eq!(states.map(|at| count(&world, at)), [1, 1, 2, 2]);
+}
+
+#[test]
+fn count_omits_foreign_keys_as_soon_as_readers_see_a_narrower_span() {
+    let mut world = World::new();
+    for key in ["a", "b", "c", "d", "e"] {
+        put(&mut world, key, "value".into(), 0);
+    }
+    assert!(check_sum(&world));
+    let lower = Span::new(0, 1 << 63).expect("span");
+    let envelope = world.envelope(vec![Command::single(configure(lower, 2, History::Manual))]);
+    world.append(Kind::Normal(envelope.encode_to_vec().into()));
+    // A destroyed engine refuses the batch, but still serves its memtable. Apply thus stops where a
+    // concurrent reader could find it: after publishing the span, and before writing the batch.
+    world.machine.engine().destroy().expect("destroy");
+    assert!(world.machine.apply(&world.log[world.log.len() - 1..], 0).is_err());
+    let reader = world.reader();
+    assert_eq!(reader.range_config().map(|config| config.span), Some(lower));
+    // Only "b" and "d" are in the lower half of the ring.
+    assert_eq!(reader.count(&"".into(), &"".into(), At::Current).expect("count").count, 2);
 }
 
 #[test]
