@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use holdfast_etcdfile::{Batch, Index, Step, WriteError, Writer};
 use holdfast_gateway::api::ApiError;
 use holdfast_gateway::{Arrival, Arrivals};
+use holdfast_runtime::request::{RequestId, contained};
 use holdfast_runtime::thread;
 use holdfast_wire::etcd::etcdserverpb::SnapshotResponse;
 use holdfast_wire::v1::{EtcdAuth, SavedLease};
@@ -62,7 +63,7 @@ pub(super) async fn snapshot(
         let Some(more) = state.next_keys().await? else { break };
         keys = more;
     }
-    let writer = lay_out(index, leases, auth).await?;
+    let (writer, memory) = lay_out(index, leases, auth, memory).await?;
     let batch = Batch { keys_max, bytes_max: PART_BYTES as usize };
     let unsent = Bytes::new();
     let snapshot = Snapshot { state, writer, batch, unsent, version, _memory: memory };
@@ -82,12 +83,18 @@ async fn lay_out(
     index: Index,
     leases: Vec<SavedLease>,
     auth: EtcdAuth,
-) -> Result<Writer, ApiError> {
+    memory: Memory,
+) -> Result<(Writer, Memory), ApiError> {
     let (sender, receiver) = oneshot::channel();
     let failed = |error| ApiError::Internal(format!("cannot lay out the snapshot: {error}"));
-    thread("snapshot", move || drop(sender.send(index.finish(&leases, &auth))))
+    let request = RequestId::current_or_new();
+    // The thread owns the reservation, because it keeps the index even if the request is canceled.
+    let work = move || (index.finish(&leases, &auth), memory);
+    thread("snapshot", move || drop(sender.send(contained(request, work))))
         .map_err(|error| failed(error.to_string()))?;
-    receiver.await.map_err(|error| failed(error.to_string()))?.map_err(unwritable)
+    let finished = receiver.await.map_err(|error| failed(error.to_string()))?;
+    let (writer, memory) = finished.map_err(|error| failed(error.to_string()))?;
+    Ok((writer.map_err(unwritable)?, memory))
 }
 
 impl Snapshot {
