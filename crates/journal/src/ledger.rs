@@ -130,14 +130,14 @@ impl Ledger {
         self.segments.values().map(|entry| entry.segment.bytes).sum()
     }
 
-    /// Whether a segment in use is longer than `bytes`.
-    pub(crate) fn has_longer_than(&self, bytes: u64) -> bool {
-        self.segments.values().any(|used| used.segment.bytes > bytes)
-    }
-
     /// The same, if none counts as more than `bytes_max`.
     pub(crate) fn bytes_capped(&self, bytes_max: u64) -> u64 {
         self.segments.values().map(|entry| entry.segment.bytes.min(bytes_max)).sum()
+    }
+
+    /// Whether a segment in use is longer than `bytes`.
+    pub(crate) fn has_longer_than(&self, bytes: u64) -> bool {
+        self.segments.values().any(|used| used.segment.bytes > bytes)
     }
 
     /// Whether at most one in `share` bytes is live in the oldest segment, or in it and some that

@@ -130,6 +130,16 @@ mod tests {
     }
 
     #[test]
+    fn journal_has_only_long_segments_under_a_low_limit() {
+        let mut config = Config::load(&Sources::default()).unwrap();
+        let long_bytes = config.journal.segment_bytes;
+        config.journal.limit_bytes = SEGMENTS_FOR_SHORT * long_bytes;
+        assert!(journal_options(&config).segment_bytes_min < long_bytes);
+        config.journal.limit_bytes -= 1;
+        assert_eq!(journal_options(&config).segment_bytes_min, long_bytes);
+    }
+
+    #[test]
     fn timings_that_load_are_taken_by_replicas() {
         let mut loaded = 0;
         for heartbeat in [9, 10, 11, 250, 10_000, 10_001] {
