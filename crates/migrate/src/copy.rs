@@ -1,6 +1,10 @@
 //! The suspended keyspace that a migration fills: its state, its creation and its changes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use holdfast_client::Error as ClusterError;
+use holdfast_runtime::timeout;
 use holdfast_wire::v1::{self, FillResponse, ImportRequest};
 
 use crate::cursor::{Cursor, Origin, Stage};
@@ -12,6 +16,8 @@ use crate::{Error, Result};
 /// maximum size still fits into the request.
 pub const BATCH_RECORDS_MAX: usize = 5_000;
 pub const BATCH_BYTES_MAX: usize = 2 << 20;
+/// The time limit of one attempt to suspend or resume the keyspace.
+pub const ATTEMPT_MAX: Duration = Duration::from_secs(10);
 /// The number of attempts to swap a cursor that another process keeps changing.
 const SWAPS_MAX: usize = 100;
 
@@ -53,12 +59,23 @@ pub async fn existing(destination: &impl Destination) -> Result<Existing> {
 
 impl<'a, D: Destination> State<'a, D> {
     pub async fn of(destination: &'a D) -> Result<Self> {
-        let Some(place) = destination.find().await? else { return Ok(Self::Missing) };
-        let status = probe(destination, &place).await?;
-        Ok(match Cursor::decode(&status.cursor) {
-            Some(cursor) => Self::Copy(Copy { destination, place, cursor }),
-            None => Self::Other(place, status),
-        })
+        let Some(mut place) = destination.find().await? else { return Ok(Self::Missing) };
+        for _ in 0..SWAPS_MAX {
+            let error = match probe(destination, &place).await {
+                Ok(status) => {
+                    return Ok(match Cursor::decode(&status.cursor) {
+                        Some(cursor) => Self::Copy(Copy { destination, place, cursor }),
+                        None => Self::Other(place, status),
+                    });
+                }
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) => error,
+            };
+            // Another process may have exchanged the keyspace.
+            let is_other = |now: &Place| now.keyspace.id != place.keyspace.id;
+            place = destination.find().await?.filter(is_other).ok_or(error)?;
+        }
+        Err(Error::Overtaken)
     }
 
     pub fn settings(&self) -> v1::Keyspace {
@@ -75,18 +92,18 @@ impl<'a, D: Destination> State<'a, D> {
             Self::Copy(_) => return Ok(Existing::Copy),
             Self::Other(place, status) => (place, status),
         };
-        let mut pages = Pages::live(destination, place, None);
-        while let Some(page) = pages.next().await? {
-            if !page.is_empty() {
-                return Ok(Existing::Data);
-            }
+        if !status.cursor.is_empty() {
+            return Ok(Existing::Data);
         }
-        let auth = destination::auth(destination, place).await?;
-        let is_empty = status.cursor.is_empty()
-            && auth.users.is_empty()
-            && auth.roles.is_empty()
-            && destination::leases(destination, place).await?.is_empty();
-        Ok(if is_empty { Existing::Empty } else { Existing::Data })
+        let found = match is_empty(destination, place).await {
+            Ok(true) => return Ok(Existing::Empty),
+            found => found,
+        };
+        // Another process may have started a copy since the state was read.
+        if Cursor::decode(&probe(destination, place).await?.cursor).is_some() {
+            return Ok(Existing::Copy);
+        }
+        found.map(|_| Existing::Data)
     }
 
     /// Returns the keyspace if it is suspended and has never been used, as after an exchange.
@@ -135,7 +152,7 @@ impl<'a, D: Destination> State<'a, D> {
     pub async fn start(self, destination: &'a D, first: Cursor) -> Result<Copy<'a, D>> {
         match self {
             Self::Missing => match destination.create(&v1::Keyspace::default(), true).await {
-                Err(Error::Cluster(holdfast_client::Error::AlreadyExists(_))) => {
+                Err(Error::Cluster(ClusterError::AlreadyExists(_))) => {
                     return Err(Error::Overtaken);
                 }
                 created => created?,
@@ -244,7 +261,7 @@ impl<D: Destination> Copy<'_, D> {
             }
             self.destination.resume(&self.place).await
         };
-        let resumed = persist(PATIENCE, attempt).await;
+        let resumed = persist(PATIENCE, async || promptly(attempt()).await).await;
         resumed.map(drop).map_err(|error| {
             Error::Unknown(format!(
                 "only the last step is left: keyspace {:?} may still be suspended; if `holdfast \
@@ -254,6 +271,27 @@ impl<D: Destination> Copy<'_, D> {
             ))
         })
     }
+}
+
+/// Returns whether the keyspace has no keys, users, roles or leases.
+async fn is_empty(destination: &impl Destination, place: &Place) -> Result<bool> {
+    let mut pages = Pages::live(destination, place, None);
+    while let Some(page) = pages.next().await? {
+        if !page.is_empty() {
+            return Ok(false);
+        }
+    }
+    let auth = destination::auth(destination, place).await?;
+    Ok(auth.users.is_empty()
+        && auth.roles.is_empty()
+        && destination::leases(destination, place).await?.is_empty())
+}
+
+/// Runs a check and the request that depends on it, for at most [`ATTEMPT_MAX`]. The SDK would
+/// repeat the request until its own deadline, long after the check.
+async fn promptly<T>(attempt: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| ClusterError::Unknown("the request has timed out".into());
+    timeout(ATTEMPT_MAX, attempt).await.map_err(late)?
 }
 
 /// Returns the revision in the status of a range.
@@ -269,7 +307,14 @@ pub async fn occupy<'a, D: Destination>(
     was_suspended: bool,
     first: &Cursor,
 ) -> Result<(Copy<'a, D>, bool)> {
-    let status = persist(PATIENCE, async || destination.suspend(&place).await).await?;
+    let suspend = async || {
+        // Another process may have put the keyspace into service since the caller saw it.
+        if was_suspended && !destination.import(probe_of(&place)).await?.suspended {
+            return Err(Error::Overtaken);
+        }
+        destination.suspend(&place).await
+    };
+    let status = persist(PATIENCE, async || promptly(suspend()).await).await?;
     if !status.cursor.is_empty() {
         return Err(Error::Overtaken);
     }

@@ -234,12 +234,17 @@ impl Destination for ClusterKeyspace {
             )));
         }
         let nodes = self.backups.current_map().await?.nodes;
-        let ask = async |id| timeout(STATUS_MAX, self.backups.status(NodeId(id))).await.ok()?.ok();
-        let statuses = join_all(nodes.iter().map(|node| ask(node.id)));
-        let known = |status: &v1::StatusResponse| status.room_bytes > 0 || status.disk_full;
-        let statuses = statuses.await.into_iter().map(|status| status.filter(known));
-        Ok(statuses.map(|status| status.map(|status| status.room_bytes)).collect())
+        let statuses = nodes.iter().map(|node| self.backups.status(NodeId(node.id)));
+        Ok(join_all(statuses.map(free_bytes_of)).await)
     }
+}
+
+/// Waits for the status of a node, and returns its free disk space if that is known.
+async fn free_bytes_of(
+    status: impl Future<Output = Result<v1::StatusResponse, holdfast_client::Error>>,
+) -> Option<u64> {
+    let status = timeout(STATUS_MAX, status).await.ok()?.ok()?;
+    (status.room_bytes > 0 || status.disk_full).then_some(status.room_bytes)
 }
 
 /// The pages of one part of a keyspace.
@@ -310,4 +315,22 @@ pub async fn leases(destination: &impl Destination, place: &Place) -> Result<Vec
 pub async fn auth(destination: &impl Destination, place: &Place) -> Result<EtcdAuth> {
     let page = Pages::part(destination, place, BackupPart::EtcdAuth).next_page().await?;
     Ok(page.and_then(|page| page.etcd_auth).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_runtime::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn free_disk_space_is_unknown_if_the_status_is_late() {
+        let status_after = async |seconds: u64| {
+            sleep(Duration::from_secs(seconds)).await;
+            let status = v1::StatusResponse { room_bytes: 7, ..<_>::default() };
+            Ok::<_, holdfast_client::Error>(status)
+        };
+        assert_eq!(free_bytes_of(status_after(2)).await, Some(7));
+        assert_eq!(free_bytes_of(status_after(4)).await, None);
+    }
 }

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use holdfast_runtime::sleep;
 
-use crate::copy::{Copy, State, occupy};
+use crate::copy::{ATTEMPT_MAX, Copy, State, occupy};
 use crate::cursor::{Cursor, NO_OWNER, Origin, Stage};
 use crate::cut_over::alarm::{self, Tag};
 use crate::destination::Destination;
-use crate::retry::PATIENCE;
 use crate::{Error, Etcd, Result};
 
 /// The time for which a cut-over's request to resume the keyspace may still be applied.
-const RESUME_IN_FLIGHT_MAX: Duration = PATIENCE;
+const RESUME_IN_FLIGHT_MAX: Duration = ATTEMPT_MAX.saturating_mul(3);
 
 /// The result of [`abort`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,17 +31,25 @@ pub struct Aborted {
 /// [`Error::Invalid`] if the keyspace has replaced etcd, or is about to, or if a switch is in
 /// progress and `etcd` is not given.
 pub async fn abort(destination: &impl Destination, etcd: Option<&impl Etcd>) -> Result<Aborted> {
-    let state = State::of(destination).await?;
     let (mut alarms, mut foreign) = (Vec::new(), Vec::new());
-    if let Some(etcd) = etcd {
+    let state = if let Some(etcd) = etcd {
         let identity = etcd.identify().await?;
-        // An etcd that a keyspace in service has replaced must not accept writes again.
-        state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
         etcd.pin(&identity);
         let tag = Tag::of(&destination.cluster().await?, destination.name());
-        (alarms, foreign) =
-            alarm::of_cut_overs(etcd).await?.into_iter().partition(|id| tag.owns(*id));
-    }
+        // Between two equal lists, the state shows every cut-over that relies on one of the alarms,
+        // and the alarm of the cut-over that it shows is listed.
+        let listed = alarm::of_cut_overs(etcd).await?;
+        let state = State::of(destination).await?;
+        // An etcd that a keyspace in service has replaced must not accept writes again.
+        state.admit(destination, Origin::Etcd(identity.cluster_id)).await?;
+        if alarm::of_cut_overs(etcd).await?.iter().any(|id| !listed.contains(id)) {
+            return Err(Error::Overtaken);
+        }
+        (alarms, foreign) = listed.into_iter().partition(|id| tag.owns(*id));
+        state
+    } else {
+        State::of(destination).await?
+    };
     let mut copy = match state {
         State::Copy(copy) => Some(copy),
         State::Missing | State::Other(..) => None,

@@ -19,6 +19,9 @@ pub async fn abort(
     let existing = migrate::existing(keyspace).await.map_err(failure)?;
     let mut text = match existing {
         Existing::Copy => format!("Delete the unfinished copy in keyspace {name}."),
+        Existing::Empty => {
+            format!("Resume the empty keyspace {name} if it is suspended and unused.")
+        }
         _ => format!("Keyspace {name} has no unfinished copy, and stays as it is."),
     };
     text += match etcd {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::v1::EtcdUser;
 
-use super::{Fault, SECOND, World, assert_says};
+use super::{Fault, SECOND, STALL, World, assert_says};
 use crate::{
     CutOver, CutOverOptions, ErrorKind, Presence, Result, Switch, abort, cut_over, plan_cut_over,
 };
@@ -232,4 +232,22 @@ async fn differing_key_or_orphaned_lease_prevents_the_switch() {
     world.etcd.state.borrow_mut().leases.clear();
     assert_says(world.cut_over(3, pending()).await, "leases no longer exist (7)");
     world.assert_rolled_back();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_abort_does_not_disarm_a_later_cut_over_behind_its_back() {
+    let world = World::new();
+    world.etcd.wire.fail_after(0, Fault::Stall);
+    let switch = async || {
+        sleep(10 * SECOND).await;
+        world.etcd.write(&[("late", Some("x"))], 0);
+        world.stop_etcd(Presence::Other).await
+    };
+    let later = async {
+        sleep(STALL - 5 * SECOND).await;
+        world.cut_over_with(1, OPTIONS, switch, pending()).await
+    };
+    let (aborted, moved) = tokio::join!(abort(&world.keyspace, Some(&world.etcd)), later);
+    assert_eq!(aborted.unwrap().alarms, 1);
+    assert!(moved.is_err() && world.keyspace.range().versions.is_empty());
 }

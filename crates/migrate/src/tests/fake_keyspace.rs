@@ -56,7 +56,10 @@ impl Range {
         if request.after != self.cursor {
             return Ok(self.status());
         }
-        assert!(self.is_suspended && request.cursor > request.after);
+        if !self.is_suspended {
+            return Err(ClusterError::Invalid("the range is not suspended".into()).into());
+        }
+        assert!(request.cursor > request.after);
         assert!(request.versions.len() + request.leases.len() <= 10_000);
         let keys = live(&self.versions, u64::MAX);
         if keys.values().any(|key| request.removed_lease_ids.contains(&key.lease_id)) {
@@ -80,10 +83,16 @@ impl Range {
         Ok(self.status())
     }
 
-    fn read(&self, request: &BackupReadRequest) -> BackupReadResponse {
+    fn read(&self, request: &BackupReadRequest) -> Result<BackupReadResponse> {
         let upto = request.upto.unwrap_or(self.revision);
         let since = request.since.unwrap_or(upto);
-        assert!(since >= self.compacted && upto <= self.revision);
+        assert!(upto <= self.revision);
+        if since < self.compacted {
+            return Err(ClusterError::Compacted {
+                oldest: holdfast_client::Revision(self.compacted),
+            }
+            .into());
+        }
         let mut page = BackupReadResponse { since, upto, ..BackupReadResponse::default() };
         match request.part() {
             BackupPart::Leases => {
@@ -101,7 +110,7 @@ impl Range {
                 page.next = vec![0; (number + 1) % PAGES].into();
             }
         }
-        page
+        Ok(page)
     }
 }
 
@@ -205,7 +214,7 @@ impl Destination for FakeKeyspace {
     }
 
     async fn read(&self, request: BackupReadRequest) -> Result<BackupReadResponse> {
-        self.at(request.keyspace_id, |range| Ok(range.read(&request))).await
+        self.at(request.keyspace_id, |range| range.read(&request)).await
     }
 
     async fn keep(&self, _: &str) -> Result<u64> {

@@ -20,6 +20,7 @@ use fake_etcd::FakeEtcd;
 use fake_keyspace::FakeKeyspace;
 
 const SECOND: Duration = Duration::from_secs(1);
+const STALL: Duration = Duration::from_secs(40);
 
 /// The way in which a request fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +31,8 @@ enum Fault {
     Response,
     /// It and all later ones are not executed.
     Outage,
+    /// It is executed after [`STALL`], unless the caller has given up.
+    Stall,
 }
 
 /// The latency of a server, and the one request at which it fails.
@@ -44,6 +47,9 @@ impl Wire {
     async fn carry<T>(&self, execute: impl FnOnce() -> T) -> Option<T> {
         let number = self.requests.replace(self.requests.get() + 1);
         sleep(Duration::from_millis(1)).await;
+        if self.fault.get() == Some((number, Fault::Stall)) {
+            sleep(STALL).await;
+        }
         let response = match self.fault.get() {
             Some((at, Fault::Outage)) if number >= at => None,
             Some((at, Fault::Request)) if number == at => None,

@@ -9,6 +9,7 @@ use holdfast_wire::v1::{EtcdUser, KeyVersion, Keyspace};
 use super::fake_keyspace::FLOOR;
 use super::files::import_file;
 use super::{FakeEtcd, Fault, SECOND, World, assert_says};
+use crate::copy::{Existing, State, existing};
 use crate::cursor::{Cursor, Stage};
 use crate::limits::Offenders;
 use crate::{Destination, ExportOptions, Exported, Result, abort, export, plan_follow, resume};
@@ -105,6 +106,87 @@ async fn abort_yields_to_a_resume_in_flight() {
     };
     assert_says(tokio::join!(abort(&world.keyspace, Some(&world.etcd)), late).0, "taken over");
     world.assert_equal();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_resume_is_given_up_before_abort_stops_waiting_for_it() {
+    let world = switched().await;
+    let Ok(State::Copy(copy)) = State::of(&world.keyspace).await else { panic!("a copy") };
+    // The first request checks the cursor.
+    world.keyspace.wire.fail_after(1, Fault::Stall);
+    let take_over = async {
+        sleep(SECOND).await;
+        world.keyspace.change(|range| range.cursor = copy.cursor.at(Stage::Discarded).encode());
+    };
+    assert_says(tokio::join!(copy.resume("cut-over"), take_over).0, "taken over");
+    assert!(!world.keyspace.is_serving());
+}
+
+#[tokio::test(start_paused = true)]
+async fn abort_that_retries_never_suspends_a_keyspace_that_serves_again() {
+    let mut served = 0;
+    for at in 0..20 {
+        let world = World::new();
+        world.follow(1, true).await.unwrap();
+        world.keyspace.wire.fail_after(at, Fault::Outage);
+        let serve = async {
+            sleep(SECOND).await;
+            world.keyspace.wire.fault.set(None);
+            let range = world.keyspace.range();
+            let is_unused = range.is_suspended && range.cursor.is_empty();
+            if is_unused {
+                let key = KeyVersion { key: "k".into(), revision: 2, version: 1, ..<_>::default() };
+                world.keyspace.change(|range| {
+                    (range.is_suspended, range.revision, range.versions) = (false, 2, vec![key]);
+                });
+            }
+            is_unused
+        };
+        if tokio::join!(abort(&world.keyspace, NO_ETCD), serve).1 {
+            assert!(world.keyspace.is_serving(), "{at}");
+            served += 1;
+        }
+    }
+    assert!(served > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_abort_keeps_the_copy_of_a_cut_over_that_has_switched_meanwhile() {
+    let (world, later) = (World::new(), switched().await);
+    world.keyspace.wire.fail_after(1, Fault::Stall);
+    let switch = async {
+        sleep(SECOND).await;
+        world.keyspace.state.swap(&later.keyspace.state);
+        world.etcd.state.swap(&later.etcd.state);
+    };
+    assert!(tokio::join!(abort(&world.keyspace, Some(&world.etcd)), switch).0.is_err());
+    world.assert_equal();
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_that_another_command_starts_meanwhile_is_not_taken_for_data() {
+    for at in 0..6 {
+        let world = World::new();
+        world.keyspace.create(&Keyspace::default(), true).await.unwrap();
+        world.keyspace.wire.fail_after(at, Fault::Stall);
+        let other = async {
+            sleep(SECOND).await;
+            world.follow(1, true).await.unwrap();
+        };
+        assert_ne!(tokio::join!(existing(&world.keyspace), other).0.unwrap(), Existing::Data);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn state_is_read_again_if_another_command_exchanges_the_keyspace_meanwhile() {
+    let world = World::new();
+    world.follow(1, true).await.unwrap();
+    world.keyspace.wire.fail_after(1, Fault::Stall);
+    let other = async {
+        sleep(SECOND).await;
+        abort(&world.keyspace, NO_ETCD).await.unwrap();
+    };
+    assert_eq!(tokio::join!(existing(&world.keyspace), other).0.unwrap(), Existing::Empty);
 }
 
 #[tokio::test(start_paused = true)]
