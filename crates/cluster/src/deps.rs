@@ -64,6 +64,9 @@ pub struct SystemDeps {
     pub lease_max: Duration,
     /// Peer addresses that are asked whether there is a cluster already.
     pub seeds: Vec<String>,
+    /// Peer addresses of the nodes that bootstrap a cluster without a command. They are among the
+    /// seeds.
+    pub founders: Vec<String>,
     /// Settings of the comparisons of replicas.
     pub checks: CheckOptions,
     /// The time for which a node judges by the users that it knows after range 0 has confirmed

@@ -57,7 +57,7 @@ pub mod versions;
 
 pub use admin::Admin;
 pub use backups::BackupSchedules;
-pub use bootstrap::Bootstrap;
+pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::Verdicts;
 pub use deps::{
     Asked, CertificateExpiry, CheckOptions, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach,

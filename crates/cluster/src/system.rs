@@ -144,6 +144,9 @@ impl System {
         tasks.spawn(CheckScheduler::new(deps, shared, &self.checker).run(stop()));
         tasks.spawn(LiveDataCounter::new(deps, shared).run(stop()));
         tasks.spawn(Joiner::new(deps, shared, &self.bootstrap).run(stop()));
+        if !deps.founders.is_empty() {
+            tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
+        }
     }
 }
 

@@ -70,6 +70,25 @@ async fn says(cluster: &mut Cluster, i: usize, words: &[&str]) -> Result<()> {
 }
 
 #[test]
+fn founders_bootstrap_a_cluster_once_all_of_them_are_up() {
+    scenario(Options::nodes(3).left_empty(), async |cluster| {
+        let peers: Vec<String> = (1..=3).map(|i| cluster.node(i).peer.clone()).collect();
+        let founders = format!("cluster.founders={}", peers.join(","));
+        for i in 1..=3 {
+            cluster.node_mut(i).set_arguments(vec!["--set".to_owned(), founders.clone()]);
+        }
+        for i in [3, 1] {
+            says(cluster, i, &["waiting for all of cluster.founders"]).await?;
+            ensure!(cluster.answers(i).await?.state == "empty");
+        }
+        cluster.node_mut(2).start()?;
+        cluster.healthy().await?;
+        cluster.cli().run("put k v")?.expect_code(0)?;
+        Ok(())
+    });
+}
+
+#[test]
 fn a_wiped_node_joins_its_cluster_as_a_new_one_and_cannot_found_a_second_cluster() {
     scenario(Options::nodes(3), async |cluster| {
         cluster.cli().run("put k v")?.expect_code(0)?;

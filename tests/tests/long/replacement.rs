@@ -1,9 +1,13 @@
 //! A disk is replaced as `docs/how-to/replace-a-node.md` says, and no advice on the way loses data.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::ensure;
-use holdfast_tests::{Cli, Options, scenario};
+use holdfast_tests::{Cli, Options, eventually, scenario};
+
+/// Time to replace a node; far less than `cluster.dead_after_ms`.
+const REPLACEMENT_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
@@ -22,12 +26,37 @@ fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
         let new = cluster.status(3).await?.node_id;
         ensure!(new > old && drained.text().contains("is drained"), "{drained:?}");
 
+        // The cluster may have removed the node already.
         let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
-        ensure!(said.contains(&format!("Node {new} now uses its address")), "{said}");
+        ensure!(said.contains("is removed"), "{said}");
         ensure!(!said.contains("delete") && !said.contains("disable"), "{said}");
         let healthy = cli.run("cluster wait")?.expect_code(0)?.text();
         ensure!(healthy.contains("3 nodes"), "{healthy}");
         ensure!(cli.run("get kept")?.expect_code(0)?.text().trim() == "value");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
+    scenario(Options::nodes(3), async |cluster| {
+        let old = cluster.status(3).await?.node_id;
+        let cli = Cli::new(&cluster.endpoints()[..2]);
+        cli.run("put kept value")?.expect_code(0)?;
+        cluster.node_mut(3).kill()?;
+        fs::remove_dir_all(cluster.node(3).data())?;
+        cluster.node_mut(3).start()?;
+        eventually(REPLACEMENT_MAX, async || {
+            ensure!(cluster.status(3).await?.node_id > old, "the node has not joined");
+            let healthy = cli.run("--timeout 1s cluster wait")?.expect_code(0)?.text();
+            ensure!(healthy.contains("3 nodes"), "{healthy}");
+            Ok(())
+        })
+        .await?;
+        ensure!(cluster.cli_at(3).run("get kept")?.expect_code(0)?.text().trim() == "value");
+        // Scripts that do it by hand still succeed.
+        cli.run(&format!("cluster drain {old} --wait"))?.expect_code(0)?;
+        cli.run(&format!("cluster remove {old}"))?.expect_code(0)?;
         Ok(())
     });
 }

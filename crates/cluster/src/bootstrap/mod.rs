@@ -7,6 +7,7 @@
 //! The plan names the newest version that all nodes support. A node reaches it before it creates
 //! its first replica, so a new cluster never looks like one in the middle of an upgrade.
 
+mod founders;
 mod join;
 mod seeds;
 
@@ -41,7 +42,7 @@ use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, Versions}
 pub(crate) use seeds::Joiner;
 
 /// Maximum number of nodes a cluster can be bootstrapped with.
-const BOOTSTRAP_NODES_MAX: usize = 64;
+pub const BOOTSTRAP_NODES_MAX: usize = 64;
 /// Time to carry out a plan. A bootstrap that takes longer is finished by the next start or a
 /// repeated call.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,6 +63,7 @@ pub struct Bootstrap {
     pool: Pool,
     description: v1::Node,
     seeds: Vec<String>,
+    founders: Vec<String>,
     versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
@@ -81,6 +83,7 @@ impl Bootstrap {
             pool: deps.pool.clone(),
             description: deps.description.clone(),
             seeds: deps.seeds.clone(),
+            founders: deps.founders.clone(),
             versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
@@ -344,6 +347,10 @@ impl Bootstrap {
     }
 
     async fn tell(&self, plan: &FoundingPlan, node: u64, address: &str) -> Result<(), ApiError> {
+        if !self.founders.is_empty() && self.has_lost_its_data(plan, node, address).await? {
+            tracing::warn!(address, "a founder has lost its data; it will join as a new node");
+            return Ok(());
+        }
         let answer = self.transport.found(address, request_for(plan, node));
         let answer = answer.map_err(ApiError::NotReady)?.await;
         let answer =

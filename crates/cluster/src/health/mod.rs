@@ -181,9 +181,10 @@ impl Health {
     /// Returns the checks behind [`Health::readiness`] by name, each with its problem if it fails;
     /// the most important first.
     pub fn checks(&self) -> Vec<(&'static str, Result<(), String>)> {
-        let state = match self.own.phase() {
-            Phase::Serving => Ok(()),
-            state => Err(format!("the node is {}", state.name())),
+        let state = match (self.own.phase(), self.own.awaited()) {
+            (Phase::Serving, _) => Ok(()),
+            (state, None) => Err(format!("the node is {}", state.name())),
+            (state, Some(awaited)) => Err(format!("the node is {}: {awaited}", state.name())),
         };
         let map = match self.map.peek().revision.0 {
             0 => Err("the node has not received the cluster map yet".to_owned()),

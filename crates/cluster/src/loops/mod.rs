@@ -49,6 +49,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         dead_after: PATIENCE,
         lease_max: Duration::ZERO,
         seeds: SEEDS.map(String::from).to_vec(),
+        founders: Vec::new(),
         checks: CheckOptions { bytes_per_second: 1, interval: Duration::ZERO },
         auth_staleness_max: None,
         certificates: Arc::new(Vec::new),

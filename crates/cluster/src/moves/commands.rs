@@ -12,7 +12,7 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
-use super::status;
+use super::{status, superseded};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
@@ -187,12 +187,17 @@ fn with_node(records: &Records, node: NodeId, next: Option<NodeRecord>) -> Trans
     transaction
 }
 
-/// Returns the next record of a node to drain; `None` if it is being drained.
+/// Returns the next record of a node to drain; `None` if it is being drained, or was removed
+/// automatically.
 fn leave(
     records: &Records,
     view: &ClusterView,
     node: NodeId,
 ) -> Result<Option<NodeRecord>, ApiError> {
+    // A script that replaces a disk drains the old node, and may come too late.
+    if records.nodes.get(&node.0).is_some_and(|known| superseded::was_removed(&known.value)) {
+        return Ok(None);
+    }
     let known = member(records, node)?;
     if convert::node_state(known) == NodeState::Draining {
         return Ok(None);
@@ -229,19 +234,24 @@ fn dismiss(
                     permanently lost their majority, see `holdfast cluster recover`";
         return Err(refused(format!("node {} {text}", node.0)));
     }
-    Ok(Some(NodeRecord {
-        node: Some(v1::Node { id: node.0, ..v1::Node::default() }),
+    Ok(Some(last_record(known, v1::Node { id: node.0, ..v1::Node::default() })))
+}
+
+/// Returns the record that a removed node keeps, in which it is described by `node`.
+pub(super) fn last_record(known: &NodeRecord, node: v1::Node) -> NodeRecord {
+    NodeRecord {
+        node: Some(node),
         state: node_record::State::Removed.into(),
         newest_version: 0,
         maintained_until_ms: 0,
         weight_changed_at_ms: 0,
         ..known.clone()
-    }))
+    }
 }
 
 /// Whether an active record names the node, even for ranges that are not in the view: those that
 /// are being created or dropped.
-fn is_named(records: &Records, node: NodeId) -> bool {
+pub(super) fn is_named(records: &Records, node: NodeId) -> bool {
     let mut replicas = records.replicas.values().map(|record| convert::replica(&record.value));
     replicas.any(|replica| replica.is_active() && replica.node == node)
         || status::unwritten(records, node) > 0

@@ -14,6 +14,7 @@ mod planner;
 #[cfg(test)]
 mod scenarios;
 mod status;
+mod superseded;
 mod waits;
 
 pub(crate) use cleanup::ReplicaCleanup;

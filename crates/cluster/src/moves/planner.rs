@@ -19,6 +19,7 @@ use holdfast_placement::{ClusterView, Decision, NodeState, Plan, plan_moves};
 use holdfast_runtime::{Deadline, Pool, Stop};
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
+use super::superseded;
 use super::waits::Waits;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
@@ -162,8 +163,9 @@ impl MovePlanner {
         tenure.settled = is_settled.then_some((records, heard));
     }
 
-    /// Writes what was decided on `records`: the nodes that have arrived, and as many of the
-    /// `decisions` as one transaction takes. The next round plans the others again.
+    /// Writes what was decided on `records`: the nodes that have arrived, one that a new node has
+    /// replaced, and as many of the `decisions` as one transaction takes. The next round plans the
+    /// others again.
     ///
     /// # Errors
     /// Range 0 cannot be written, or it is not known whether it was.
@@ -176,7 +178,8 @@ impl MovePlanner {
         let mut all = Transaction::new(records);
         let mut arrived = arrived(records, heard);
         arrived.truncate(ARRIVALS_MAX);
-        for (id, record) in &arrived {
+        let removed = superseded::next_removal(records, heard);
+        for (id, record) in arrived.iter().chain(&removed) {
             all.put_node(records, id.0, record);
         }
         let made =
@@ -192,6 +195,9 @@ impl MovePlanner {
         }
         for (node, _) in &arrived {
             tracing::info!(%node, "node joined the cluster");
+        }
+        if let Some((node, _)) = removed {
+            tracing::info!(%node, "removed a lost node whose peer address a new node has taken");
         }
         let now = self.clock.monotonic();
         for decision in decisions.iter().take(made) {

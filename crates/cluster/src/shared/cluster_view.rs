@@ -21,6 +21,8 @@ pub(crate) struct NodeReports {
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
     /// The nodes that do not answer, and for how long.
     pub(crate) silences: BTreeMap<NodeId, Duration>,
+    /// The silent nodes at whose address a new node responds.
+    pub(crate) superseded: BTreeSet<NodeId>,
     /// The time, since the Unix epoch.
     pub(crate) now: Duration,
     /// Silence after which a node counts as dead.
@@ -32,6 +34,7 @@ impl Default for NodeReports {
         Self {
             reports: BTreeMap::new(),
             silences: BTreeMap::new(),
+            superseded: BTreeSet::new(),
             now: Duration::ZERO,
             dead_after: DEAD_AFTER_DEFAULT,
         }
@@ -49,7 +52,7 @@ impl NodeReports {
     }
 
     /// Whether a node that answers still reaches `node`.
-    fn is_heard_by_others(&self, node: NodeId) -> bool {
+    pub(super) fn is_heard_by_others(&self, node: NodeId) -> bool {
         let answering = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
         let mut others = answering.filter(|(id, _)| **id != node);
         others.any(|(_, report)| report.connected_node_ids.contains(&node.0))
@@ -73,6 +76,9 @@ impl NodeReports {
         let described = record.node.clone().unwrap_or_default();
         let report = self.reports.get(&id);
         let maintained_until = Duration::from_millis(record.maintained_until_ms);
+        let silence = self.silences.get(&id).copied().unwrap_or_default();
+        // There is no point in waiting for a node whose place a new one has taken.
+        let skipped = if self.superseded.contains(&id) { self.dead_after } else { Duration::ZERO };
         Node {
             state: convert::node_state(record),
             has_joined: record.joined_at_ms != 0,
@@ -81,7 +87,7 @@ impl NodeReports {
             weight_changed_at: (record.weight_changed_at_ms != 0)
                 .then(|| Duration::from_millis(record.weight_changed_at_ms)),
             maintained_until: (!maintained_until.is_zero()).then_some(maintained_until),
-            silent_for: self.silences.get(&id).copied().unwrap_or_default(),
+            silent_for: silence.max(skipped),
             is_heard_by_others: self.is_heard_by_others(id),
             stalled_for: Duration::from_millis(report.map_or(0, |report| report.stalled_ms)),
             room_bytes: report.map_or(ROOM_UNKNOWN, |report| report.room_bytes),

@@ -9,6 +9,7 @@ pub(crate) mod own_node;
 pub(crate) mod preferences;
 pub(crate) mod reports;
 pub(crate) mod rounds;
+pub(crate) mod succession;
 pub(crate) mod voters;
 
 use std::sync::Arc;

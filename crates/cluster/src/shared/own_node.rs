@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use holdfast_env::lock::Mutex;
 use holdfast_model::{ClusterId, NodeId};
 
 use crate::deps::{NodeFiles, SystemDeps};
@@ -37,11 +38,25 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
+    /// What the node waits for while it is empty, if it has founders.
+    awaited: Mutex<Option<String>>,
 }
 
 impl OwnNode {
     pub(crate) fn new(deps: &SystemDeps) -> Self {
-        Self { files: deps.files.clone(), phase: AtomicU8::new(Phase::Starting as u8) }
+        let phase = AtomicU8::new(Phase::Starting as u8);
+        Self { files: deps.files.clone(), phase, awaited: Mutex::new(None) }
+    }
+
+    /// Records what this empty node waits for; returns whether that has changed.
+    pub(crate) fn set_awaited(&self, reason: &str) -> bool {
+        self.awaited.lock().replace(reason.to_owned()).as_deref() != Some(reason)
+    }
+
+    /// Returns what this node waits for; `None` unless it is empty and has founders.
+    pub(crate) fn awaited(&self) -> Option<String> {
+        let awaited = self.awaited.lock().clone();
+        awaited.filter(|_| self.phase() == Phase::Empty)
     }
 
     /// Returns the phase the node is in.

@@ -12,6 +12,7 @@ use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest};
 
 use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
 use super::own_node::OwnNode;
+use super::succession::superseded;
 use crate::deps::{LocalReplicas, OtherNodes, Slots, SystemDeps};
 use crate::system_range::layout::Records;
 
@@ -90,6 +91,7 @@ impl Reporter {
         heard.silences = nodes.iter().filter_map(silence).collect();
         heard.now = self.clock.wall();
         heard.dead_after = self.dead_after;
+        heard.superseded = superseded(records, heard);
     }
 }
 

@@ -307,6 +307,12 @@ mod tests {
     }
 
     #[test]
+    fn founders_count_as_seeds() {
+        let config = set(&["cluster.seeds=b:1,d:1", "cluster.founders=a:1,b:1"]).unwrap();
+        assert_eq!(config.cluster.seeds_and_founders(), ["b:1", "d:1", "a:1"]);
+    }
+
+    #[test]
     fn the_defaults_are_valid() {
         assert_eq!(Config::load(&Sources::default()), Ok(Config::default()));
     }
@@ -431,6 +437,8 @@ mod tests {
             "advertise.peer='a'",
             "advertise.client='http://a:1/b'",
             "cluster.seeds=['a:1', 'a']",
+            "cluster.founders=a:1,b",
+            "cluster.founders=a:1,b:1,A:1",
             "cluster.auth_max_staleness_ms=1000",
             "listen.peer='127.0.0.1:7401'",
             "listen.http_names=['https://kv.example.org/kv']",

@@ -119,6 +119,8 @@ pub struct AdvertiseSection {
 pub struct ClusterSection {
     /// Peer addresses of other nodes, which an empty node asks whether a cluster exists already.
     pub seeds: Vec<String>,
+    /// Peer addresses of the nodes that bootstrap a cluster once all of them are up and empty.
+    pub founders: Vec<String>,
     /// Largest difference of wall clocks assumed between nodes.
     pub max_clock_offset_ms: u64,
     /// Spread leaders over the nodes.
@@ -135,6 +137,7 @@ impl Default for ClusterSection {
     fn default() -> Self {
         Self {
             seeds: Vec::new(),
+            founders: Vec::new(),
             max_clock_offset_ms: 500,
             balance_leaders: true,
             dead_after_ms: 300_000,
@@ -145,9 +148,29 @@ impl Default for ClusterSection {
 }
 
 impl ClusterSection {
+    /// Returns the seeds, followed by the founders that are not among them.
+    pub fn seeds_and_founders(&self) -> Vec<String> {
+        let founders = self.founders.iter().filter(|founder| !self.seeds.contains(founder));
+        self.seeds.iter().chain(founders).cloned().collect()
+    }
+
+    fn validate_founders(&self) -> Result<(), ConfigError> {
+        const KEY: &str = "cluster.founders";
+        within(KEY, self.founders.len(), 0, holdfast_cluster::BOOTSTRAP_NODES_MAX)?;
+        for (i, founder) in self.founders.iter().enumerate() {
+            check_reachable(KEY, founder)?;
+            if self.founders.iter().take(i).any(|other| other.eq_ignore_ascii_case(founder)) {
+                let problem = format!("{founder:?} is listed more than once; list each node once");
+                return Err(ConfigError::invalid(KEY, problem));
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
         within("cluster.seeds", self.seeds.len(), 0, 1_000)?;
         self.seeds.iter().try_for_each(|seed| check_reachable("cluster.seeds", seed))?;
+        self.validate_founders()?;
         within("cluster.max_clock_offset_ms", self.max_clock_offset_ms, 1, 60_000)?;
         within("cluster.dead_after_ms", self.dead_after_ms, 10_000, 7 * DAY_MS)?;
         if self.check_interval_ms > 0 {

@@ -81,7 +81,7 @@ impl Kind {
             ("listen.client" | "listen.peer" | "listen.http", _) => Self::Listen,
             ("advertise.client" | "advertise.peer", _) => Self::Advertise,
             ("advertise.http", _) => Self::Link,
-            ("cluster.seeds", _) => Self::Seeds,
+            ("cluster.seeds" | "cluster.founders", _) => Self::Seeds,
             ("listen.http_names", _) => Self::HostNames,
             (_, Value::Boolean(_)) => Self::Boolean,
             (_, Value::Integer(_)) if has_unit("ms") => Self::Milliseconds,

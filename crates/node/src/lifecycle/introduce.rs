@@ -23,7 +23,7 @@ impl Node {
         let patience = timings(&self.config).boot_delay();
         if map.nodes.len() <= 1 {
             // An old copy of the directory may not know that others have joined.
-            self.transport.introduce_at(&self.config.cluster.seeds, patience).await;
+            self.transport.introduce_at(&self.config.cluster.seeds_and_founders(), patience).await;
         }
         let nodes = to_meet(&map, self.identity.known_addresses());
         self.transport.introduce(&nodes, patience).await;

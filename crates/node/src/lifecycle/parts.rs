@@ -94,7 +94,8 @@ pub(super) fn system(
         balance_leaders: prepared.config.cluster.balance_leaders,
         dead_after: Duration::from_millis(prepared.config.cluster.dead_after_ms),
         lease_max: super::options::timings(&prepared.config).boot_delay(),
-        seeds: prepared.config.cluster.seeds.clone(),
+        seeds: prepared.config.cluster.seeds_and_founders(),
+        founders: prepared.config.cluster.founders.clone(),
         checks: CheckOptions {
             bytes_per_second: prepared.config.engine.check_bytes_per_second,
             interval: Duration::from_millis(prepared.config.cluster.check_interval_ms),

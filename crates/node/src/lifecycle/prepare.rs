@@ -156,6 +156,11 @@ fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<()
         );
         return Ok(());
     }
+    if !is_member && !config.cluster.founders.is_empty() {
+        let text = "cluster.founders is set, which also bootstraps a cluster; start this node \
+                    without --single";
+        return Err(StartError::Single(text.into()));
+    }
     if !is_member && !config.cluster.seeds.is_empty() {
         let text = "cluster.seeds lists other nodes; start this node without --single to join \
                     their cluster";
@@ -167,6 +172,14 @@ fn check_single(config: &Config, map: &ClusterMap, is_member: bool) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_node_with_founders_cannot_be_single() {
+        let (mut config, map) = (Config::default(), ClusterMap::default());
+        config.cluster.founders = vec!["10.0.0.1:7411".into()];
+        let refusal = check_single(&config, &map, false).unwrap_err().to_string();
+        assert!(refusal.contains("cluster.founders"), "{refusal}");
+    }
 
     #[test]
     fn only_an_empty_node_with_seeds_cannot_be_single() {

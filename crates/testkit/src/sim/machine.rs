@@ -90,6 +90,8 @@ struct State {
     is_stopping: bool,
     /// The peer addresses that an empty node asks for a cluster.
     seeds: Vec<String>,
+    /// The peer addresses of the nodes that bootstrap a cluster without a command.
+    founders: Vec<String>,
     /// The failure zone.
     zone: &'static str,
     node: Weak<Node>,
@@ -138,6 +140,7 @@ impl Machine {
             current: MachineState::Starting,
             is_stopping: false,
             seeds: Vec::new(),
+            founders: Vec::new(),
             zone: "",
             node: Weak::new(),
             companion: None,
@@ -229,6 +232,12 @@ impl Machine {
     /// From its next start on, the node asks `seeds` for a cluster while it is empty.
     pub(super) fn set_seeds(&self, seeds: Vec<String>) {
         self.state.lock().seeds = seeds;
+    }
+
+    /// Sets `cluster.founders` for the node's next start.
+    #[cfg(test)]
+    pub(super) fn set_founders(&self, founders: Vec<String>) {
+        self.state.lock().founders = founders;
     }
 
     /// Takes the machine out of the cluster; no process may be running.
@@ -473,6 +482,7 @@ impl Machine {
         }
         let state = self.state.lock();
         config.cluster.seeds = state.seeds.clone();
+        config.cluster.founders = state.founders.clone();
         config.node.zone = state.zone.to_owned();
         config
     }

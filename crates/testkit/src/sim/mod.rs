@@ -28,6 +28,8 @@ mod disks;
 mod etcd;
 mod faults;
 mod firewall;
+#[cfg(test)]
+mod founders;
 mod health;
 mod idle;
 mod image;

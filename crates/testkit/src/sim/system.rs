@@ -112,7 +112,9 @@ impl System {
             }
         }
         for (id, record) in self.nodes.iter().filter(|(_, record)| is_removed(record)) {
-            if record.node != Some(v1::Node { id: *id, ..v1::Node::default() }) {
+            // One that was removed automatically keeps its peer address.
+            let rest = record.node.clone().map(|n| v1::Node { peer_address: String::new(), ..n });
+            if rest != Some(v1::Node { id: *id, ..v1::Node::default() }) {
                 return Err(Violation(format!("n{id} was removed and is described: {record:?}")));
             }
         }

@@ -1,0 +1,70 @@
+//! The removal of nodes whose place a new node has taken.
+//!
+//! Such a node is removed on the same evidence as a drained one: nothing in range 0 names it any
+//! more. So a node that may hold the last copy of a range, or a vote that it needs, stays a member.
+
+use std::time::Duration;
+
+use holdfast_model::NodeId;
+use holdfast_placement::{NodeState, can_remove};
+use holdfast_wire::system::v1::{NodeRecord, node_record};
+use holdfast_wire::v1;
+
+use super::commands::{is_named, last_record};
+use crate::shared::cluster_view::{NodeReports, cluster_view};
+use crate::system_range::layout::Records;
+
+/// Returns a superseded node that can be removed now, with its last record.
+pub(super) fn next_removal(records: &Records, heard: &NodeReports) -> Option<(NodeId, NodeRecord)> {
+    heard.superseded.iter().find_map(|id| {
+        let known = &records.nodes.get(&id.0)?.value;
+        let is_maintained = heard.now < Duration::from_millis(known.maintained_until_ms);
+        if known.state() == node_record::State::Removed || is_maintained || is_named(records, *id) {
+            return None;
+        }
+        let mut view = cluster_view(records, heard)?;
+        // It needs no drain: a lost node gets no new replicas either.
+        view.nodes.get_mut(id)?.state = NodeState::Draining;
+        let peer_address = known.node.as_ref()?.peer_address.clone();
+        let node = v1::Node { id: id.0, peer_address, ..v1::Node::default() };
+        can_remove(&view, *id).then(|| (*id, last_record(known, node)))
+    })
+}
+
+/// Whether the node was removed by [`next_removal`], which alone keeps the peer address.
+pub(super) fn was_removed(record: &NodeRecord) -> bool {
+    let has_address = record.node.as_ref().is_some_and(|node| !node.peer_address.is_empty());
+    record.state() == node_record::State::Removed && has_address
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::ReplicaId;
+    use holdfast_wire::system::v1::ReplicaRecord;
+
+    use super::*;
+    use crate::shared::succession::tests::{OLD, replaced};
+    use crate::system_range::convert;
+    use crate::system_range::layout::Versioned;
+
+    #[test]
+    fn a_superseded_node_is_removed_once_it_has_no_replica() {
+        let (mut records, heard) = replaced(5);
+        let value = ReplicaRecord { range_id: 7, node_id: OLD.0, ..ReplicaRecord::default() };
+        assert!(convert::replica(&value).is_active());
+        records.replicas.insert(ReplicaId(1_000), Versioned { value, revision: 1 });
+        assert_eq!(next_removal(&records, &heard), None);
+        records.replicas.clear();
+        let (id, last) = next_removal(&records, &heard).unwrap();
+        assert!(id == OLD && was_removed(&last), "{last:?}");
+        records.nodes.get_mut(&OLD.0).unwrap().value = last;
+        assert_eq!(next_removal(&records, &heard), None);
+    }
+
+    #[test]
+    fn a_node_under_maintenance_is_not_removed() {
+        let (mut records, heard) = replaced(5);
+        records.nodes.get_mut(&OLD.0).unwrap().value.maintained_until_ms = u64::MAX;
+        assert_eq!(next_removal(&records, &heard), None);
+    }
+}

@@ -1,0 +1,96 @@
+//! Scenarios in which all nodes have the same `cluster.founders`, and nobody gives a command.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::bootstrap::{disturb, recover};
+use super::cluster::{Cluster, Violation};
+use super::options::Options;
+use super::scheduled::scheduled;
+use super::system::System;
+use super::turnover::id_of;
+
+/// Time from the start of the last founder until all are ready.
+const READY_MAX: Duration = Duration::from_secs(10);
+/// Time for several attempts to bootstrap.
+const ATTEMPTS: Duration = Duration::from_secs(5);
+/// Time to replace a node; far less than `cluster.dead_after_ms`.
+const REPLACEMENT_MAX: Duration = Duration::from_secs(90);
+
+/// Runs `script` on three machines that are down, empty and configured as founders.
+fn play(seed: u64, script: fn(&mut Cluster, u64) -> Result<(), Violation>) {
+    let calm = Options::calm(seed);
+    let options = Options { spares: 0, is_buggified: false, dead_after: None, ..calm };
+    let (outcome, trace) = scheduled(seed, options, move |cluster| {
+        cluster.run_for(Duration::from_secs(1))?;
+        for machine in 0..cluster.nodes() {
+            cluster.kill(machine);
+            cluster.machine(machine).set_founders(cluster.peer_addresses());
+        }
+        script(cluster, seed)
+    });
+    assert_eq!(outcome, Ok(()), "seed {seed}: {:#?}", trace.lines());
+}
+
+fn are_ready(cluster: &Cluster) -> bool {
+    (0..cluster.nodes()).all(|m| cluster.node(m).is_some_and(|node| node.readiness().is_ok()))
+}
+
+fn assert_one_cluster(cluster: &Cluster) {
+    let nodes = (0..cluster.nodes()).filter_map(|machine| cluster.node(machine));
+    let ids: BTreeSet<_> = nodes.map(|node| node.status().cluster_id).collect();
+    assert_eq!(ids.len(), 1, "{ids:?}");
+}
+
+#[test]
+fn founders_are_ready_soon_after_the_last_one_starts() {
+    for seed in 0..3 {
+        play(seed, |cluster, seed| {
+            let last = seed as usize;
+            (0..3).filter(|machine| *machine != last).for_each(|machine| cluster.start(machine));
+            cluster.run_for(ATTEMPTS)?;
+            let problem = cluster.node((last + 1) % 3).unwrap().readiness().unwrap_err();
+            assert!(problem.contains(&cluster.machine(last).peer_address()), "{problem}");
+            cluster.start(last);
+            cluster.run_until("all are ready", READY_MAX, are_ready)?;
+            assert_one_cluster(cluster);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn founders_finish_a_bootstrap_that_faults_interrupt() {
+    for seed in 1..=6 {
+        play(seed, |cluster, seed| {
+            (0..3).for_each(|machine| cluster.start(machine));
+            disturb(cluster, seed);
+            recover(cluster)?;
+            assert_one_cluster(cluster);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_wiped_first_founder_waits_for_the_others_and_replaces_its_old_id() {
+    play(1, |cluster, _| {
+        (0..3).for_each(|machine| cluster.start(machine));
+        cluster.run_until("all are ready", READY_MAX, are_ready)?;
+        cluster.run_for(ATTEMPTS)?;
+        (0..3).for_each(|machine| cluster.kill(machine));
+        cluster.wipe(0);
+        cluster.start(0);
+        cluster.run_for(ATTEMPTS)?;
+        assert_eq!(cluster.node(0).unwrap().status().state, "empty");
+        (1..3).for_each(|machine| cluster.start(machine));
+        cluster.run_until("node 4 has replaced node 1", REPLACEMENT_MAX, |cluster| {
+            let map = cluster.node(1).map(|node| node.map().load());
+            map.is_some_and(|map| map.nodes.keys().map(|id| id.0).eq(2..=4))
+                && System::read(cluster).is_some_and(|system| system.unrest().is_none())
+        })?;
+        assert_eq!(id_of(cluster, 0), Some(4));
+        assert_one_cluster(cluster);
+        Ok(())
+    });
+}
