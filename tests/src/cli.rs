@@ -67,7 +67,9 @@ impl Running {
     pub fn start(mut command: Command, stdin: &[u8]) -> Result<Self> {
         for (name, _) in std::env::vars_os() {
             let is_option = name.to_string_lossy().starts_with("HOLDFAST_");
-            if is_option && !command.get_envs().any(|(given, _)| given == name) {
+            // A server must not notify the service manager that runs the tests.
+            let is_hidden = is_option || name == "NOTIFY_SOCKET";
+            if is_hidden && !command.get_envs().any(|(given, _)| given == name) {
                 command.env_remove(name);
             }
         }

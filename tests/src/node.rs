@@ -264,7 +264,7 @@ impl Node {
         if let Some(WrongClock { rate_permille, wall_ahead_ms }) = self.wrong_clock {
             command.env("WRONG_CLOCK", format!("{rate_permille},{wall_ahead_ms}"));
         }
-        command.env("FRAGILE", self.defect());
+        command.env("FRAGILE", self.defect()).env_remove("NOTIFY_SOCKET");
         // If the group of the tests is orphaned, the kernel continues its stopped processes each
         // time a command under `holdfast lock` ends there.
         command.process_group(0);

@@ -48,7 +48,7 @@ use holdfast_admin::{self as admin, cert, network};
 use holdfast_bench::Target;
 use holdfast_bench::args::BenchArgs;
 use holdfast_client::{Client, Error};
-use holdfast_terminal::{exit, output};
+use holdfast_terminal::{exit, man, output};
 
 use crate::args::{Cli, Command, Output};
 use crate::exit::{Exit, refused};
@@ -61,6 +61,7 @@ const LOOK_AFTER: Duration = Duration::from_millis(300);
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    holdfast_terminal::resolver::restrict();
     if let Some(exit) = lock::other_role() {
         return exit.code().into();
     }
@@ -122,9 +123,8 @@ fn asks_for_json() -> bool {
 /// Whether the command uses the cluster behind the endpoints.
 fn has_endpoints(command: &Command) -> bool {
     match command {
-        Command::Local(_) | Command::Inspect(_) | Command::Completion { .. } | Command::Cert(_) => {
-            false
-        }
+        Command::Local(_) | Command::Inspect(_) | Command::Cert(_) => false,
+        Command::Completion { .. } | Command::Man { .. } => false,
         Command::Backup(command) => command.has_endpoints(),
         Command::Bench(arguments) => !arguments.has_own_nodes(),
         _ => true,
@@ -226,6 +226,12 @@ async fn run(cli: &Cli) -> Result<Exit> {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "holdfast", &mut script);
             output::emit(&script)?;
+            Ok(Exit::Done)
+        }
+        Command::Man { dir } => {
+            let related = [("holdfast.toml", 5), ("holdfastd", 8)];
+            let written = man::write(dir, &man::pages(args::grammar(), 1, &related)?);
+            written.map_err(|error| refused(format!("{error:#}")))?;
             Ok(Exit::Done)
         }
         _ => {

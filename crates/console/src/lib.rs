@@ -177,16 +177,25 @@ async fn metrics(State(source): State<Arc<dyn Source>>, asked: HeaderMap) -> Res
 
 async fn livez(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery) -> Response {
     let checks = [("reactors", source.liveness().await)];
-    answer("livez", &checks, &[], is_verbose(query))
+    answer("livez", &checks, &[], is_verbose(query)).into_response()
+}
+
+async fn readyz(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery) -> Response {
+    ready(&*source, is_verbose(query)).into_response()
+}
+
+/// Returns the text of `/readyz`: `ok` and a line for each warning, or why the node is not ready.
+pub fn readiness(source: &dyn Source) -> String {
+    ready(source, false).1
 }
 
 /// A usable node with a problem is ready: if a full disk took nodes out of service, clients of a
 /// full cluster could not even delete.
-async fn readyz(State(source): State<Arc<dyn Source>>, RawQuery(query): RawQuery) -> Response {
+fn ready(source: &dyn Source, is_verbose: bool) -> (StatusCode, String) {
     let checks = source.checks();
     let is_ready = checks.iter().all(|(_, found)| found.is_ok());
     let problems = if is_ready { source.problems() } else { Vec::new() };
-    answer("readyz", &checks, &problems, is_verbose(query))
+    answer("readyz", &checks, &problems, is_verbose)
 }
 
 /// Whether the query has the parameter `verbose`, with a value or without one.
@@ -197,7 +206,12 @@ fn is_verbose(query: Option<String>) -> bool {
 
 /// Returns the result of `checks`. The short form is `ok`, or the first problem; the verbose one
 /// has a line for each check, in the format of Kubernetes' components.
-fn answer(page: &str, checks: &[Check], problems: &[String], is_verbose: bool) -> Response {
+fn answer(
+    page: &str,
+    checks: &[Check],
+    problems: &[String],
+    is_verbose: bool,
+) -> (StatusCode, String) {
     let mut text = String::new();
     let wrong = checks.iter().find_map(|(_, found)| found.as_ref().err());
     for (name, found) in checks.iter().filter(|_| is_verbose) {
@@ -216,7 +230,7 @@ fn answer(page: &str, checks: &[Check], problems: &[String], is_verbose: bool) -
         let _ = writeln!(text, "warning: {problem}");
     }
     let status = if wrong.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, text).into_response()
+    (status, text)
 }
 
 /// The limits on clients that connect to the HTTP port.

@@ -129,6 +129,8 @@ pub fn spawn_detached(
     descriptors::close_on_exec();
     let output = fs::OpenOptions::new().create(true).append(true).open(log)?;
     let mut command = Command::new(program);
+    // The service manager of the caller would take the node's notifications for the caller's.
+    command.env_remove("NOTIFY_SOCKET");
     for variable in hidden {
         command.env_remove(variable);
     }

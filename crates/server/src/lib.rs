@@ -1,6 +1,7 @@
 //! The executable `holdfastd`: configuration, composition, signals, exit codes.
 //!
-//! Owns: the command line, logging, the reaction to panics and signals.
+//! Owns: the command line, logging, the reaction to panics and signals, notifications to the
+//! service manager, and the probe.
 //! Must never know: how a node does its work.
 //! Invariants:
 //! * The node learns the time only from the clock that [`run`] was given; only timers are tokio's.
@@ -11,9 +12,13 @@
 #![allow(clippy::disallowed_methods)]
 
 mod allocator;
+mod line;
 mod log;
 mod machine;
+mod manual;
+mod notify;
 mod panics;
+mod probe;
 mod process;
 mod settings;
 mod signals;
@@ -40,6 +45,7 @@ use holdfast_runtime::net::{Net, RealNet};
 use holdfast_runtime::{Tasks, Workers};
 
 use log::{Log, Relog};
+use notify::{Notifier, Phase};
 use process::Process;
 use settings::load;
 use signals::Ends;
@@ -72,14 +78,43 @@ struct Arguments {
     /// Print the effective configuration, then exit.
     #[arg(long)]
     print_config: bool,
+    /// Ask the running node with this configuration whether it is ready; exit with 0 if it is, and
+    /// with 1 otherwise.
+    #[arg(long, conflicts_with_all = ["check_config", "print_config", "man"])]
+    probe: bool,
+    /// Write the man pages holdfastd.8 and holdfast.toml.5 into this directory, then exit.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["check_config", "print_config"])]
+    man: Option<PathBuf>,
 }
 
 /// Runs a node with the options of the command line and `clock` until it has ended. Returns the
 /// exit code of the process.
 pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
     allocator::set_up();
-    let arguments = Arguments::parse();
-    let (config, warnings) = match load(&arguments) {
+    holdfast_terminal::resolver::restrict();
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(error) if error.use_stderr() && std::env::args_os().any(|word| word == "--probe") => {
+            return probe::fail(error.to_string().split("\n\n").next().unwrap_or_default());
+        }
+        Err(error) => error.exit(),
+    };
+    if arguments.probe {
+        return probe::run(arguments);
+    }
+    match arguments.man.as_deref().map(manual::write) {
+        Some(Ok(())) => ExitCode::SUCCESS,
+        Some(Err(error)) => {
+            complain(&format!("{error:#}"));
+            ExitCode::from(1)
+        }
+        None => run_node(&arguments, clock),
+    }
+}
+
+/// Loads the configuration, and prints it, checks it or runs a node with it.
+fn run_node(arguments: &Arguments, clock: Arc<dyn Clock>) -> ExitCode {
+    let (config, warnings) = match load(arguments) {
         Ok(loaded) => loaded,
         Err(error) => {
             complain(&format!("{error:#}"));
@@ -113,7 +148,7 @@ pub fn run(clock: Arc<dyn Clock>) -> ExitCode {
         }
     };
     panics::handle(log.clone());
-    match serve((config, encryption), &arguments, (&log, &relog), clock) {
+    match serve((config, encryption), arguments, (&log, &relog), clock) {
         Ok(code) => {
             log.finish();
             code
@@ -164,10 +199,13 @@ fn serve(
             Err(error) => tracing::error!("cannot reload the configuration: {error:#}"),
         }
     };
+    let arrival = Arc::new(Arrival::default());
+    let notifier = Notifier::from_environment(arrival.clone());
     runtime.block_on(async {
-        let single = arguments.single;
+        let (single, health) = (arguments.single, (arrival, &notifier));
         tokio::select! {
-            code = live((config, encryption), single, log.clone(), clock, &running) => code,
+            code = live((config, encryption), single, log.clone(), clock, &running, health) => code,
+            never = notifier.follow() => match never {},
             never = signals::hang_ups(hung_up) => match never? {},
             never = allocator::return_memory() => match never {},
         }
@@ -220,6 +258,7 @@ async fn live(
     log: Log,
     clock: Arc<dyn Clock>,
     running: &OnceLock<Weak<Node>>,
+    (arrival, notifier): (Arc<Arrival>, &Notifier),
 ) -> anyhow::Result<ExitCode> {
     let mut ends = Ends::listen()?;
     let patience = Duration::from_millis(config.shutdown.deadline_ms);
@@ -233,7 +272,6 @@ async fn live(
     let data_dir = PathBuf::from(&config.node.data_dir);
     let world = world(&data_dir, &etcd, log, clock, encryption.clone());
     // Before the node: recovery may take long, and the health pages show that it is in progress.
-    let arrival = Arc::new(Arrival::default());
     let tasks = Tasks::new();
     if !http.is_empty() {
         let address = http.parse().context("listen.http is not a valid address")?;
@@ -249,7 +287,10 @@ async fn live(
     }
     let node = tokio::select! {
         started = Node::start(config, world, single) => Arc::new(started?),
-        () = ends.wanted() => return Ok(ExitCode::SUCCESS),
+        () = ends.wanted() => {
+            notifier.enter(Phase::Stopping);
+            return Ok(ExitCode::SUCCESS);
+        }
     };
     // Only now is it certain that the directory is this node's.
     machine::remove_ballast(&data_dir);
@@ -263,6 +304,7 @@ async fn live(
     console.arrived(node.gateway());
     // Last, so that every page of a node that says it is ready can be used.
     arrival.arrived(node.clone());
+    notifier.enter(Phase::Running);
     tracing::info!(
         client = %node.client_address(),
         node = node.status().node_id,
@@ -273,6 +315,7 @@ async fn live(
         () = ends.wanted() => {}
         reason = node.refused() => anyhow::bail!(reason),
     }
+    notifier.enter(Phase::Stopping);
     Ok(stop(&node, &tasks, patience, &mut ends).await)
 }
 

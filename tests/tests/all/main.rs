@@ -29,4 +29,5 @@ mod support;
 mod surfaces;
 mod suspension;
 mod transfers;
+mod unattended;
 mod watches;

@@ -17,7 +17,7 @@ const ANY: &str = "…";
 const EXACT: [&str; 7] =
     ["acquired", "applied", "code", "elected", "found", "outcome_unknown", "succeeded"];
 /// Commands that print nothing in JSON.
-const WITHOUT: [&str; 1] = ["holdfast completion"];
+const WITHOUT: [&str; 2] = ["holdfast completion", "holdfast man"];
 /// Begins a document of the page that is printed on standard error.
 const REFUSAL: &str = "2> ";
 

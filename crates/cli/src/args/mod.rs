@@ -15,6 +15,7 @@ mod undelete;
 mod values;
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::EnumValueParser;
@@ -416,6 +417,14 @@ pub enum Command {
     Completion {
         /// Shell to generate the script for.
         shell: clap_complete::Shell,
+    },
+    /// Write man pages for all commands into a directory.
+    ///
+    /// Existing pages are replaced. The pages are dated only if SOURCE_DATE_EPOCH is set.
+    Man {
+        /// Directory for the pages; it is created if needed.
+        #[arg(value_hint = ValueHint::DirPath)]
+        dir: PathBuf,
     },
     /// Show the versions of the client, the servers and their data formats.
     Version,

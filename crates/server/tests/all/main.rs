@@ -18,7 +18,7 @@ const ATTEMPTS: usize = 1_200;
 
 fn holdfastd(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfastd"));
-    command.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
+    command.args(arguments).env_remove("NOTIFY_SOCKET").stdout(Stdio::null()).stderr(Stdio::null());
     command
 }
 
