@@ -3,14 +3,17 @@
 //! ```text
 //! torture run [--minutes 10] [--seconds 90] [--events 0] [--seed 1000] [--only kind,…]
 //!             [--with kind,…] [--stand 4] [--strikes 2]
+//!             [--sdk python|go [--defect repeat-increment|drop-event|hide-loss]]
 //! torture availability [--events 30] [--only kill,pause,isolate,transfer,stop]
 //! torture leases [--grants 5000] [--seed 1]
 //! torture abuse [--seconds 60] [--seed 1]
 //! torture upgrade --from HOLDFASTD [--seed 1]
-//! torture judge HISTORY
+//! torture judge HISTORY [--sdk python|go]
 //! ```
 //!
 //! With `--json FILE`, every command but `judge` also writes its report to that file.
+//! With `--sdk`, the load goes through that SDK (see `clients/DRIVER.md`). `--defect` adds a defect
+//! to it, and the torture must then fail.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::print_stdout)]
 
 use std::fs::File;
@@ -18,11 +21,12 @@ use std::io::BufReader;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use holdfast_testkit::check::{everything, judge};
 use holdfast_tests::nemesis::Kind;
 use holdfast_tests::punctuality;
 use holdfast_tests::runner::{self, Flags};
+use holdfast_tests::sdk::{self, Defect, Language, Sdk};
 use holdfast_tests::torture::{SIZED_FROM, Torture, upgrade};
 use holdfast_tests::trials::{self, Event, Trial};
 
@@ -37,7 +41,7 @@ fn main() -> ExitCode {
             "leases" => lifetimes(rest).await,
             "abuse" => abuse(rest).await,
             "upgrade" => upgraded(rest).await,
-            "judge" => judged(rest.first().context("judge which history?")?),
+            "judge" => judged(rest),
             _ => bail!("{name}: {COMMANDS}"),
         }
     })
@@ -45,18 +49,34 @@ fn main() -> ExitCode {
 
 async fn torture(rest: &[String]) -> Result<bool> {
     let known = ["minutes", "seconds", "events", "seed", "only", "with", "stand", "strikes"];
-    let flags = Flags::parse(rest, &known)?;
+    let flags = Flags::parse(rest, &[&known[..], &["sdk", "defect"]].concat())?;
     let minutes = flags.number("minutes", 10)?;
     let torture = Torture {
         seed: flags.number("seed", SIZED_FROM)?,
         time: Duration::from_secs(flags.number("seconds", minutes * 60)?),
         events: usize::try_from(flags.number("events", 0)?)?,
-        kinds: flags.only(&Kind::ALL)?,
+        kinds: flags.named("only", &Kind::ALL)?,
         partners: flags.named("with", &Kind::ALL)?,
         stand: Duration::from_secs(flags.number("stand", 4)?),
         strikes: usize::try_from(flags.number("strikes", 2)?)?,
+        sdk: chosen_sdk(&flags)?,
     };
     torture.go(&mut |line| println!("{line}")).await?.finish(flags.path("json"))
+}
+
+/// Prepares the SDK that `--sdk` selects.
+fn chosen_sdk(flags: &Flags) -> Result<Option<Sdk>> {
+    let languages = flags.named("sdk", &Language::ALL)?;
+    let defects = flags.named("defect", &Defect::ALL)?;
+    ensure!(languages.len() <= 1 && defects.len() <= 1, "--sdk and --defect take one name each");
+    let Some(language) = languages.first() else {
+        ensure!(defects.is_empty(), "--defect requires --sdk");
+        return Ok(None);
+    };
+    let missing = || format!("a tool is missing; see `clients/{language}/check driver`");
+    let mut sdk = Sdk::prepare(*language)?.with_context(missing)?;
+    sdk.defect = defects.first().copied();
+    Ok(Some(sdk))
 }
 
 async fn availability(rest: &[String]) -> Result<bool> {
@@ -90,10 +110,13 @@ async fn upgraded(rest: &[String]) -> Result<bool> {
 }
 
 /// Runs the checkers on a history that was kept.
-fn judged(path: &str) -> Result<bool> {
+fn judged(rest: &[String]) -> Result<bool> {
+    let (path, rest) = rest.split_first().context("judge which history?")?;
+    let is_of_sdk = !Flags::parse(rest, &["sdk"])?.named("sdk", &Language::ALL)?.is_empty();
     let mut file = BufReader::new(File::open(path).with_context(|| path.to_owned())?);
     let history = holdfast_testkit::history::read(&mut file)?;
-    let report = judge(&history, &everything(punctuality(&history)));
+    let checkers = if is_of_sdk { sdk::checkers } else { everything };
+    let report = judge(&history, &checkers(punctuality(&history)));
     println!("{report}");
     Ok(report.is_clean())
 }

@@ -32,6 +32,7 @@ mod rpc;
 pub mod runner;
 mod scenario;
 pub mod score;
+pub mod sdk;
 mod seaweed;
 pub mod torture;
 pub mod trials;

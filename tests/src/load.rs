@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use async_trait::async_trait;
+use futures_util::future::join_all;
 use holdfast_client::Client;
 use holdfast_testkit::check::{
     Checker, Cuts, Evidence, Punctuality, Quota, Report, everything, judge,
@@ -54,8 +55,8 @@ pub const DEMANDED: [&str; 11] = [
 
 /// The store, with a count of the changes it has acknowledged.
 struct Counted {
-    kv: ClientKv,
-    acknowledged: AtomicUsize,
+    kv: Arc<dyn Kv>,
+    acknowledged: Arc<AtomicUsize>,
 }
 
 impl Counted {
@@ -95,7 +96,7 @@ pub fn busy(seed: u64) -> Plan {
 /// A running load.
 pub struct Load {
     client: Client,
-    kv: Arc<Counted>,
+    acknowledged: Arc<AtomicUsize>,
     workload: Workload,
     recorder: Recorder,
     actors: JoinHandle<()>,
@@ -117,22 +118,31 @@ impl Load {
     /// Starts the clients of `plan`, which send their requests through `client` with its deadline.
     /// No other client may write to its keyspace.
     pub fn start(client: &Client, plan: Plan) -> Self {
+        Self::through(client, plan, vec![Arc::new(ClientKv::new(client.clone()))])
+    }
+
+    /// Like [`Load::start`], but divides the clients among `stores`, which must not be empty. The
+    /// first store also serves the reads at the end.
+    pub(crate) fn through(client: &Client, plan: Plan, stores: Vec<Arc<dyn Kv>>) -> Self {
         let seed = plan.seed;
         let recorder = Recorder::new(seed, Arc::new(RunClock::begin()), RECORDS_MAX);
-        let kv = ClientKv::new(client.clone());
-        let kv = Arc::new(Counted { kv, acknowledged: AtomicUsize::new(0) });
-        let workload = Workload::new(plan, kv.clone(), recorder.clone());
-        let actors = tokio::spawn({
-            let workload = workload.clone();
-            async move { workload.actors().await }
-        });
-        let watchers = tokio::spawn({
-            let workload = workload.clone();
-            async move { workload.watchers().await }
-        });
+        let acknowledged = Arc::<AtomicUsize>::default();
+        let counted = |kv| Arc::new(Counted { kv, acknowledged: acknowledged.clone() });
+        let workload = Workload::new(plan, counted(stores[0].clone()), recorder.clone());
+        let parts = stores.len() as u32;
+        let shares = (0..).zip(stores).map(|(part, kv)| (part, workload.through(counted(kv))));
+        let shares: Vec<(u32, Workload)> = shares.collect();
+        let actors = join_all(shares.clone().into_iter().map(|(part, share)| async move {
+            share.share_of_actors(part, parts).await;
+        }));
+        let watchers = join_all(shares.into_iter().map(|(part, share)| async move {
+            share.share_of_watchers(part, parts).await;
+        }));
+        let actors = tokio::spawn(async { drop(actors.await) });
+        let watchers = tokio::spawn(async { drop(watchers.await) });
         Self {
             client: client.clone(),
-            kv,
+            acknowledged,
             workload,
             recorder,
             actors,
@@ -164,7 +174,7 @@ impl Load {
 
     /// Returns the number of changes acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.kv.acknowledged.load(Ordering::Relaxed)
+        self.acknowledged.load(Ordering::Relaxed)
     }
 
     /// Waits until `count` more changes are acknowledged.

@@ -131,6 +131,31 @@ impl Links {
         Ok(())
     }
 
+    /// Starts a proxy that forwards the connections of the client `from` to `inside`, an address of
+    /// node `to`. Returns the address of the proxy, which no other client may use.
+    pub(crate) async fn relay(&self, from: usize, to: usize, inside: String) -> Result<String> {
+        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        let (links, address) = (self.clone(), listener.local_addr()?.to_string());
+        let mut listeners = self.listeners.lock().unwrap_or_else(PoisonError::into_inner);
+        listeners.spawn(async move {
+            let mut connections = JoinSet::new();
+            while let Ok((stream, _)) = listener.accept().await {
+                while connections.try_join_next().is_some() {}
+                let (links, inside) = (links.clone(), inside.clone());
+                if connections.len() < CONNECTIONS_MAX {
+                    connections
+                        .spawn(async move { links.connect(from, to, stream, &inside).await });
+                }
+            }
+        });
+        Ok(address)
+    }
+
+    /// Stops all proxies and closes their connections.
+    pub(crate) fn close(&self) {
+        self.listeners.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+    }
+
     async fn keep(&self, to: usize, listener: TcpListener, inside: String) {
         let mut connections = JoinSet::new();
         let here = listener.local_addr().ok();

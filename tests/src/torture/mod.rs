@@ -19,6 +19,7 @@ mod etcd;
 mod hashes;
 mod order;
 mod run;
+mod sdk;
 mod sum;
 mod upgrade;
 mod users;
@@ -32,10 +33,12 @@ use holdfast_testkit::Random;
 use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
 use crate::report::Report;
+use crate::sdk::{LEFT_OUT, Sdk};
 
 use order::Order;
 
 pub use run::{Strike, run};
+pub use sdk::run_sdk;
 pub use sum::RunCounts;
 pub(crate) use sum::Sum;
 pub use upgrade::upgrade;
@@ -65,6 +68,8 @@ pub struct Torture {
     pub stand: Duration,
     /// Number of strikes in a run.
     pub strikes: usize,
+    /// The SDK through which the load goes; `None` for the Rust SDK.
+    pub sdk: Option<Sdk>,
 }
 
 /// Returns the options of a cluster that supports every nemesis.
@@ -110,15 +115,32 @@ impl Torture {
     /// # Errors
     /// If a cluster cannot be started, which is not a result of the torture.
     pub fn go<'a>(&'a self, say: &'a mut dyn FnMut(&str)) -> LocalBoxFuture<'a, Result<Report>> {
-        Box::pin(async { Ok(self.all_runs(say).await?.report("torture")) })
+        Box::pin(async {
+            let mut report = self.all_runs(say).await?.report("torture");
+            if let Some(sdk) = &self.sdk {
+                report.notes.push(format!("SDK for {}", sdk.language));
+                report.notes.extend(LEFT_OUT.map(|check| format!("not checked: {check}")));
+            }
+            Ok(report)
+        })
+    }
+
+    /// Returns the kinds of nemeses to use.
+    fn chosen_kinds(&self) -> Result<Vec<Kind>> {
+        let all = if self.sdk.is_some() { sdk::kinds() } else { Kind::ALL.to_vec() };
+        for kind in self.kinds.iter().chain(&self.partners) {
+            let names: Vec<String> = all.iter().map(ToString::to_string).collect();
+            let fits = self.sdk.is_none() || all.contains(kind);
+            ensure!(fits, "{kind} cannot be used with an SDK; choose from {}", names.join(","));
+        }
+        Ok(if self.kinds.is_empty() { all } else { self.kinds.clone() })
     }
 
     async fn all_runs(&self, say: &mut dyn FnMut(&str)) -> Result<Sum> {
         ensure!(self.strikes > 0, "strikes of a run: at least 1, given 0");
         let began = Instant::now();
         let mut random = Random::new(self.seed);
-        let kinds = if self.kinds.is_empty() { Kind::ALL.to_vec() } else { self.kinds.clone() };
-        let mut order = Order::of(kinds, &self.partners, &mut random)?;
+        let mut order = Order::of(self.chosen_kinds()?, &self.partners, &mut random)?;
         let mut sum = Sum::new(self.seed);
         let mut number = 0;
         let is_over = |order: &Order, sum: &Sum| {
@@ -145,7 +167,10 @@ impl Torture {
                 let is_last = nodes == 1 || strikes.iter().any(Strike::is_destructive);
                 let names: Vec<String> = strikes.iter().map(ToString::to_string).collect();
                 let names = names.join(", ");
-                let done = run(&mut cluster, seed, &strikes, self.stand).await;
+                let done = match &self.sdk {
+                    Some(sdk) => run_sdk(&mut cluster, sdk, seed, &strikes, self.stand).await,
+                    None => run(&mut cluster, seed, &strikes, self.stand).await,
+                };
                 let is_good = done.is_ok();
                 say(&sum.add(seed, nodes, &names, done));
                 if !is_good {
@@ -206,6 +231,7 @@ mod tests {
             partners: Vec::new(),
             stand,
             strikes: 1,
+            sdk: None,
         }
     }
 

@@ -22,11 +22,11 @@ use crate::nemesis::{Field, Kind, Nemesis};
 use crate::noise::Noise;
 
 /// Number of ranges of the load.
-const RANGES: u32 = 4;
+pub(super) const RANGES: u32 = 4;
 /// Deadline of each request.
-const DEADLINE: Duration = Duration::from_secs(10);
+pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// Deadline for creating and dropping keyspaces.
-const ADMIN_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const ADMIN_DEADLINE: Duration = Duration::from_secs(60);
 /// Time without a nemesis before each strike, and after the last one.
 const CALM: Duration = Duration::from_millis(1_500);
 /// Interval between the steps of a nemesis.
@@ -211,7 +211,7 @@ async fn stricken(
 }
 
 /// Performs the strikes one after the other, and returns the proofs of their nemeses.
-async fn strike_all(
+pub(super) async fn strike_all(
     field: &mut Field<'_>,
     load: &Load,
     strikes: &[Strike],
@@ -231,7 +231,7 @@ async fn strike_all(
 }
 
 /// Returns the evidence that a run with this many nemeses must provide.
-fn quota(nemeses: usize) -> Quota {
+pub(super) fn quota(nemeses: usize) -> Quota {
     Quota {
         answered_min: ANSWERED_MIN,
         // Clients of a cluster without a majority fail quickly and retry at once, so many calls

@@ -43,6 +43,7 @@ mod restarts;
 mod restores;
 mod roles;
 mod runbook;
+mod sdks;
 mod semaphores;
 mod snapshots;
 #[path = "../support/mod.rs"]

@@ -1,0 +1,122 @@
+//! The SDKs for Python and Go as stores that the workloads can use and the checkers can judge.
+//!
+//! ```text
+//!  workload ── SdkKv ── JSON lines ── driver (SDK) ── relay ── each node's client port
+//! ```
+//!
+//! Owns: the driver processes, the translation of requests and responses, the faults that target
+//! a driver or the node it uses, and the choice of checkers.
+//! Must never know: how an SDK retries, renews or resumes.
+//! Invariants:
+//! * Nothing here retries a request, resumes a watch or removes a duplicate for the SDK.
+//! * Every check that is left out is listed in [`LEFT_OUT`], which the report repeats.
+//! Source: `clients/DRIVER.md`.
+
+mod driver;
+mod faults;
+mod holders;
+mod judge;
+mod kv;
+mod pair;
+mod protocol;
+mod watches;
+
+use std::fmt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, Result, ensure};
+
+pub use faults::Fault;
+pub use judge::{LEFT_OUT, checkers};
+pub(crate) use pair::Pair;
+
+/// The language of an SDK.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Language {
+    /// `clients/python`.
+    Python,
+    /// `clients/go`.
+    Go,
+}
+
+impl Language {
+    /// All languages.
+    pub const ALL: [Self; 2] = [Self::Python, Self::Go];
+}
+
+impl fmt::Display for Language {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Python => "python",
+            Self::Go => "go",
+        })
+    }
+}
+
+/// A defect that the adapter adds to an SDK, to show that the checks find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// Some acknowledged increments are sent a second time.
+    RepeatIncrement,
+    /// Some watch events are dropped.
+    DropEvent,
+    /// The loss of a lock or lease is never reported.
+    HideLoss,
+}
+
+impl Defect {
+    /// All defects.
+    pub const ALL: [Self; 3] = [Self::RepeatIncrement, Self::DropEvent, Self::HideLoss];
+    /// One in this many increments or events is affected.
+    const PERIOD: usize = 20;
+}
+
+impl fmt::Display for Defect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::RepeatIncrement => "repeat-increment",
+            Self::DropEvent => "drop-event",
+            Self::HideLoss => "hide-loss",
+        })
+    }
+}
+
+/// An SDK whose driver is ready to start.
+#[derive(Clone, Debug)]
+pub struct Sdk {
+    /// The language.
+    pub language: Language,
+    /// The faults that every run injects before its strikes.
+    pub faults: Vec<Fault>,
+    /// The defect to add; a run with one is expected to fail.
+    pub defect: Option<Defect>,
+    /// The driver's command line, which is not empty.
+    command: Vec<String>,
+}
+
+impl Sdk {
+    /// Builds or installs the driver. Returns `None` if the language is not installed.
+    ///
+    /// # Errors
+    /// If the SDK's `check` script fails or prints no command.
+    pub fn prepare(language: Language) -> Result<Option<Self>> {
+        let script = format!("../clients/{language}/check");
+        let mut check = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(script));
+        check.arg("driver").stderr(Stdio::inherit());
+        let output = check.output().with_context(|| format!("cannot run {check:?}"))?;
+        let text = String::from_utf8(output.stdout)?;
+        if text.contains("SKIPPED") {
+            return Ok(None);
+        }
+        ensure!(output.status.success(), "{check:?} failed with {}: {text}", output.status);
+        let command: Vec<String> = text.lines().map(str::to_owned).collect();
+        ensure!(!command.is_empty(), "{check:?} printed no command");
+        Ok(Some(Self { language, faults: Fault::ALL.to_vec(), defect: None, command }))
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
