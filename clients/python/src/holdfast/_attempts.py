@@ -1,0 +1,108 @@
+"""The retry loop: which endpoint to try next, for how long, and when to give up."""
+
+import random
+import re
+from collections.abc import Callable
+from typing import TypeVar
+
+from . import _clock
+from ._failure import Failure
+from ._transport import Endpoint, Transport
+from .errors import Closed, Deadline, Overloaded
+
+T = TypeVar("T")
+
+# A first attempt gets a third of the timeout and at most this, so that a paused node leaves time
+# for the others. The time doubles whenever as many attempts timed out as there are endpoints.
+_ATTEMPT_MAX = 2.0
+# With less time than this, an attempt could hardly do more than turn into an unknown outcome.
+_ATTEMPT_MIN = 0.02
+# A large request gets extra time for its transfer at this rate.
+_BYTES_PER_SECOND = 4 << 20
+_PAUSE_MIN = 0.02
+_PAUSE_MAX = 0.5
+_CERTIFICATE_REJECTED = re.compile(
+    r"CERTIFICATE_VERIFY_FAILED|not in peer cert|[Hh]ostname [Vv]erif"
+)
+
+
+class Attempts:
+    """The attempts of one operation. They share a deadline, and belong to one thread."""
+
+    def __init__(self, transport: Transport, timeout: float, request_bytes: int = 0) -> None:
+        transport.check_usable()
+        self.deadline = _clock.now() + timeout
+        self.may_have_run = False
+        """Whether a failed attempt may have had an effect."""
+        self._transport = transport
+        self._endpoint = transport.current
+        self._patience = min(timeout / 3, _ATTEMPT_MAX) + request_bytes / _BYTES_PER_SECOND
+        self._pause = _PAUSE_MIN
+        self._failed = 0
+        self._timed_out = 0
+        self._reasons: dict[str, Failure] = {}
+
+    def left(self) -> float:
+        return max(self.deadline - _clock.now(), 0)
+
+    def limit(self) -> float:
+        """Returns the time limit for a request that is sent now."""
+        if (left := self.left()) <= 0:
+            raise Failure(Deadline("the timeout has passed"), is_transient=True)
+        return min(left, max(self._patience, _ATTEMPT_MIN))
+
+    def start_at(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+
+    def run(self, attempt: Callable[[Endpoint], T]) -> T:
+        """Repeats `attempt` until it succeeds. Raises the `Failure` that ends the operation."""
+        while True:
+            endpoint = self._endpoint
+            if self._transport.closed.is_set():
+                raise Failure(Closed("the client is closed"))
+            try:
+                if not endpoint.is_responsive:
+                    endpoint.probe(self.limit())
+                return attempt(endpoint)
+            except Failure as failure:
+                self.may_have_run |= failure.may_have_run
+                if not failure.is_transient:
+                    raise
+                self._recover(endpoint, failure)
+
+    def _recover(self, endpoint: Endpoint, failure: Failure) -> None:
+        """Prepares the next attempt, or raises if there is none."""
+        count = len(self._transport.endpoints)
+        is_late = isinstance(failure.error, Deadline)
+        if not failure.code:
+            endpoint.is_responsive = False
+        # The last attempt is often cut short, which says less than an earlier failure.
+        if not is_late or endpoint.address not in self._reasons:
+            self._reasons[endpoint.address] = failure
+        self._endpoint = self._transport.avoid(endpoint)
+        self._failed += 1
+        self._timed_out += is_late
+        if is_late and self._timed_out % count == 0:
+            self._patience *= 2
+        pause = 0.0
+        if self._failed % count == 0:
+            pause = self._pause * random.uniform(0.5, 1)
+            self._pause = min(self._pause * 2, _PAUSE_MAX)
+        if isinstance(failure.error, Overloaded):
+            pause = max(pause, failure.error.retry_after)
+            if pause + _ATTEMPT_MIN >= self.left():
+                raise failure
+        if pause + _ATTEMPT_MIN >= self.left() or self._trusts_no_endpoint():
+            raise self._summary(self._reasons[endpoint.address])
+        self._transport.closed.wait(pause)
+
+    def _trusts_no_endpoint(self) -> bool:
+        rejected = [_CERTIFICATE_REJECTED.search(str(f.error)) for f in self._reasons.values()]
+        return len(rejected) == len(self._transport.endpoints) and all(rejected)
+
+    def _summary(self, last: Failure) -> Failure:
+        reasons = "; ".join(f"{address}: {f.error}" for address, f in self._reasons.items())
+        # What a node said is more specific than the failure to reach another one.
+        cause = next((f for f in self._reasons.values() if f.code), last).error
+        cause.args = (f"no endpoint served the request ({reasons})",)
+        return Failure(cause, is_transient=True)

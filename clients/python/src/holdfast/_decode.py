@@ -1,0 +1,62 @@
+"""Converts protobuf messages to the values that the SDK returns."""
+
+from ._proto import common_pb2 as common
+from ._proto import kv_pb2 as kv
+from ._types import Entry, Event, Result
+from .errors import ConditionFailed, Internal
+
+
+def entry(message: common.Entry) -> Entry:
+    return Entry(
+        key=message.key,
+        value=message.value,
+        revision=message.revision,
+        create_revision=message.create_revision,
+        version=message.version,
+        lease_id=message.lease_id or None,
+        expires_at=message.expires_at_ms / 1000 or None,
+    )
+
+
+def optional_entry(message: common.Entry) -> Entry | None:
+    """Returns None for a field that is not set. Keys are never empty."""
+    return entry(message) if message.key else None
+
+
+def condition_failed(current: common.Entry) -> ConditionFailed:
+    state = f"has revision {current.revision}" if current.key else "does not exist"
+    return ConditionFailed(f"the condition does not hold: the key {state}", optional_entry(current))
+
+
+def batch_result(item: kv.BatchWriteItem, result: kv.BatchWriteResult) -> Result:
+    if not result.applied:
+        return Result(error=condition_failed(result.current))
+    return Result(
+        revision=result.revision,
+        value=result.value if item.HasField("increment") else None,
+        deleted=item.HasField("delete") and result.count > 0,
+        previous=optional_entry(result.previous),
+    )
+
+
+def txn_result(operation: kv.TxnOperation, result: kv.TxnResult, revision: int) -> Result:
+    found = entry(result.entries[0]) if result.entries else None
+    if operation.HasField("get"):
+        return Result(entry=found)
+    return Result(
+        revision=revision,
+        value=result.value if operation.HasField("increment") else None,
+        deleted=operation.HasField("delete") and result.count > 0,
+        previous=found,
+    )
+
+
+def event(message: kv.WatchEvent, range_id: int) -> Event:
+    if message.kind not in (kv.WatchEvent.KIND_PUT, kv.WatchEvent.KIND_DELETE):
+        raise Internal(f"a watch event has the unknown kind {message.kind}; upgrade the SDK")
+    return Event(
+        kind="put" if message.kind == kv.WatchEvent.KIND_PUT else "delete",
+        entry=entry(message.entry),
+        previous=optional_entry(message.previous),
+        range_id=range_id,
+    )

@@ -1,0 +1,122 @@
+"""Checks arguments and converts them to protobuf messages."""
+
+import math
+
+from . import _limits as limits
+from ._lease import Lease
+from ._operations import Compare, Delete, Get, Increment, Put
+from ._proto import common_pb2 as common
+from ._proto import kv_pb2 as kv
+from ._types import ReadLevel
+from .errors import Invalid
+
+_LEVELS = {
+    "linearizable": common.READ_LEVEL_LINEARIZABLE,
+    "lease": common.READ_LEVEL_LEASE,
+    "follower": common.READ_LEVEL_FOLLOWER,
+}
+_OPERATORS = {
+    "==": kv.Compare.OPERATOR_EQUAL,
+    "!=": kv.Compare.OPERATOR_NOT_EQUAL,
+    "<": kv.Compare.OPERATOR_LESS,
+    ">": kv.Compare.OPERATOR_GREATER,
+}
+_COMPARED_NUMBERS = ("revision", "create_revision", "version", "lease_id")
+
+
+def read_options(level: ReadLevel, max_staleness: float | None) -> common.ReadOptions:
+    if level not in _LEVELS:
+        raise Invalid(f"level must be one of {', '.join(_LEVELS)}, got {level!r}")
+    options = common.ReadOptions(level=_LEVELS[level])
+    if max_staleness is not None:
+        if level != "follower":
+            raise Invalid('max_staleness requires level="follower"')
+        # On the wire, 0 would accept any staleness.
+        bound = limits.seconds("max_staleness", max_staleness, 0.001)
+        options.max_staleness_ms = math.floor(bound * 1000)
+    return options
+
+
+def condition(operation: Put | Delete) -> common.Condition | None:
+    given = []
+    if isinstance(operation, Put) and operation.if_absent:
+        given.append(common.Condition(if_absent=True))
+    if operation.if_revision is not None:
+        revision = limits.integer("if_revision", operation.if_revision)
+        given.append(common.Condition(if_revision=revision))
+    if operation.if_value is not None:
+        given.append(common.Condition(if_value=limits.value(operation.if_value)))
+    if len(given) > 1:
+        raise Invalid("a write takes only one condition; use a transaction for several")
+    return given[0] if given else None
+
+
+def put(operation: Put) -> kv.TxnPut:
+    message = kv.TxnPut(
+        key=limits.key(operation.key),
+        value=limits.value(operation.value),
+        return_previous=bool(operation.return_previous),
+    )
+    if operation.ttl is not None:
+        message.ttl_ms = limits.ttl_ms(operation.ttl)
+    if (lease := operation.lease) is not None:
+        if operation.ttl is not None:
+            raise Invalid("ttl cannot be combined with lease")
+        message.lease_id = limits.integer(
+            "lease", lease.id if isinstance(lease, Lease) else lease, 1
+        )
+    return message
+
+
+def delete(operation: Delete) -> kv.TxnDelete:
+    key = limits.key(operation.key)
+    return kv.TxnDelete(key=key, return_previous=bool(operation.return_previous))
+
+
+def increment(operation: Increment) -> kv.TxnIncrement:
+    delta = limits.integer("delta", operation.delta, -(2**63), 2**63 - 1)
+    return kv.TxnIncrement(key=limits.key(operation.key), delta=delta)
+
+
+def batch_item(operation: Put | Delete | Increment) -> kv.BatchWriteItem:
+    if isinstance(operation, Put):
+        return kv.BatchWriteItem(put=put(operation), condition=condition(operation))
+    if isinstance(operation, Delete):
+        return kv.BatchWriteItem(delete=delete(operation), condition=condition(operation))
+    if isinstance(operation, Increment):
+        return kv.BatchWriteItem(increment=increment(operation))
+    raise Invalid(f"a batch takes Put, Delete and Increment, got {type(operation).__name__}")
+
+
+def txn_operation(operation: Get | Put | Delete | Increment) -> kv.TxnOperation:
+    if isinstance(operation, Put | Delete) and condition(operation) is not None:
+        raise Invalid("an operation in a transaction cannot have a condition; use a Compare")
+    if isinstance(operation, Get):
+        return kv.TxnOperation(get=kv.TxnGet(key=limits.key(operation.key)))
+    if isinstance(operation, Put):
+        return kv.TxnOperation(put=put(operation))
+    if isinstance(operation, Delete):
+        return kv.TxnOperation(delete=delete(operation))
+    if isinstance(operation, Increment):
+        return kv.TxnOperation(increment=increment(operation))
+    given = type(operation).__name__
+    raise Invalid(f"a transaction takes Get, Put, Delete and Increment, got {given}")
+
+
+def compare(given: Compare) -> kv.Compare:
+    if not isinstance(given, Compare):
+        raise Invalid(f"compares must be of type Compare, got {type(given).__name__}")
+    if given.operator not in _OPERATORS:
+        raise Invalid(f"operator must be one of {' '.join(_OPERATORS)}, got {given.operator!r}")
+    names = (*_COMPARED_NUMBERS, "value", "exists")
+    targets = [name for name in names if getattr(given, name) is not None]
+    if len(targets) != 1:
+        raise Invalid(f"a Compare takes exactly one of {', '.join(names)}, got {len(targets)}")
+    message = kv.Compare(key=limits.key(given.key), operator=_OPERATORS[given.operator])
+    if given.value is not None:
+        message.value = limits.value(given.value)
+    elif given.exists is not None:
+        message.exists = bool(given.exists)
+    else:
+        setattr(message, targets[0], limits.integer(targets[0], getattr(given, targets[0])))
+    return message

@@ -1,0 +1,241 @@
+"""Runs writes exactly once, however often they are sent.
+
+A write is *in doubt* after an attempt that may have run. From then on it keeps its client ID and
+number, and if its session is gone, its outcome is unknown. Other writes move to a new session.
+
+The SDK does not know the range of a key, so it opens the session when a range reports that it is
+not open. But a range of a re-created keyspace reports the same, and a write in doubt must not run
+there again. Range IDs are never reused, so the two cases differ in whether the keyspace still has
+the *anchor*, a range that it had before the first attempt.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from . import _limits as limits
+from ._attempts import Attempts
+from ._context import Context
+from ._failure import Failure
+from ._proto import common_pb2 as common
+from ._proto import kv_pb2 as kv
+from ._proto import session_pb2 as pb
+from ._session import Ticket
+from ._transport import Endpoint
+from .errors import Deadline, Error, Unavailable
+
+T = TypeVar("T")
+R = TypeVar(
+    "R",
+    kv.PutResponse,
+    kv.DeleteResponse,
+    kv.IncrementResponse,
+    kv.TxnResponse,
+    pb.LeaseGrantResponse,
+    pb.LeaseRevokeResponse,
+)
+Request = (
+    kv.PutRequest
+    | kv.DeleteRequest
+    | kv.IncrementRequest
+    | kv.TxnRequest
+    | pb.LeaseGrantRequest
+    | pb.LeaseRevokeRequest
+)
+Place = bytes | int
+"""The key or lease ID that determines the range of a write."""
+Send = Callable[[Endpoint, common.SessionTag, dict[int, int]], Sequence[T | Failure]]
+"""Sends the writes with the given indexes and numbers, and returns an outcome for each."""
+
+_SESSIONS_MAX = 3
+_OPENS_PER_ATTEMPT_MAX = 16
+# A range stores these errors as the result of a write, so they hold for all of its attempts.
+_STORED_ERRORS = (
+    common.ERROR_CODE_NOT_A_NUMBER,
+    common.ERROR_CODE_LEASE_NOT_FOUND,
+    common.ERROR_CODE_DUPLICATE_KEY,
+    common.ERROR_CODE_COMPACTED,
+)
+
+
+def write(
+    context: Context,
+    method: str,
+    request: Request,
+    response: type[R],
+    place: Place,
+    timeout: float | None,
+) -> R:
+    """Runs a request that is a single write."""
+    attempts = context.attempts(timeout, request.ByteSize() + limits.SESSION_TAG_BYTES)
+
+    def send(node: Endpoint, tag: common.SessionTag, _: dict[int, int]) -> list[R | Failure]:
+        request.session.CopyFrom(tag)
+        return [node.call(method, request, response, attempts.limit())]
+
+    [outcome] = write_all(context, attempts, [place], send)
+    if isinstance(outcome, Error):
+        raise outcome
+    session = context.sessions.current(context.keyspace)
+    if session.id == request.session.client_id and outcome.header.range_id:
+        # The session cannot be about to expire in a range that has just served it.
+        session.anchor = outcome.header.range_id
+    return outcome
+
+
+def write_all(
+    context: Context, attempts: Attempts, places: Sequence[Place], send: Send[T]
+) -> list[T | Error]:
+    """Returns an outcome for each write. Raises an error that the request got as a whole."""
+    writes = [_Write[T](index, place) for index, place in enumerate(places)]
+    try:
+        for _ in range(_SESSIONS_MAX):
+            if not (pending := [write for write in writes if write.outcome is None]):
+                break
+            _Run(context, attempts, pending, send).run()
+        failure = Failure(Unavailable(f"{_SESSIONS_MAX} sessions in a row have expired"))
+    except Failure as final:
+        failure = final
+    if all(w.outcome is None and w.in_doubt == writes[0].in_doubt for w in writes):
+        raise _report(failure, writes[0].in_doubt)
+    return [_report(failure, w.in_doubt) if w.outcome is None else w.outcome for w in writes]
+
+
+def _report(failure: Failure, in_doubt: bool) -> Error:
+    return failure.report(in_doubt=in_doubt and failure.code not in _STORED_ERRORS)
+
+
+@dataclass
+class _Write(Generic[T]):
+    index: int
+    place: Place
+    seq: int = 0
+    in_doubt: bool = False
+    needs_open: bool = False
+    was_opened: bool = False
+    outcome: T | Error | None = None
+
+
+class _SessionGone(Exception):
+    """The session has expired, or its keyspace was dropped."""
+
+
+class _Run(Generic[T]):
+    """The attempts of some writes in one session."""
+
+    def __init__(
+        self, context: Context, attempts: Attempts, writes: list[_Write[T]], send: Send[T]
+    ) -> None:
+        self._context = context
+        self._attempts = attempts
+        self._pending = writes
+        self._send = send
+        self._session = context.sessions.current(context.keyspace)
+        self._ticket = Ticket(len(writes), attempts.deadline)
+        self._anchor = 0
+        self._open_mark = 0
+
+    def run(self) -> None:
+        """Gives each write an outcome, except those that must move to a new session."""
+        try:
+            if not self._session.begin(self._ticket):
+                raise Failure(Deadline("this client has too many writes in flight"))
+            for offset, write in enumerate(self._pending):
+                write.seq = self._ticket.first + offset
+                write.was_opened = False
+                write.needs_open = offset == 0 and not self._session.anchor
+            while self._pending:
+                self._attempts.run(self._attempt)
+        except _SessionGone:
+            self._context.sessions.retire(self._context.keyspace, self._session)
+            gone = Failure(Unavailable("its session has expired, or the keyspace was dropped"))
+            for write in self._pending:
+                if write.in_doubt:
+                    write.outcome = gone.report(in_doubt=True)
+        finally:
+            self._session.finish(self._ticket)
+
+    def _attempt(self, node: Endpoint) -> None:
+        self._open_ranges(node)
+        if not self._ticket.in_doubt:
+            self._open_mark = self._session.open_mark()
+            self._anchor = self._session.anchor
+        elif self._session.was_opened_since(self._open_mark):
+            self._check_anchor(node, self._anchor)
+        numbers = {write.index: write.seq for write in self._pending}
+        try:
+            outcomes = self._send(node, self._session.tag(self._ticket), numbers)
+        except Failure as failure:
+            if failure.code != common.ERROR_CODE_SESSION_EXPIRED:
+                for write in self._pending:
+                    write.in_doubt |= failure.may_have_run
+                self._ticket.in_doubt |= failure.may_have_run
+                raise
+            outcomes = [failure] * len(numbers)
+        failures = [self._record(*pair) for pair in zip(self._pending, outcomes, strict=True)]
+        self._pending = [write for write in self._pending if write.outcome is None]
+        self._ticket.in_doubt = any(write.in_doubt for write in self._pending)
+        if transient := next(filter(None, failures), None):
+            raise transient
+
+    def _record(self, write: _Write[T], outcome: T | Failure) -> Failure | None:
+        """Returns a failure if the write should be retried on the next endpoint."""
+        if not isinstance(outcome, Failure):
+            write.outcome = outcome
+            return None
+        write.in_doubt |= outcome.may_have_run
+        if outcome.code == common.ERROR_CODE_SESSION_EXPIRED:
+            write.needs_open = True
+            return Failure.transient(str(outcome.error)) if write.was_opened else None
+        if outcome.is_transient:
+            return outcome
+        write.outcome = _report(outcome, write.in_doubt)
+        return None
+
+    def _open_ranges(self, node: Endpoint) -> None:
+        """Opens the session for some of the writes that need it. Most share their range."""
+        opened = set()
+        for write in [w for w in self._pending if w.needs_open][:_OPENS_PER_ATTEMPT_MAX]:
+            range_id = self._open(node, write.place)
+            write.was_opened = True
+            if range_id in opened:
+                break
+            opened.add(range_id)
+        for write in self._pending:
+            write.needs_open = False
+
+    def _open(self, node: Endpoint, place: Place) -> int:
+        request = pb.SessionOpenRequest(keyspace=self._context.keyspace, client_id=self._session.id)
+        if isinstance(place, bytes):
+            request.key = place
+        else:
+            request.lease_id = place
+        any_in_doubt = self._session.begin_open()
+        try:
+            if any_in_doubt:
+                # A retry may be on its way, and must not find its session in a new keyspace.
+                self._check_anchor(node, self._session.anchor)
+            response = node.call(
+                "Session/Open", request, pb.SessionOpenResponse, self._attempts.limit()
+            )
+        except Failure as failure:
+            if failure.code == common.ERROR_CODE_SESSION_EXPIRED:
+                raise _SessionGone from None
+            raise
+        finally:
+            self._session.finish_open()
+        self._session.anchor = response.header.range_id
+        return response.header.range_id
+
+    def _check_anchor(self, node: Endpoint, anchor: int) -> None:
+        request = pb.SessionKeepAliveRequest(
+            keyspace=self._context.keyspace, range_id=anchor, client_id=self._session.id
+        )
+        try:
+            limit = self._attempts.limit()
+            node.call("Session/KeepAlive", request, pb.SessionKeepAliveResponse, limit)
+        except Failure as failure:
+            gone = (common.ERROR_CODE_UNKNOWN_KEYSPACE, common.ERROR_CODE_SESSION_EXPIRED)
+            if failure.code in gone:
+                raise _SessionGone from None
+            raise

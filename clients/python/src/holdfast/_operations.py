@@ -1,0 +1,63 @@
+"""The building blocks of transactions and batches."""
+
+from dataclasses import KW_ONLY, dataclass
+from typing import Literal
+
+from ._lease import Lease
+from ._types import Data
+
+
+@dataclass(frozen=True, slots=True)
+class Get:
+    """Reads a key in a transaction."""
+
+    key: Data
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """Sets a key, as `Client.put` does. A transaction has compares instead of conditions."""
+
+    key: Data
+    value: Data
+    _: KW_ONLY
+    ttl: float | None = None
+    lease: Lease | int | None = None
+    if_absent: bool = False
+    if_revision: int | None = None
+    if_value: Data | None = None
+    return_previous: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """Deletes a key, as `Client.delete` does. A transaction has compares instead of conditions."""
+
+    key: Data
+    _: KW_ONLY
+    if_revision: int | None = None
+    if_value: Data | None = None
+    return_previous: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Increment:
+    """Adds to a number, as `Client.increment` does."""
+
+    key: Data
+    delta: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Compare:
+    """Compares exactly one attribute of a key, as in `Compare("a", ">", version=2)`."""
+
+    key: Data
+    operator: Literal["==", "!=", "<", ">"] = "=="
+    _: KW_ONLY
+    value: Data | None = None
+    revision: int | None = None
+    create_revision: int | None = None
+    version: int | None = None
+    lease_id: int | None = None
+    exists: bool | None = None

@@ -1,0 +1,1 @@
+"""Messages of `holdfast.v1`, written by generate.py. They are not part of the public API."""

@@ -1,0 +1,100 @@
+"""Reads that take several requests: batches of keys, and scans."""
+
+from collections.abc import Generator
+
+from . import _decode as decode
+from . import _limits as limits
+from ._attempts import Attempts
+from ._context import Context
+from ._failure import Failure
+from ._proto import common_pb2 as common
+from ._proto import kv_pb2 as kv
+from ._stream import Stream
+from ._transport import Endpoint
+from ._types import Entry
+from .errors import TooLarge
+
+
+def batch_get(
+    context: Context, keys: list[bytes], read: common.ReadOptions, timeout: float | None
+) -> list[Entry | None]:
+    attempts = context.attempts(timeout)
+    found: dict[bytes, Entry | None] = {}
+    count = limits.BATCH_OPERATIONS_MAX
+
+    def attempt(node: Endpoint) -> None:
+        nonlocal count
+        asked = [key for key in dict.fromkeys(keys) if key not in found][:count]
+        request = kv.BatchGetRequest(keyspace=context.keyspace, keys=asked, read=read)
+        response = node.call("Kv/BatchGet", request, kv.BatchGetResponse, attempts.limit())
+        failures = []
+        for key, item in zip(asked, response.items, strict=True):
+            if item.status.grpc_code:
+                failures.append(Failure.from_info(item.status.error))
+            else:
+                found[key] = decode.entry(item.entry) if item.found else None
+        # Entries that did not fit into the response are requested again, fewer at a time.
+        for failure in failures:
+            if not isinstance(failure.error, TooLarge) or len(asked) == 1:
+                raise failure
+        if len(failures) == len(asked):
+            count = len(asked) // 2
+
+    try:
+        while len(found) < len(set(keys)):
+            attempts.run(attempt)
+    except Failure as failure:
+        raise failure.error from None
+    return [found[key] for key in keys]
+
+
+def scan(
+    context: Context, request: kv.ScanRequest, timeout: float | None
+) -> Generator[Entry, None, None]:
+    pages = _Pages(context, request, timeout)
+    try:
+        while not pages.is_done:
+            yield from map(decode.entry, pages.next().entries)
+    finally:
+        pages.close()
+
+
+class _Pages:
+    """The pages of a scan. After a failure, it continues at the same read points."""
+
+    def __init__(self, context: Context, request: kv.ScanRequest, timeout: float | None) -> None:
+        self.is_done = False
+        self._context = context
+        self._request = request
+        self._timeout = timeout
+        self._node = context.transport.current
+        self._stream: Stream[kv.ScanResponse] | None = None
+
+    def next(self) -> kv.ScanResponse:
+        attempts = self._context.attempts(self._timeout)
+        attempts.start_at(self._node)
+        try:
+            page = attempts.run(lambda node: self._receive(node, attempts))
+        except Failure as failure:
+            raise failure.error from None
+        self._request.resume_token = page.resume_token
+        self.is_done = not page.resume_token
+        if self._request.limit:
+            self._request.limit = max(self._request.limit - len(page.entries), 0)
+            self.is_done |= self._request.limit == 0
+        return page
+
+    def close(self) -> None:
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
+
+    def _receive(self, node: Endpoint, attempts: Attempts) -> kv.ScanResponse:
+        if self._stream is None:
+            self._node = node
+            self._stream = node.stream("Kv/Scan", self._request, kv.ScanResponse, hold=False)
+        try:
+            return self._stream.expect(attempts.limit())
+        except Failure:
+            self.close()
+            raise

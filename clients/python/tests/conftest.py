@@ -1,0 +1,49 @@
+import os
+
+import pytest
+from cluster import running
+from fake import Fake
+
+import holdfast
+
+
+@pytest.fixture
+def fake():
+    fake = Fake()
+    yield fake
+    fake.server.stop(None).wait()
+
+
+@pytest.fixture
+def client(fake):
+    """A client of the fake server."""
+    with holdfast.connect(fake.addresses, timeout=5) as client:
+        yield client
+
+
+@pytest.fixture(scope="session")
+def binary():
+    if "HOLDFAST_BINARY" not in os.environ:
+        pytest.skip("HOLDFAST_BINARY is not set")
+
+
+@pytest.fixture(scope="session")
+def cluster(binary):
+    with running() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    """A client of the real cluster."""
+    with holdfast.connect(cluster.addresses, timeout=30) as db:
+        yield db
+
+
+def pytest_unconfigure(config):
+    """Ends the output with the summary line that all of the repository's test suites print."""
+    if reporter := config.pluginmanager.get_plugin("terminalreporter"):
+        passed, failed, errors, skipped = (
+            len(reporter.stats.get(kind, ())) for kind in ("passed", "failed", "error", "skipped")
+        )
+        reporter.write_line(f"{passed} passed, {failed + errors} failed, {skipped} skipped")

@@ -1,0 +1,90 @@
+"""A lock is valid only for its TTL after a renewal was sent. The tests move the clock."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from fake import lose_response, refuse
+
+import holdfast
+from holdfast import _clock
+from holdfast._proto import session_pb2 as pb
+
+FORK = """
+import os, sys, holdfast
+db = holdfast.connect(sys.argv[1])
+with db.lock("a") as lock:
+    if os.fork() == 0:
+        for call in (lambda: db.increment("a"), lock.release):
+            try:
+                call()
+            except holdfast.Closed:
+                continue
+            os._exit(1)
+        db.close()
+        os._exit(0 if lock.lost.is_set() else 1)
+    assert os.wait()[1] == 0
+    lock.check()
+"""
+
+
+@pytest.fixture
+def skip_time(monkeypatch):
+    def skip(seconds):
+        monkeypatch.setattr(_clock, "now", lambda now=_clock.now: now() + seconds)
+
+    return skip
+
+
+def test_lock_is_lost_immediately_after_a_pause(client, skip_time):
+    with pytest.raises(holdfast.LockLost), client.lock("a", ttl=30) as lock:
+        assert not lock.lost.is_set()
+        skip_time(30)
+        assert lock.lost.is_set() and lock.lost.wait(0) and lock.remaining == 0
+
+
+def test_loss_does_not_hide_an_exception_from_the_block(client, skip_time):
+    with pytest.raises(ZeroDivisionError), client.lock("a", ttl=30):
+        skip_time(30)
+        raise ZeroDivisionError
+
+
+def test_grant_after_a_long_wait_counts_from_the_sending_of_a_renewal(fake, client, skip_time):
+    def after(seconds):
+        return lambda run, _: (skip_time(seconds), run())[1]
+
+    fake.faults["Lock/Acquire"] += [lambda *_: pb.LockAcquireResponse(), after(100)]
+    fake.faults["Lock/KeepAlive"].append(after(4))
+    with client.lock("a", ttl=30) as lock:
+        assert 20 < lock.remaining <= 26
+
+
+def test_expired_grant_is_requested_again_by_the_same_owner(fake, client, skip_time):
+    fake.faults["Lock/Acquire"] += [lose_response(), lambda run, _: (skip_time(100), run())[1]]
+    fake.faults["Lock/KeepAlive"].append(refuse("LOCK_NOT_HELD"))
+    with client.lock("a", ttl=30):
+        owners = [request.owner for request in fake.requests["Lock/Acquire"]]
+    assert owners == owners[:1] * 3
+
+
+def test_rejected_renewal_sets_lost_before_the_ttl(fake, client, skip_time):
+    fake.faults["Lock/KeepAlive"].append(refuse("LOCK_NOT_HELD"))
+    lock = client.lock("a", ttl=30)
+    assert not lock.lost.wait(0.05)
+    skip_time(11)
+    assert lock.lost.wait(5)
+
+
+def test_repeated_release_is_not_mistaken_for_a_loss(fake, client):
+    fake.faults["Lock/Release"] += [lose_response(), lambda *_: pb.LockReleaseResponse()]
+    client.lock("a").release()
+    assert len(fake.requests["Lock/Release"]) == 2
+
+
+def test_forked_child_neither_writes_nor_releases_the_lock(fake):
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
+    command = [sys.executable, "-c", FORK, fake.addresses[0]]
+    subprocess.run(command, env=environment, check=True, timeout=30)
+    assert len(fake.requests["Lock/Release"]) == 1
+    assert not fake.requests["Kv/Increment"]

@@ -1,0 +1,46 @@
+"""TLS, client certificates and tokens against a real node."""
+
+import pytest
+from cluster import running
+
+import holdfast
+
+
+@pytest.fixture(scope="module")
+def secure(binary):
+    with running("--tls", nodes=1) as cluster:
+        cluster.cli("auth", "user", "add", "root")
+        cluster.cli("auth", "user", "add", "nobody")
+        cluster.keys = {
+            user: cluster.cli("auth", "key", "add", user) for user in ("root", "nobody")
+        }
+        cluster.cli("cert", "client", "root", "--dir", cluster.certs, "--force")
+        cluster.cli("auth", "enable")
+        yield cluster
+
+
+def put(cluster, **options):
+    with holdfast.connect(cluster.addresses, **{"ca": cluster.certs / "ca.crt", **options}) as db:
+        return db.put("k", "v")
+
+
+def test_certificate_or_token_authenticates(secure):
+    cert = secure.certs / "client.crt"
+    assert put(secure, cert=cert, key=cert.with_suffix(".key")).revision
+    assert put(secure, token=secure.keys["root"]).revision
+
+
+def test_missing_rights_have_their_own_errors(secure):
+    with pytest.raises(holdfast.Unauthenticated):
+        put(secure, token="wrong")
+    with pytest.raises(holdfast.PermissionDenied):
+        put(secure, token=secure.keys["nobody"])
+
+
+def test_wrong_certificate_is_reported_with_its_reason(secure, tmp_path):
+    secure.cli("cert", "ca", "--dir", tmp_path / "other")
+    with pytest.raises(holdfast.Unavailable, match="CERTIFICATE_VERIFY_FAILED") as caught:
+        put(secure, ca=tmp_path / "other" / "ca.crt")
+    assert not caught.value.outcome_unknown
+    with pytest.raises(holdfast.Unavailable, match=r"(?i)name"):
+        put(secure, server_name="other.example.org")
