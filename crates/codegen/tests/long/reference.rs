@@ -38,10 +38,10 @@ const INTRODUCTION: &str = "\
 # gRPC API
 
 This page describes every service, message and enum of `holdfast.v1`, the native API. It is for
-those who write a client in a language other than Rust, and it assumes that you know gRPC and
-[keyspaces and ranges](../concepts/keyspaces-and-ranges.md). You may not need it: Rust has the
-[SDK](../how-to/use-the-sdk.md), scripts and browsers can use the [REST API](rest.md), and existing
-etcd clients can use the [etcd API](etcd.md).
+those who write their own client, and it assumes that you know gRPC and
+[keyspaces and ranges](../concepts/keyspaces-and-ranges.md).
+[Use Holdfast from other languages](../how-to/other-languages.md) lists the existing clients, and
+the rules that a new one must follow.
 
 The page is generated from the comments in `proto/holdfast/v1`. To change it, edit those files.
 
