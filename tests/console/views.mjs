@@ -154,11 +154,11 @@ export const views = ({ nodes, open, close, put }) => ({
     const text = (name) => page.getByRole("region", { name, exact: true }).innerText();
     const overview = await (await fetch(`${nodes.url}/console/api/overview`)).json();
     for (const { client } of overview.nodes) {
-      for (const name of ["Command line", "Rust", "Go"])
+      for (const name of ["Command line", "Rust", "Python", "Go", "Go with the etcd client"])
         assert.ok((await text(name)).includes(client), `${name}: ${client}`);
     }
     const { http } = overview.nodes.find((node) => node.id === overview.node);
-    const [curl, python] = [await text("curl"), await text("Python")];
+    const [curl, python] = [await text("curl"), await text("Python with REST")];
     assert.ok(curl.includes(`http://${http}/`) && python.includes(`http://${http}/`), http);
     const commands = await text("Command line");
     await close(page);

@@ -3,13 +3,19 @@
 import { copier, h, show } from "./dom.js";
 import { BASE, isDirect, onOverview } from "./data.js";
 
-const quoted = (list) => list.map((one) => `"${one}"`).join(", ");
+/** Returns a string literal. Python, Go and Rust escape quotes and backslashes as JSON does. */
+const literal = (text) => JSON.stringify(text);
+const quoted = (list) => list.map(literal).join(", ");
 
 const CERTIFICATES =
   "TLS is enabled. Pass --cacert, --cert and --key to curl, and the same files to other clients.";
 const PROXIED =
-  "The curl and Python examples use the address of this page. The others connect to the nodes " +
+  "The curl and REST examples use the address of this page. The others connect to the nodes " +
   "directly.";
+
+const PYTHON_TLS = ', ca="ca.crt", cert="client.crt", key="client.key"';
+const GO_TLS =
+  ',\n\t\tholdfast.WithCA("ca.crt"), holdfast.WithCertificate("client.crt", "client.key")';
 
 /** A link to this page may contain characters that a shell would interpret. */
 const URL_IN_CODE = BASE.replace(
@@ -36,7 +42,39 @@ async fn main() -> Result<(), holdfast_client::Error> {
     println!("{:?}", client.get("greeting").await?);
     Ok(())
 }`,
-  Go: ({ clients }) => `// etcd clients work unchanged. They use the keyspace "etcd".
+  Python: ({ clients, hasTls }) => `# In the repository: pip install ./clients/python
+import holdfast
+
+with holdfast.connect([${quoted(clients)}]${hasTls ? PYTHON_TLS : ""}) as client:
+    client.put("greeting", "hello")
+    print(client.get("greeting").value.decode())`,
+  Go: ({ clients, hasTls }) => `// To add the SDK to your module, see clients/go in the repository.
+package main
+
+import (
+\t"context"
+\t"fmt"
+\t"log"
+
+\t"holdfast.example/holdfast"
+)
+
+func main() {
+\tclient, err := holdfast.Connect(${literal(clients.join(","))}${hasTls ? GO_TLS : ""})
+\tif err != nil {
+\t\tlog.Fatal(err)
+\t}
+\tdefer client.Close()
+\tif _, err := client.Put(context.Background(), "greeting", []byte("hello")); err != nil {
+\t\tlog.Fatal(err)
+\t}
+\tentry, err := client.Get(context.Background(), "greeting")
+\tif err != nil {
+\t\tlog.Fatal(err)
+\t}
+\tfmt.Println(string(entry.Value))
+}`,
+  "Go with the etcd client": ({ clients }) => `// etcd clients use the keyspace "etcd".
 package main
 
 import (
@@ -62,7 +100,7 @@ func main() {
 \t}
 \tfmt.Println(string(resp.Kvs[0].Value))
 }`,
-  Python: ({ url }) => `from urllib.request import Request, urlopen
+  "Python with REST": ({ url }) => `from urllib.request import Request, urlopen
 
 url = "${url}/v1/keys/greeting"
 headers = {"Content-Type": "application/octet-stream"}
@@ -75,8 +113,9 @@ export function open(root) {
 }
 
 function page(overview) {
-  const places = { url: URL_IN_CODE, clients: overview.nodes.map((one) => one.client) };
-  const note = isDirect(overview) ? location.protocol === "https:" && CERTIFICATES : PROXIED;
+  const hasTls = isDirect(overview) && location.protocol === "https:";
+  const places = { url: URL_IN_CODE, clients: overview.nodes.map((one) => one.client), hasTls };
+  const note = isDirect(overview) ? hasTls && CERTIFICATES : PROXIED;
   return [
     h("h1", null, "Connect"),
     h("p", { class: "note" }, "Clients can connect to any node. One reachable address is enough."),
