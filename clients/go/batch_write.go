@@ -1,0 +1,186 @@
+package holdfast
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"holdfast.example/holdfast/internal/pb"
+)
+
+const (
+	// batchBytes is the size at which a batch is split into several requests.
+	batchBytes = 4 << 20
+	// maxPlaces bounds the keys for which a session is opened before the batch is sent again. A response
+	// does not say which of them share a range.
+	maxPlaces = 8
+)
+
+// A WriteResult is the result of one operation of [Client.BatchWrite].
+type WriteResult struct {
+	Result
+	// Err is the error that the operation would have returned by itself.
+	Err error
+}
+
+// BatchWrite applies any number of puts, deletes and increments to any ranges, each exactly once, and
+// returns one result for each, in order. The batch is not atomic, so check every result. The error is
+// not nil only if an operation is invalid, and nothing was sent then.
+func (c *Client) BatchWrite(ctx context.Context, ops ...Op) ([]WriteResult, error) {
+	results := make([]WriteResult, len(ops))
+	writes := make([]*batchItem, len(ops))
+	for i := range ops {
+		message, err := ops[i].item()
+		if err != nil {
+			return nil, fmt.Errorf("operation %d of the batch: %w", i, err)
+		}
+		writes[i] = &batchItem{op: &ops[i], message: message, result: &results[i]}
+	}
+	whole := c.newCall(ctx, 0)
+	for len(writes) > 0 {
+		count, size := 1, writes[0].op.size()
+		for count < min(len(writes), maxBatchItems) && size+writes[count].op.size() <= batchBytes {
+			size += writes[count].op.size()
+			count++
+		}
+		k := c.newCall(ctx, size)
+		k.deadline, k.last = whole.deadline, whole.last
+		pending := slices.Clone(writes[:count])
+		for sessions := 0; sessions < maxSessions && len(pending) > 0; sessions++ {
+			pending = k.batchIn(c.session.Load(), pending)
+		}
+		writes, whole.last = writes[count:], k.last
+	}
+	return results, nil
+}
+
+type batchItem struct {
+	op         *Op
+	message    *pb.BatchWriteItem
+	result     *WriteResult
+	mayHaveRun bool
+	// opens counts how often the session was opened for this item's key.
+	opens int
+}
+
+func (op *Op) item() (*pb.BatchWriteItem, error) {
+	if err := op.check(); err != nil {
+		return nil, err
+	}
+	item := &pb.BatchWriteItem{Condition: op.condition}
+	switch op.kind {
+	case opPut:
+		item.Operation = &pb.BatchWriteItem_Put{Put: op.put()}
+	case opDelete:
+		item.Operation = &pb.BatchWriteItem_Delete{Delete: op.delete()}
+	case opIncrement:
+		item.Operation = &pb.BatchWriteItem_Increment{Increment: op.increment()}
+	default:
+		return nil, invalid("BatchWrite cannot read; use BatchGet")
+	}
+	return item, nil
+}
+
+// batchIn sends items in one session and gives each a result. It returns those that may be sent again
+// in another session, because this one has ended and they have certainly not run.
+func (k *call) batchIn(s *session, pending []*batchItem) []*batchItem {
+	if s.anchor.Load() == 0 {
+		if e := k.open(s, false, place{key: []byte(pending[0].op.key)}); e != nil {
+			return failAll(pending, e)
+		}
+	}
+	first, watermark, e := s.window.take(k, len(pending))
+	if e != nil {
+		return failAll(pending, e)
+	}
+	defer s.window.finish(first, len(pending))
+	for i, item := range pending {
+		item.message.Seq, item.opens = first+uint64(i), 0
+	}
+	tag := &pb.SessionTag{ClientId: s.id, Seq: first, Watermark: watermark}
+	for len(pending) > 0 {
+		var round batchRound
+		if e := round.send(k, tag, pending); e != nil {
+			return failAll(pending, e)
+		}
+		pending = round.again
+		if len(round.places) > 0 {
+			needed := slices.ContainsFunc(pending, func(item *batchItem) bool { return item.mayHaveRun })
+			e = k.open(s, needed, round.places...)
+		}
+		if e == nil && round.failure != nil {
+			e = k.backOff(round.failure)
+		}
+		if e != nil {
+			return failAll(pending, e)
+		}
+	}
+	return nil
+}
+
+// failAll gives the items an error, and returns those that another session may retry.
+func failAll(items []*batchItem, e *Error) (again []*batchItem) {
+	for _, item := range items {
+		item.result.Err = e.ofWrite(item.mayHaveRun)
+		if e.isSessionExpired() && !item.mayHaveRun {
+			again = append(again, item)
+		}
+	}
+	return again
+}
+
+// A batchRound is what remains to be done after one response.
+type batchRound struct {
+	again []*batchItem
+	// failure is one of the transient errors.
+	failure *Error
+	// places are where the session must be opened.
+	places []place
+}
+
+func (r *batchRound) send(k *call, tag *pb.SessionTag, items []*batchItem) *Error {
+	request := &pb.BatchWriteRequest{Keyspace: k.client.keyspace, Session: tag}
+	for _, item := range items {
+		request.Items = append(request.Items, item.message)
+	}
+	var reply pb.BatchWriteResponse
+	mayHaveRun, e := k.repeat(methodBatchWrite, request, &reply)
+	for _, item := range items {
+		item.mayHaveRun = item.mayHaveRun || mayHaveRun
+	}
+	if e != nil {
+		return e
+	}
+	if len(reply.Results) != len(items) {
+		return malformed("wrong number of results")
+	}
+	for i, result := range reply.Results {
+		r.take(items[i], result)
+	}
+	return nil
+}
+
+func (r *batchRound) take(item *batchItem, result *pb.BatchWriteResult) {
+	switch e := fromItem(result.Status); {
+	case e == nil && result.Applied:
+		*item.result = WriteResult{Result: Result{
+			Revision: result.Revision,
+			Deleted:  item.op.kind == opDelete && result.Count > 0,
+			Value:    result.Value,
+			Previous: optionalEntry(result.Previous),
+		}}
+	case e == nil:
+		item.result.Err = &ConditionError{Current: optionalEntry(result.Current)}
+	case e.transient:
+		item.mayHaveRun = item.mayHaveRun || e.mayHaveRun
+		r.again, r.failure = append(r.again, item), e
+	case e.isSessionExpired() && item.opens < maxOpens:
+		r.again = append(r.again, item)
+		if len(r.places) < maxPlaces {
+			item.opens++
+			r.places = append(r.places, place{key: []byte(item.op.key)})
+		}
+	default:
+		item.result.Err = e.ofWrite(item.mayHaveRun)
+	}
+}

@@ -1,0 +1,209 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/peer"
+
+	"holdfast.example/holdfast/internal/pb"
+)
+
+const (
+	// An attempt gets this long before the next endpoint is tried. The time doubles whenever it runs
+	// out, so that a slow request completes eventually.
+	firstPatience  = time.Second
+	patiencePerMiB = 500 * time.Millisecond
+	minPatience    = 200 * time.Millisecond
+	// minAttempt is the least time in which a retry is worth the risk of an unknown outcome.
+	minAttempt = 20 * time.Millisecond
+	// maxTravel is the most by which a node's deadline precedes the client's.
+	maxTravel  = 50 * time.Millisecond
+	firstPause = 4 * time.Millisecond
+	maxPause   = 200 * time.Millisecond
+	// never is the time limit of a call that only its context ends.
+	never = 100 * 365 * 24 * time.Hour
+)
+
+type response interface{ GetHeader() *pb.Header }
+
+// A call is the state of one request across its attempts.
+type call struct {
+	client   *Client
+	ctx      context.Context
+	deadline time.Time
+	patience time.Duration
+	pause    time.Duration
+	// endpoint got the latest attempt, which was sent at sentAt.
+	endpoint *endpoint
+	sentAt   time.Time
+	// handshakes counts the consecutive attempts that failed in the TLS handshake.
+	handshakes int
+	// last is the most informative failure so far.
+	last *Error
+}
+
+// newCall starts a request of about size bytes.
+func (c *Client) newCall(ctx context.Context, size int) call {
+	now := time.Now()
+	limit := c.timeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(deadline.Sub(now), maxTimeout)
+	}
+	patience := firstPatience + time.Duration(size>>20)*patiencePerMiB
+	return call{client: c, ctx: ctx, deadline: now.Add(limit), patience: patience, pause: firstPause}
+}
+
+// newEndlessCall starts a request that is retried for as long as its context lasts.
+func (c *Client) newEndlessCall(ctx context.Context) call {
+	k := c.newCall(ctx, 0)
+	k.deadline = time.Now().Add(never)
+	if deadline, ok := ctx.Deadline(); ok {
+		k.deadline = deadline
+	}
+	return k
+}
+
+// ended returns an error if no further attempt may be made.
+func (k *call) ended(now time.Time) *Error {
+	if k.client.life.Err() != nil {
+		return &Error{kind: ErrClosed, Message: "the client was closed"}
+	}
+	cause := k.ctx.Err()
+	// Only the wall clock shows that the machine was suspended, perhaps for longer than a session lasts.
+	if cause == nil && (!now.Before(k.deadline) || now.Round(0).Sub(k.deadline.Round(0)) > maxTimeout) {
+		cause = context.DeadlineExceeded
+	}
+	if cause == nil {
+		return nil
+	}
+	e := &Error{kind: ErrUnavailable, cause: cause}
+	if k.last != nil {
+		e.Message, e.RetryAfter = k.last.Message, k.last.RetryAfter
+		if k.last.kind == ErrOverloaded || k.last.kind == ErrLockHeld {
+			e.kind = k.last.kind
+		}
+	}
+	return e
+}
+
+// begin chooses the endpoint and the time limit of the next attempt.
+func (k *call) begin() (time.Duration, *Error) {
+	k.sentAt = time.Now()
+	if e := k.ended(k.sentAt); e != nil {
+		return 0, e
+	}
+	if e := checkKeyspace(k.client.keyspace); e != nil {
+		return 0, e.(*Error)
+	}
+	k.endpoint = k.client.pick()
+	left := k.deadline.Sub(k.sentAt)
+	if k.patience >= never {
+		return left, nil
+	}
+	return min(k.patience, max(left/2, minPatience), left), nil
+}
+
+// earlier makes gRPC announce an earlier deadline than it enforces. A node that gives up can then
+// still report that it did not execute the request.
+type earlier struct {
+	context.Context
+	deadline time.Time
+	// peer is filled in by gRPC once the request has a stream, which precedes sending it.
+	peer peer.Peer
+}
+
+func (e *earlier) Deadline() (time.Time, bool) { return e.deadline, !e.deadline.IsZero() }
+
+// attempt sends the request once.
+func (k *call) attempt(method string, request any, reply response) *Error {
+	limit, e := k.begin()
+	if e != nil {
+		return e
+	}
+	direct := k.probe(request)
+	if direct != nil {
+		*direct = true
+		defer func() { *direct = false }()
+	}
+	ctx, cancel := context.WithDeadline(k.ctx, k.sentAt.Add(limit))
+	announced := &earlier{Context: ctx}
+	if limit < never/2 {
+		announced.deadline = k.sentAt.Add(limit - min(limit/10, maxTravel))
+	}
+	err := k.endpoint.conn.Invoke(announced, method, request, reply, grpc.Peer(&announced.peer))
+	cancel()
+	if err != nil {
+		return fromStatus(err, k.endpoint.address, announced.peer.Addr != nil)
+	}
+	if renewal, ok := reply.(*pb.LeaseKeepAliveResponse); ok && renewal.Error != nil {
+		return fromInfo(renewal.Error)
+	}
+	if direct != nil {
+		k.endpoint.node.Store(reply.GetHeader().GetNodeId())
+	}
+	k.client.follow(k.endpoint, reply.GetHeader())
+	return nil
+}
+
+// backOff prepares the next attempt after a failure. It returns the error to report if there is none.
+func (k *call) backOff(failure *Error) *Error {
+	if !failure.transient {
+		return failure
+	}
+	if !errors.Is(k.ctx.Err(), context.Canceled) && failure.kind != ErrOverloaded {
+		k.client.avoid(k.endpoint)
+	}
+	if k.last == nil || failure.isFromNode() || !k.last.isFromNode() && !k.last.isHandshake() {
+		k.last = failure
+	}
+	if !failure.isHandshake() {
+		k.handshakes = 0
+	} else if k.handshakes++; k.handshakes >= 2*len(k.client.endpoints) {
+		// Waiting does not help if every node has the wrong certificate, or rejects the client's.
+		return failure
+	}
+	if k.patience < maxTimeout && time.Since(k.sentAt) > k.patience*3/4 {
+		k.patience *= 2
+	}
+	pause := max(k.pause/2+rand.N(k.pause/2), failure.RetryAfter)
+	k.pause = min(2*k.pause, maxPause)
+	if left := time.Until(k.deadline); left-minAttempt < pause {
+		pause = left
+	}
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-k.ctx.Done():
+	case <-k.client.life.Done():
+	}
+	return k.ended(time.Now())
+}
+
+// repeat sends a request that is safe to repeat until it succeeds or fails for good. It also reports
+// whether an attempt that failed may have been executed.
+func (k *call) repeat(method string, request any, reply response) (mayHaveRun bool, _ *Error) {
+	for {
+		failure := k.attempt(method, request, reply)
+		if failure == nil {
+			return mayHaveRun, nil
+		}
+		mayHaveRun = mayHaveRun || failure.mayHaveRun
+		if e := k.backOff(failure); e != nil {
+			return mayHaveRun, e
+		}
+	}
+}
+
+// read sends a request that changes nothing.
+func (c *Client) read(ctx context.Context, method string, request any, reply response) error {
+	k := c.newCall(ctx, 0)
+	if _, e := k.repeat(method, request, reply); e != nil {
+		return e
+	}
+	return nil
+}

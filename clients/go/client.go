@@ -1,0 +1,96 @@
+package holdfast
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// A Client accesses one keyspace of a cluster. It is safe for concurrent use; share one per program.
+type Client struct {
+	*shared
+	keyspace string
+	// preferred is the index of the endpoint that gets the next request.
+	preferred atomic.Int32
+	leader    leaderHint
+	session   atomic.Pointer[session]
+}
+
+// shared is what the clients of all keyspaces have in common.
+type shared struct {
+	endpoints []*endpoint
+	timeout   time.Duration
+	// life is canceled by Close.
+	life     context.Context
+	end      context.CancelFunc
+	closing  sync.Once
+	mutex    sync.Mutex
+	children map[string]*Client
+}
+
+// Connect returns a client for the cluster at the comma-separated "host:port" endpoints. List
+// several nodes, so that the client can fail over.
+//
+// Connect does not wait for a connection. If no node can be reached, requests fail with
+// [ErrUnavailable] and say why.
+func Connect(endpoints string, options ...Option) (*Client, error) {
+	config, err := configure(options)
+	if err != nil {
+		return nil, err
+	}
+	s := &shared{timeout: config.timeout, children: map[string]*Client{}}
+	s.life, s.end = context.WithCancel(context.Background())
+	for address := range strings.SplitSeq(endpoints, ",") {
+		endpoint, err := dial(strings.TrimSpace(address), config)
+		if err != nil {
+			_ = s.close()
+			return nil, err
+		}
+		endpoint.index = int32(len(s.endpoints))
+		s.endpoints = append(s.endpoints, endpoint)
+	}
+	return s.client(config.keyspace), nil
+}
+
+// Keyspace returns a client for another keyspace. It shares the connections of c, so closing either
+// client closes both.
+func (c *Client) Keyspace(name string) *Client { return c.client(name) }
+
+func (s *shared) client(keyspace string) *Client {
+	if keyspace == "default" {
+		keyspace = ""
+	}
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	c := s.children[keyspace]
+	if c == nil {
+		c = &Client{shared: s, keyspace: keyspace}
+		c.session.Store(newSession())
+		s.children[keyspace] = c
+	}
+	return c
+}
+
+// Close ends all requests, watches and renewals, and closes the connections. Locks and leases that
+// were not released expire after their TTL.
+func (c *Client) Close() error { return c.close() }
+
+func (s *shared) close() (err error) {
+	s.closing.Do(func() {
+		s.end()
+		var sessions sync.WaitGroup
+		s.mutex.Lock()
+		for _, c := range s.children {
+			sessions.Go(c.closeSession)
+		}
+		s.mutex.Unlock()
+		sessions.Wait()
+		for _, endpoint := range s.endpoints {
+			err = errors.Join(err, endpoint.conn.Close())
+		}
+	})
+	return err
+}

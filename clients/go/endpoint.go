@@ -1,0 +1,102 @@
+package holdfast
+
+import (
+	"net"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
+)
+
+const (
+	// Fixed flow-control windows save the pings with which gRPC would size them.
+	streamWindowBytes     = 2 << 20
+	connectionWindowBytes = 16 << 20
+	// pingInterval is the shortest that gRPC allows.
+	pingInterval   = 10 * time.Second
+	pingTimeout    = 2500 * time.Millisecond
+	connectTimeout = 5 * time.Second
+	// suspectPeriod is how long a node that failed gets no requests merely for being a leader.
+	suspectPeriod = 5 * time.Second
+)
+
+// An endpoint is the connection to one node.
+type endpoint struct {
+	index   int32
+	address string
+	conn    *grpc.ClientConn
+	// node is the ID of the node, or 0 until it has served a probe.
+	node atomic.Uint64
+	// suspectUntil is a time on the clock of sinceStart.
+	suspectUntil atomic.Int64
+}
+
+func dial(address string, config *config) (*endpoint, error) {
+	host, port, err := net.SplitHostPort(address)
+	if number, _ := strconv.ParseUint(port, 10, 32); err != nil || host == "" || number == 0 || number > 65535 {
+		return nil, invalid("the endpoint %q must have the form host:port", address)
+	}
+	transport := insecure.NewCredentials()
+	if config.tls != nil {
+		transport = credentials.NewTLS(config.tls)
+	}
+	reconnect := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
+	options := []grpc.DialOption{
+		grpc.WithTransportCredentials(transport),
+		grpc.WithStaticStreamWindowSize(streamWindowBytes),
+		grpc.WithStaticConnWindowSize(connectionWindowBytes),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxResponseBytes)),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: connectTimeout}),
+		grpc.WithDisableRetry(),
+		grpc.WithIdleTimeout(0),
+		grpc.WithNoProxy(),
+	}
+	if config.token != "" {
+		options = append(options, grpc.WithPerRPCCredentials(bearer{"authorization": config.token}))
+	}
+	// With passthrough, the name is resolved again for every connection.
+	conn, err := grpc.NewClient("passthrough:///"+address, options...)
+	if err != nil {
+		return nil, invalid("the endpoint %q cannot be used: %v", address, err)
+	}
+	conn.Connect()
+	return &endpoint{address: address, conn: conn}, nil
+}
+
+// isReady reports whether the endpoint is connected, and makes it connect if it is not.
+func (e *endpoint) isReady() bool {
+	state := e.conn.GetState()
+	if state == connectivity.Idle {
+		e.conn.Connect()
+	}
+	return state == connectivity.Ready
+}
+
+func (e *endpoint) isSuspect() bool { return int64(sinceStart()) < e.suspectUntil.Load() }
+
+// pick returns the preferred endpoint or, if it is not connected, the next one that is.
+func (c *Client) pick() *endpoint {
+	first := int(c.preferred.Load())
+	for i := range c.endpoints {
+		if e := c.endpoints[(first+i)%len(c.endpoints)]; e.isReady() && (i == 0 || !e.isSuspect()) {
+			if i > 0 {
+				c.preferred.CompareAndSwap(int32(first), e.index)
+			}
+			return e
+		}
+	}
+	return c.endpoints[first]
+}
+
+// avoid moves on from an endpoint that failed, unless another request has done so already.
+func (c *Client) avoid(e *endpoint) {
+	e.suspectUntil.Store(int64(sinceStart() + suspectPeriod))
+	c.preferred.CompareAndSwap(e.index, (e.index+1)%int32(len(c.endpoints)))
+}

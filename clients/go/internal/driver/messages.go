@@ -1,0 +1,121 @@
+package main
+
+import (
+	"errors"
+	"time"
+
+	"holdfast.example/holdfast"
+)
+
+type object = map[string]any
+
+// A request is also used for its steps and compares, which have a subset of its fields.
+type request struct {
+	ID, Handle                  int64
+	Op, Key, Value, Name        string
+	If                          *condition
+	TTLMs                       int64 `json:"ttl_ms"`
+	Lease                       holdfast.LeaseID
+	Delta                       int64
+	Keys                        []string
+	Compares, Then, Else, Items []request
+	// Prefix is a string for a scan, and a boolean for a watch.
+	Prefix any
+}
+
+type condition struct {
+	Revision *uint64
+	Value    *string
+}
+
+func (r request) ttl() time.Duration { return time.Duration(r.TTLMs) * time.Millisecond }
+
+func (r request) options() (options []holdfast.WriteOption) {
+	if r.TTLMs != 0 {
+		options = append(options, holdfast.WithTTL(r.ttl()))
+	}
+	if r.Lease != 0 {
+		options = append(options, holdfast.WithLease(r.Lease))
+	}
+	switch {
+	case r.If == nil:
+		return options
+	case r.If.Revision != nil:
+		return append(options, holdfast.IfRevision(*r.If.Revision))
+	case r.If.Value != nil:
+		return append(options, holdfast.IfValue([]byte(*r.If.Value)))
+	}
+	return append(options, holdfast.IfAbsent())
+}
+
+func (r request) compare() holdfast.Compare {
+	switch {
+	case r.If.Revision != nil:
+		return holdfast.CompareRevision(r.Key, holdfast.Equal, *r.If.Revision)
+	case r.If.Value != nil:
+		return holdfast.CompareValue(r.Key, holdfast.Equal, []byte(*r.If.Value))
+	}
+	return holdfast.Absent(r.Key)
+}
+
+func (r request) op() holdfast.Op {
+	switch r.Op {
+	case "put":
+		return holdfast.OpPut(r.Key, []byte(r.Value), r.options()...)
+	case "delete":
+		return holdfast.OpDelete(r.Key, r.options()...)
+	case "increment":
+		return holdfast.OpIncrement(r.Key, r.Delta)
+	}
+	return holdfast.OpGet(r.Key)
+}
+
+func each[From, To any](from []From, convert func(From) To) []To {
+	to := make([]To, len(from))
+	for i, item := range from {
+		to[i] = convert(item)
+	}
+	return to
+}
+
+func entry(e holdfast.Entry) object {
+	return object{"key": e.Key, "value": string(e.Value), "revision": e.Revision, "create_revision": e.CreateRevision, "version": e.Version}
+}
+
+func read(e holdfast.Entry, err error) (object, error) {
+	if errors.Is(err, holdfast.ErrNotFound) {
+		return object{}, nil
+	}
+	return object{"entry": entry(e)}, err
+}
+
+func written(result holdfast.Result, err error) (object, error) {
+	var failed *holdfast.ConditionError
+	if errors.As(err, &failed) {
+		ok := object{"condition_failed": true}
+		if failed.Current != nil {
+			ok["entry"] = entry(*failed.Current)
+		}
+		return ok, nil
+	}
+	return object{"revision": result.Revision, "value": result.Value, "deleted": count(result.Deleted)}, err
+}
+
+func count(deleted bool) int {
+	if deleted {
+		return 1
+	}
+	return 0
+}
+
+func outcome(ok object, err error) object {
+	if err == nil {
+		return object{"ok": ok}
+	}
+	code := "FAILED"
+	if errors.Is(err, holdfast.ErrCompacted) {
+		code = "COMPACTED"
+	}
+	unknown := errors.Is(err, holdfast.ErrOutcomeUnknown)
+	return object{"error": object{"code": code, "message": err.Error(), "outcome_unknown": unknown}}
+}

@@ -1,0 +1,62 @@
+// Command generate writes the Go messages of the SDK from the proto files. It needs no protoc, and
+// is a module of its own so that users of the SDK do not depend on the compiler.
+//
+// Usage: generate PROTO_DIRECTORY OUTPUT_DIRECTORY
+package main
+
+import (
+	"context"
+	"errors"
+	"log"
+	"os"
+	"path/filepath"
+
+	"github.com/bufbuild/protocompile"
+	gengo "google.golang.org/protobuf/cmd/protoc-gen-go/internal_gengo"
+	"google.golang.org/protobuf/compiler/protogen"
+	"google.golang.org/protobuf/reflect/protodesc"
+	"google.golang.org/protobuf/types/pluginpb"
+)
+
+// The files that the SDK uses. A file follows those that it imports.
+var names = []string{"holdfast/v1/common.proto", "holdfast/v1/kv.proto", "holdfast/v1/session.proto"}
+
+func main() {
+	if len(os.Args) != 3 {
+		log.Fatal("usage: generate PROTO_DIRECTORY OUTPUT_DIRECTORY")
+	}
+	if err := generate(os.Args[1], os.Args[2]); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func generate(source, output string) error {
+	// Comments are left out, so that editing one does not outdate the generated code.
+	compiler := protocompile.Compiler{Resolver: &protocompile.SourceResolver{ImportPaths: []string{source}}}
+	files, err := compiler.Compile(context.Background(), names...)
+	if err != nil {
+		return err
+	}
+	request := &pluginpb.CodeGeneratorRequest{FileToGenerate: names}
+	for _, file := range files {
+		request.ProtoFile = append(request.ProtoFile, protodesc.ToFileDescriptorProto(file))
+	}
+	plugin, err := protogen.Options{}.New(request)
+	if err != nil {
+		return err
+	}
+	for _, file := range plugin.Files {
+		gengo.GenerateFile(plugin, file)
+	}
+	response := plugin.Response()
+	if response.Error != nil {
+		return errors.New(response.GetError())
+	}
+	for _, file := range response.File {
+		path := filepath.Join(output, filepath.Base(file.GetName()))
+		if err := os.WriteFile(path, []byte(file.GetContent()), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package holdfast
+
+import (
+	"cmp"
+	"time"
+
+	"holdfast.example/holdfast/internal/pb"
+)
+
+type opKind int
+
+const (
+	opGet opKind = iota + 1
+	opPut
+	opDelete
+	opIncrement
+)
+
+// An Op is one operation of a transaction or batch.
+type Op struct {
+	kind      opKind
+	key       string
+	end       string
+	limit     int
+	value     []byte
+	delta     int64
+	ttl       *uint64
+	lease     LeaseID
+	condition *pb.Condition
+	previous  bool
+	err       error
+}
+
+// A WriteOption modifies a write.
+type WriteOption func(Op) Op
+
+// WithTTL makes the key of a put, or of [Client.Increment], expire after ttl, which is at least 1 s.
+func WithTTL(ttl time.Duration) WriteOption {
+	return func(op Op) Op {
+		ms := toMillis(ttl)
+		op.ttl, op.err = &ms, cmp.Or(op.err, checkTTL(ttl))
+		return op
+	}
+}
+
+// WithLease attaches the key of a put to a lease, so that it is deleted when the lease ends.
+func WithLease(id LeaseID) WriteOption {
+	return func(op Op) Op {
+		if op.lease = id; id == 0 {
+			op.err = invalid("0 is not the ID of a lease")
+		}
+		return op
+	}
+}
+
+// ReturnPrevious makes a put or delete return the entry that it replaced.
+func ReturnPrevious() WriteOption {
+	return func(op Op) Op {
+		op.previous = true
+		return op
+	}
+}
+
+// IfAbsent applies a put only if the key does not exist.
+func IfAbsent() WriteOption {
+	return when(&pb.Condition{Kind: &pb.Condition_IfAbsent{IfAbsent: true}})
+}
+
+// IfRevision applies a put or delete only if the key exists and has this revision.
+func IfRevision(revision uint64) WriteOption {
+	return when(&pb.Condition{Kind: &pb.Condition_IfRevision{IfRevision: revision}})
+}
+
+// IfValue applies a put or delete only if the key exists and has this value.
+func IfValue(value []byte) WriteOption {
+	return when(&pb.Condition{Kind: &pb.Condition_IfValue{IfValue: value}})
+}
+
+func when(condition *pb.Condition) WriteOption {
+	return func(op Op) Op {
+		if op.condition != nil {
+			op.err = invalid("a write can have only one condition; use a transaction for several")
+		}
+		op.condition = condition
+		return op
+	}
+}
+
+// OpPut sets the value of a key.
+func OpPut(key string, value []byte, options ...WriteOption) Op {
+	return Op{kind: opPut, key: key, value: value}.with(options)
+}
+
+// OpDelete deletes a key.
+func OpDelete(key string, options ...WriteOption) Op {
+	return Op{kind: opDelete, key: key}.with(options)
+}
+
+// OpIncrement adds delta to a number that is stored as decimal text.
+func OpIncrement(key string, delta int64) Op { return Op{kind: opIncrement, key: key, delta: delta} }
+
+// OpGet reads a key in a transaction.
+func OpGet(key string) Op { return Op{kind: opGet, key: key} }
+
+// OpGetInterval reads up to limit keys from start up to but excluding end, as far as they are in the
+// transaction's range. A limit of 0 means 1,000.
+func OpGetInterval(start, end string, limit int) Op {
+	op := Op{kind: opGet, key: start, end: end, limit: limit}
+	if end == "" || limit < 0 || limit > 1<<30 {
+		op.err = invalid("an interval needs an end, and a limit from 0 to 2^30")
+	}
+	return op
+}
+
+func (op Op) with(options []WriteOption) Op {
+	for _, option := range options {
+		op = option(op)
+	}
+	return op
+}
+
+func (op *Op) check() error {
+	switch {
+	case op.err != nil:
+		return op.err
+	case op.kind == opDelete && (op.ttl != nil || op.lease != 0):
+		return invalid("a delete cannot have a TTL or lease")
+	case op.kind == opIncrement && (op.lease != 0 || op.condition != nil || op.previous):
+		return invalid("an increment accepts only the option WithTTL")
+	}
+	return cmp.Or(
+		checkKey(op.key),
+		checkSize("value", len(op.value), MaxValueBytes),
+		checkSize("request", op.size(), MaxRequestBytes),
+	)
+}
+
+// size is an upper bound on the encoded size.
+func (op *Op) size() int {
+	const overhead = 96
+	return len(op.key) + len(op.end) + len(op.value) + len(op.condition.GetIfValue()) + overhead
+}
+
+func (op *Op) put() *pb.TxnPut {
+	return &pb.TxnPut{Key: []byte(op.key), Value: op.value, TtlMs: op.ttl, LeaseId: uint64(op.lease), ReturnPrevious: op.previous}
+}
+
+func (op *Op) delete() *pb.TxnDelete {
+	return &pb.TxnDelete{Key: []byte(op.key), ReturnPrevious: op.previous}
+}
+
+func (op *Op) increment() *pb.TxnIncrement {
+	return &pb.TxnIncrement{Key: []byte(op.key), Delta: op.delta}
+}

@@ -1,0 +1,48 @@
+package holdfast
+
+import (
+	"fmt"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"holdfast.example/holdfast/internal/pb"
+)
+
+func TestWatchRepeatsAnIncompleteRevisionWhole(t *testing.T) {
+	var tokens record[string]
+	event := func(key string) []*pb.WatchEvent { return []*pb.WatchEvent{{Entry: &pb.Entry{Key: []byte(key)}}} }
+	c := connect(t, fake(t, map[string]handler{methodWatch: func(n int, s grpc.ServerStream) error {
+		tokens.add(string(received(s, &pb.WatchRequest{}).GetCreate().GetResumeToken()))
+		_ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")})
+		_ = s.SendMsg(&pb.WatchResponse{Events: event("a"), More: true})
+		if n == 1 {
+			return errBroken
+		}
+		_ = s.SendMsg(&pb.WatchResponse{Events: event("b"), ResumeToken: []byte("end")})
+		return s.SendMsg(&pb.WatchResponse{Canceled: true, CancelError: &pb.ErrorInfo{Code: pb.ErrorCode_ERROR_CODE_COMPACTED}})
+	}}))
+	w := must(c.Watch(t.Context(), Watch{}))
+	for _, want := range []string{"a start", "b end"} {
+		for event, err := range w.Events(t.Context()) {
+			equal(t, must(event, err).Key+" "+string(w.ResumeToken()), want)
+			break
+		}
+	}
+	is(t, failure(w.Next(t.Context())), ErrCompacted)
+	equal(t, fmt.Sprintf("%q", tokens.all()), `["" "start"]`)
+}
+
+func TestScanResumesWithTheRestOfItsLimit(t *testing.T) {
+	c := connect(t, fake(t, map[string]handler{methodScan: func(_ int, s grpc.ServerStream) error {
+		request := received(s, &pb.ScanRequest{})
+		key := fmt.Appendf(request.ResumeToken, "%d", request.Limit)
+		_ = s.SendMsg(&pb.ScanResponse{Entries: []*pb.Entry{{Key: key}}, ResumeToken: key})
+		return errBroken
+	}}))
+	var keys []string
+	for entry, err := range c.Scan(t.Context(), Scan{Limit: 3}) {
+		keys = append(keys, must(entry, err).Key)
+	}
+	equal(t, fmt.Sprint(keys), "[3 32 321]")
+}
