@@ -27,6 +27,10 @@ const STATUS_LIMIT: Duration = Duration::from_secs(2);
 const SPINNER: &str = "{spinner} {msg}";
 /// … and from then on.
 const BAR: &str = "{wide_bar} {msg}";
+/// The advice about a node whose address the map no longer has.
+const REMOVED_BEFORE: &str = "It had already been removed, which is automatic if a new node takes \
+                              over its peer address. Check `holdfast cluster nodes` before you \
+                              change anything on its machine";
 
 /// Has a node give its replicas away, and waits for that if `waits`.
 ///
@@ -65,8 +69,13 @@ pub async fn remove(cli: &Cli, node: u64) -> Result<Exit> {
     // Afterwards the node has exited, and the map no longer has its address.
     let limit = STATUS_LIMIT.min(cli.timeout());
     let occupant = Occupant::of(&cli.endpoints, NodeId(node), limit).await;
+    let was_removed = occupant == Occupant::Unknown
+        && holdfast_admin::map(&cli.endpoints, limit)
+            .await
+            .is_ok_and(|map| !map.nodes.contains_key(&NodeId(node)));
     cluster.remove_node(NodeId(node)).await.map_err(recover::with_remedy)?;
-    let sentence = format!("node {node} is removed. {}", aftercare(occupant));
+    let advice = if was_removed { REMOVED_BEFORE.to_owned() } else { aftercare(occupant) };
+    let sentence = format!("node {node} is removed. {advice}");
     let successor = match occupant {
         Occupant::Member(successor) => Some(successor.0),
         _ => None,

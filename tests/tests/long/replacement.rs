@@ -28,7 +28,8 @@ fn a_disk_is_replaced_without_a_pause_and_without_destructive_advice() {
 
         // The cluster may have removed the node already.
         let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
-        ensure!(said.contains("is removed"), "{said}");
+        let names_successor = said.contains(&format!("Node {new} now uses its address"));
+        ensure!(names_successor || said.contains("had already been removed"), "{said}");
         ensure!(!said.contains("delete") && !said.contains("disable"), "{said}");
         let healthy = cli.run("cluster wait")?.expect_code(0)?.text();
         ensure!(healthy.contains("3 nodes"), "{healthy}");
@@ -56,7 +57,8 @@ fn a_node_that_lost_its_disk_is_replaced_without_a_command() {
         ensure!(cluster.cli_at(3).run("get kept")?.expect_code(0)?.text().trim() == "value");
         // Scripts that do it by hand still succeed.
         cli.run(&format!("cluster drain {old} --wait"))?.expect_code(0)?;
-        cli.run(&format!("cluster remove {old}"))?.expect_code(0)?;
+        let said = cli.run(&format!("cluster remove {old}"))?.expect_code(0)?.text();
+        ensure!(said.contains("had already been removed"), "{said}");
         Ok(())
     });
 }

@@ -3,10 +3,12 @@
 //! Invariants:
 //! * Only the node that responds at the first address makes a plan. It recognizes itself by its
 //!   store id, so the spelling of its address does not matter.
-//! * It makes one only while every founder responds and is empty. A founder that is down or still
-//!   recovering may have data, so silence never leads to a second cluster.
+//! * It makes one only while every founder and every seed responds and is empty. A node that is
+//!   down or still recovering may have data, so silence never leads to a second cluster.
 //! * A stored plan is retried until it is finished. It is discarded only if it cannot be carried
 //!   out as it is, and no node has joined its cluster.
+//! * Until a node has read range 0, it says what it waits for. It advises starting over only while
+//!   all of these nodes respond and none has ever read range 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +20,13 @@ use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::HandshakeResponse;
 use holdfast_wire::system::v1::FoundingPlan;
 
+use super::losses::START_OVER;
 use super::{BOOTSTRAP_TIMEOUT, Bootstrap, refused, same_set};
 
 /// Pause between two attempts.
 const ROUND: Duration = Duration::from_millis(500);
+/// Time for which a bootstrap may be incomplete before the nodes give the remedy.
+const INCOMPLETE_MAX: Duration = Duration::from_secs(30);
 
 /// The response of a founder, or why there is none.
 type Probed = Result<HandshakeResponse, String>;
@@ -29,32 +34,60 @@ type Probed = Result<HandshakeResponse, String>;
 impl Bootstrap {
     /// Bootstraps the cluster of the founders, or waits until this node is a member by other means.
     pub(crate) async fn follow_founders(self: Arc<Self>) {
-        while let Err(reason) = self.attempt().await {
-            if self.own.set_awaited(&reason) && self.own.membership().is_none() {
-                tracing::info!(reason, "this node does not belong to a cluster yet");
+        let mut patience = None;
+        while let Err(reason) = self.attempt(&mut patience).await {
+            if self.own.set_awaited(&reason) && self.map.peek().revision.0 == 0 {
+                match reason.ends_with(START_OVER) {
+                    true => tracing::error!(reason, "cannot finish the bootstrap"),
+                    false => tracing::info!(reason, "this node is waiting for its cluster"),
+                }
             }
             holdfast_runtime::sleep(ROUND).await;
         }
     }
 
-    /// Takes the next step.
+    /// Takes the next step. `patience` is the end of the wait for an incomplete bootstrap.
     ///
     /// # Errors
     /// What this node waits for.
-    async fn attempt(self: &Arc<Self>) -> Result<(), String> {
+    async fn attempt(self: &Arc<Self>, patience: &mut Option<Deadline>) -> Result<(), String> {
         let failed = |error: ApiError| format!("cannot bootstrap the cluster yet: {error}");
         // Probed without the lock, which a node needs to join, and `cluster init` too.
         if self.load_plan().await.map_err(failed)?.is_none() {
-            if self.own.membership().is_some() {
+            if self.own.membership().is_some() && self.map.peek().revision.0 > 0 {
                 return Ok(());
             }
-            let own_store = self.files.store().to_bytes();
-            check_turn(&self.founders, &self.probe_founders().await, &own_store)?;
+            self.await_turn(patience).await?;
         }
         let _guard = self.in_progress.lock().await;
         let Some(plan) = self.plan_for_founders().await.map_err(failed)? else { return Ok(()) };
-        self.own.set_awaited("bootstrapping the cluster");
+        if self.own.awaited().is_none_or(|reason| !reason.ends_with(START_OVER)) {
+            self.own.set_awaited("bootstrapping the cluster");
+        }
         self.carry_out(&plan, Deadline::after(BOOTSTRAP_TIMEOUT)).await.map_err(failed)
+    }
+
+    /// Probes the founders and the seeds, and checks that this node is to make a plan now.
+    ///
+    /// # Errors
+    /// What it waits for.
+    async fn await_turn(&self, patience: &mut Option<Deadline>) -> Result<(), String> {
+        let mut addresses = self.founders.clone();
+        addresses.extend(self.seeds.iter().filter(|seed| !self.founders.contains(seed)).cloned());
+        let probed = join_all(addresses.iter().map(|address| self.transport.probe(address))).await;
+        if !is_incomplete(&probed) {
+            *patience = None;
+        } else if patience.get_or_insert_with(|| Deadline::after(INCOMPLETE_MAX)).has_passed() {
+            return Err(format!(
+                "the bootstrap has been incomplete for over {} s, which happens if founders lose \
+                 their data during it; {START_OVER}",
+                INCOMPLETE_MAX.as_secs()
+            ));
+        }
+        if self.own.membership().is_some() {
+            return Err("waiting for the first founder to finish the bootstrap".into());
+        }
+        check_turn(&addresses, self.founders.len(), &probed, &self.files.store().to_bytes())
     }
 
     async fn probe_founders(&self) -> Vec<Probed> {
@@ -82,51 +115,43 @@ impl Bootstrap {
         // This probes all of them again, and the seeds. The new plan replaces an obsolete one.
         self.decide(self.founders.clone(), 0).await.map(Some)
     }
-
-    /// Whether the founder `node` of `plan` has lost its data directory since the plan was made. It
-    /// may have voted under that id, so it must not get it again. It joins as a new node instead.
-    pub(super) async fn has_lost_its_data(
-        &self,
-        plan: &FoundingPlan,
-        node: u64,
-        address: &str,
-    ) -> Result<bool, ApiError> {
-        let found = self.transport.probe(address).await.map_err(ApiError::NotReady)?;
-        let mut planned = plan.nodes.iter().zip(&plan.store_ids);
-        let Some((planned, store)) = planned.find(|(planned, _)| planned.id == node) else {
-            return Ok(false);
-        };
-        if found.store_id == *store {
-            return Ok(false);
-        }
-        let is_in_its_place = found.node.is_some_and(|n| n.peer_address == planned.peer_address);
-        if is_in_its_place && !plan.store_ids.contains(&found.store_id) {
-            return Ok(true);
-        }
-        // A name may still resolve to an IP address that another node has taken over.
-        Err(ApiError::NotReady(format!("a different node responds at {address}")))
-    }
 }
 
 fn cluster_of(response: &HandshakeResponse) -> Option<ClusterId> {
     ClusterId::from_bytes(&response.cluster_id).filter(|cluster| cluster.0 != 0)
 }
 
+/// Whether all nodes respond, only some of them are members, and none has ever read range 0.
+fn is_incomplete(probed: &[Probed]) -> bool {
+    let members = probed.iter().flatten().filter_map(cluster_of).count();
+    (1..probed.len()).contains(&members)
+        && probed.iter().all(|p| p.as_ref().is_ok_and(|response| response.map_revision == 0))
+}
+
 /// Checks that the node with `own_store` is the one to bootstrap the cluster, and may do so now.
+/// The first `founders` of the `addresses` are the founders, and the others are seeds.
 ///
 /// # Errors
 /// What it waits for.
-fn check_turn(founders: &[String], probed: &[Probed], own_store: &[u8]) -> Result<(), String> {
-    for (address, response) in founders.iter().zip(probed) {
+fn check_turn(
+    addresses: &[String],
+    founders: usize,
+    probed: &[Probed],
+    own_store: &[u8],
+) -> Result<(), String> {
+    for (address, response) in addresses.iter().zip(probed) {
         if let Some(cluster) = response.as_ref().ok().and_then(cluster_of) {
             return Err(format!("waiting to join cluster {cluster}, to which {address} belongs"));
         }
     }
-    let silent: Vec<&str> = probed.iter().filter_map(|p| Some(&**p.as_ref().err()?)).collect();
-    if !silent.is_empty() {
-        return Err(format!("waiting for all of cluster.founders: {}", silent.join("; ")));
+    let (of_founders, of_seeds) = probed.split_at(founders.min(probed.len()));
+    for (setting, probed) in [("founders", of_founders), ("seeds", of_seeds)] {
+        let silent: Vec<&str> = probed.iter().filter_map(|p| Some(&**p.as_ref().err()?)).collect();
+        if !silent.is_empty() {
+            return Err(format!("waiting for all of cluster.{setting}: {}", silent.join("; ")));
+        }
     }
-    match founders.iter().zip(probed).next() {
+    match addresses.iter().zip(of_founders).next() {
         Some((_, Ok(first))) if first.store_id == own_store => Ok(()),
         Some((first, _)) => Err(format!("waiting for {first} to bootstrap the cluster")),
         None => Err("cluster.founders is empty".into()),
@@ -161,7 +186,7 @@ mod tests {
     }
 
     fn turn(probed: &[Probed], own: u8) -> Result<(), String> {
-        check_turn(&["a:1", "b:1", "c:1"].map(String::from), probed, &[own; 16])
+        check_turn(&["a:1", "b:1", "c:1", "d:1"].map(String::from), 3, probed, &[own; 16])
     }
 
     #[test]
@@ -179,6 +204,24 @@ mod tests {
         assert_eq!(reason, "waiting for all of cluster.founders: c:1 is not responding");
         let reason = turn(&[Ok(empty(1)), Ok(member(2)), silent()], 1).unwrap_err();
         assert!(reason.starts_with("waiting to join") && reason.contains("b:1"), "{reason}");
+    }
+
+    #[test]
+    fn a_seed_that_is_silent_or_has_data_prevents_the_bootstrap() {
+        let with = |seed| turn(&[Ok(empty(1)), Ok(empty(2)), Ok(empty(3)), seed], 1);
+        assert_eq!(with(Ok(empty(4))), Ok(()));
+        let reason = with(Err("d:1 is not responding".into())).unwrap_err();
+        assert_eq!(reason, "waiting for all of cluster.seeds: d:1 is not responding");
+        assert!(with(Ok(member(4))).unwrap_err().ends_with("to which d:1 belongs"));
+    }
+
+    #[test]
+    fn nobody_is_told_to_start_over_if_the_cluster_may_have_been_used() {
+        let judge = |second, third| is_incomplete(&[Ok(empty(1)), Ok(second), third]);
+        assert!(judge(member(2), Ok(empty(3))));
+        assert!(!judge(empty(2), Ok(empty(3))));
+        assert!(!judge(member(2), silent()));
+        assert!(!judge(member(2), Ok(HandshakeResponse { map_revision: 9, ..member(3) })));
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 mod founders;
 mod join;
+mod losses;
 mod seeds;
 
 use std::sync::Arc;
@@ -331,27 +332,27 @@ impl Bootstrap {
         plan: &FoundingPlan,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
+        let lost = self.lost_founders(plan).await?;
+        let request = |node| request_for(&losses::plan_for(plan, &lost, node), node);
         let own_store = self.files.store().to_bytes();
         let others = plan.nodes.iter().zip(&plan.store_ids).zip(&plan.peer_addresses);
-        let others = others.filter(|((_, store), _)| **store != own_store.as_slice());
-        let told = others.map(|((node, _), address)| self.tell(plan, node.id, address));
+        let others = others.filter(|((node, store), _)| {
+            **store != own_store.as_slice() && !lost.contains(&node.id)
+        });
+        let told = others.map(|((node, _), address)| self.tell(address, request(node.id)));
         deadline.limit(try_join_all(told)).await.map_err(|_| {
             ApiError::NotReady("not all of the listed nodes have responded".into())
         })??;
         let own = plan.nodes.iter().zip(&plan.store_ids);
         let own = own.filter(|(_, store)| **store == own_store.as_slice()).map(|(node, _)| node);
         for node in own {
-            self.take_part(request_for(plan, node.id)).await.map_err(refused)?;
+            self.take_part(request(node.id)).await.map_err(refused)?;
         }
         self.write_beginning(plan, deadline).await
     }
 
-    async fn tell(&self, plan: &FoundingPlan, node: u64, address: &str) -> Result<(), ApiError> {
-        if !self.founders.is_empty() && self.has_lost_its_data(plan, node, address).await? {
-            tracing::warn!(address, "a founder has lost its data; it will join as a new node");
-            return Ok(());
-        }
-        let answer = self.transport.found(address, request_for(plan, node));
+    async fn tell(&self, address: &str, request: FoundRequest) -> Result<(), ApiError> {
+        let answer = self.transport.found(address, request);
         let answer = answer.map_err(ApiError::NotReady)?.await;
         let answer =
             answer.map_err(|problem| ApiError::NotReady(format!("{address}: {problem}")))?;

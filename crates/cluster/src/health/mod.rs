@@ -187,7 +187,11 @@ impl Health {
             (state, Some(awaited)) => Err(format!("the node is {}: {awaited}", state.name())),
         };
         let map = match self.map.peek().revision.0 {
-            0 => Err("the node has not received the cluster map yet".to_owned()),
+            0 => {
+                let awaited = self.own.awaited().filter(|_| state.is_ok());
+                let reason = awaited.map(|reason| format!(": {reason}")).unwrap_or_default();
+                Err(format!("the node has not received the cluster map yet{reason}"))
+            }
             _ if self.roles.is_stale(self.clock.monotonic()) => {
                 Err("the node has been unable to refresh the cluster's users for too long"
                     .to_owned())

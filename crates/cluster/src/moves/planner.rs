@@ -22,11 +22,11 @@ use holdfast_wire::system::v1::{NodeRecord, node_record};
 use super::superseded;
 use super::waits::Waits;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
-use crate::shared::Shared;
 use crate::shared::cluster_view::{NodeReports, Sizes, cluster_view};
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::reports::Reporter;
 use crate::shared::rounds::Rounds;
+use crate::shared::{Shared, succession};
 use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::system_range::transaction::{Transaction, transaction_for};
@@ -164,8 +164,8 @@ impl MovePlanner {
     }
 
     /// Writes what was decided on `records`: the nodes that have arrived, one that a new node has
-    /// replaced, and as many of the `decisions` as one transaction takes. The next round plans the
-    /// others again.
+    /// replaced, the end of a succession, and as many of the `decisions` as one transaction takes.
+    /// The next round plans the others again.
     ///
     /// # Errors
     /// Range 0 cannot be written, or it is not known whether it was.
@@ -175,7 +175,8 @@ impl MovePlanner {
         heard: &NodeReports,
         decisions: &[Decision],
     ) -> Result<(), ApiError> {
-        let mut all = Transaction::new(records);
+        let mut all =
+            succession::next_deletion(records).unwrap_or_else(|| Transaction::new(records));
         let mut arrived = arrived(records, heard);
         arrived.truncate(ARRIVALS_MAX);
         let removed = superseded::next_removal(records, heard);
@@ -211,7 +212,10 @@ impl MovePlanner {
 /// Whether nothing is left to do, and nothing waits for something that only time brings.
 fn is_settled(records: &Records, heard: &NodeReports, plan: &Plan) -> bool {
     let is_calm = plan.decisions.is_empty() && plan.waiting.is_empty();
-    is_calm && records.moves.is_empty() && arrived(records, heard).is_empty()
+    is_calm
+        && succession::next_deletion(records).is_none()
+        && records.moves.is_empty()
+        && arrived(records, heard).is_empty()
 }
 
 /// Whether every node that answers and has replicas, or may get some, has reported.

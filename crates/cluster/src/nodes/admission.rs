@@ -15,8 +15,8 @@ use holdfast_wire::system::v1::{NodeRecord, node_record};
 use holdfast_wire::v1;
 
 use crate::deps::{OtherNodes, SystemDeps};
-use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
+use crate::shared::{Shared, succession};
 use crate::system_range::layout::{Records, VERSION, Versioned};
 use crate::system_range::store::at_revision;
 use crate::system_range::transaction::{Transaction, revision_of};
@@ -110,6 +110,7 @@ impl NodeAdmission {
                     let mut transaction = Transaction::new(&records);
                     transaction.cluster.next_node_id = id + 1;
                     transaction.put_node(&records, id, &record);
+                    succession::record(&mut transaction, &records, id, &record);
                     // Releases up to cluster version 4 finalize an upgrade without a decision.
                     let version = revision_of(records.version.as_ref());
                     transaction.compares.push(at_revision(Bytes::from_static(VERSION), version));

@@ -38,7 +38,7 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    /// What the node waits for while it is empty, if it has founders.
+    /// What the node waits for until it has read range 0, if it has founders.
     awaited: Mutex<Option<String>>,
 }
 
@@ -48,15 +48,16 @@ impl OwnNode {
         Self { files: deps.files.clone(), phase, awaited: Mutex::new(None) }
     }
 
-    /// Records what this empty node waits for; returns whether that has changed.
+    /// Records what this node waits for; returns whether that has changed.
     pub(crate) fn set_awaited(&self, reason: &str) -> bool {
         self.awaited.lock().replace(reason.to_owned()).as_deref() != Some(reason)
     }
 
-    /// Returns what this node waits for; `None` unless it is empty and has founders.
+    /// Returns what this node last waited for, if it has founders. That is outdated once the node
+    /// has read range 0.
     pub(crate) fn awaited(&self) -> Option<String> {
         let awaited = self.awaited.lock().clone();
-        awaited.filter(|_| self.phase() == Phase::Empty)
+        awaited.filter(|_| matches!(self.phase(), Phase::Empty | Phase::Serving))
     }
 
     /// Returns the phase the node is in.

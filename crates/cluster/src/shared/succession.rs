@@ -1,44 +1,61 @@
 //! Nodes whose place a new node has taken, as happens when a machine loses its data directory.
 //!
 //! Invariants:
-//! * This follows from the records and from who responds now. Nothing is stored, so a node that
-//!   returns at another address is an ordinary member again.
+//! * A succession is recorded only with the admission of the new node, which has just responded at
+//!   the address. A member that takes over an address is never a successor.
+//! * It counts only while both nodes are members with the same peer address, and is deleted
+//!   afterwards. So a node that returns at another address is an ordinary member again.
 //! * It only shortens the wait for a silent node. All other rules for lost nodes still apply.
+//! * Older versions ignore the record, so it is written at any cluster version.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use holdfast_model::NodeId;
 use holdfast_wire::system::v1::{NodeRecord, node_record};
 
 use super::cluster_view::NodeReports;
-use crate::system_range::layout::Records;
+use crate::system_range::layout::{Records, successor_key};
+use crate::system_range::transaction::{Transaction, revision_of};
 
-/// A successor may seem to have joined this long before the silence began: clocks differ, and the
-/// successor itself measures the silence only once it has joined.
-const JOINED_EARLIER_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of nodes that one new node succeeds; they must fit into its admission.
+const PREDECESSORS_MAX: usize = 16;
 
-/// Returns the silent nodes at whose peer address a new node responds.
-///
-/// A node is new if it joined during the silence. Members that exchange their addresses in a
-/// restart are not. A node that has restarted since cannot tell when the silence began; for it, any
-/// node that joined later counts once the silent one is lost anyway.
+/// Adds to the admission of node `id` that it succeeds the members that have its peer address.
+pub(crate) fn record(admission: &mut Transaction, records: &Records, id: u64, new: &NodeRecord) {
+    let replaced = records.nodes.iter().rev().filter(|(_, old)| share_address(&old.value, new));
+    for (old, _) in replaced.take(PREDECESSORS_MAX) {
+        admission.put(successor_key(*old), revision_of(records.successors.get(old)), &id);
+    }
+}
+
+/// Returns the deletion of one succession that no longer counts, if there is any.
+pub(crate) fn next_deletion(records: &Records) -> Option<Transaction> {
+    let (old, new) =
+        records.successors.iter().find(|(old, new)| !counts(records, **old, new.value))?;
+    let mut transaction = Transaction::new(records);
+    transaction.delete(successor_key(*old), new.revision);
+    Some(transaction)
+}
+
+/// Returns the nodes that are silent for all, and whose successor responds.
 pub(crate) fn superseded(records: &Records, heard: &NodeReports) -> BTreeSet<NodeId> {
-    let has_successor = |old: NodeId, silence: Duration| {
-        let Some(address) = records.nodes.get(&old.0).and_then(|r| address_of(&r.value)) else {
-            return false;
-        };
-        records.nodes.iter().filter(|(id, _)| **id > old.0).any(|(id, record)| {
-            let (id, record) = (NodeId(*id), &record.value);
-            let age = heard.now.saturating_sub(Duration::from_millis(record.joined_at_ms));
-            let is_new = age <= silence + JOINED_EARLIER_MAX || silence >= heard.dead_after;
-            let responds = heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
-            let is_there = address_of(record).is_some_and(|a| a.eq_ignore_ascii_case(address));
-            record.joined_at_ms != 0 && is_new && responds && is_there
-        })
+    let responds = |id| heard.reports.contains_key(&id) && !heard.silences.contains_key(&id);
+    let has_successor = |old: &NodeId| {
+        let new = records.successors.get(&old.0);
+        new.is_some_and(|new| counts(records, old.0, new.value) && responds(NodeId(new.value)))
     };
-    let silent = heard.silences.iter().filter(|(id, _)| !heard.is_heard_by_others(**id));
-    silent.filter(|(id, silence)| has_successor(**id, **silence)).map(|(id, _)| *id).collect()
+    let silent = heard.silences.keys().copied().filter(|id| !heard.is_heard_by_others(*id));
+    silent.filter(has_successor).collect()
+}
+
+/// Whether the recorded succession of `old` by `new` still counts.
+fn counts(records: &Records, old: u64, new: u64) -> bool {
+    let both = records.nodes.get(&old).zip(records.nodes.get(&new));
+    both.is_some_and(|(old, new)| share_address(&old.value, &new.value))
+}
+
+fn share_address(a: &NodeRecord, b: &NodeRecord) -> bool {
+    address_of(a).zip(address_of(b)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
 }
 
 /// Returns the peer address of a node that was not removed.
@@ -49,6 +66,8 @@ fn address_of(record: &NodeRecord) -> Option<&str> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::time::Duration;
+
     use holdfast_wire::peer::v1::NodeReport;
     use holdfast_wire::system::v1::Cluster;
     use holdfast_wire::v1;
@@ -56,6 +75,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::shared::cluster_view::cluster_view;
     use crate::system_range::layout::Versioned;
+    use crate::system_range::transaction::tests::apply;
 
     const NOW: Duration = Duration::from_secs(1_700_000_000);
     pub(crate) const OLD: NodeId = NodeId(3);
@@ -68,7 +88,10 @@ pub(crate) mod tests {
             let node = Some(v1::Node { id, peer_address: address.into(), ..<_>::default() });
             let joined_at_ms = if id == 4 { (NOW.as_secs() - age_s) * 1_000 } else { 0 };
             let value = NodeRecord { node, joined_at_ms, ..NodeRecord::default() };
-            records.nodes.insert(id, Versioned { value, revision: 1 });
+            let mut admission = Transaction::new(&records);
+            admission.put_node(&records, id, &value);
+            record(&mut admission, &records, id, &value);
+            apply(&mut records, &admission);
         }
         let mut heard = NodeReports {
             reports: [1, 2, 4].map(|id| (NodeId(id), NodeReport::default())).into(),
@@ -89,13 +112,33 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_member_that_takes_over_an_address_does_not_shorten_the_wait() {
-        let (mut records, mut heard) = replaced(3_600);
-        assert!(heard.superseded.is_empty());
+    fn a_planner_that_starts_long_after_the_admission_does_not_wait() {
+        assert_eq!(replaced(3_600).1.superseded, [OLD].into());
+    }
+
+    #[test]
+    fn a_member_that_takes_over_an_address_is_never_a_successor() {
+        let (mut records, mut heard) = replaced(5);
+        records.successors.clear();
         heard.silences.insert(OLD, heard.dead_after);
-        assert_eq!(superseded(&records, &heard), [OLD].into());
-        records.nodes.get_mut(&4).unwrap().value.joined_at_ms = 0;
-        assert!(superseded(&records, &heard).is_empty(), "a founder is never new");
+        assert!(superseded(&records, &heard).is_empty());
+    }
+
+    #[test]
+    fn a_succession_ends_when_the_old_node_is_removed_or_returns_elsewhere() {
+        let changes: [fn(&mut NodeRecord); 2] = [
+            |old| old.state = node_record::State::Removed.into(),
+            |old| old.node.as_mut().unwrap().peer_address = "d:1".into(),
+        ];
+        for change in changes {
+            let (mut records, heard) = replaced(5);
+            assert!(next_deletion(&records).is_none());
+            change(&mut records.nodes.get_mut(&OLD.0).unwrap().value);
+            assert!(superseded(&records, &heard).is_empty());
+            let deletion = next_deletion(&records).unwrap();
+            apply(&mut records, &deletion);
+            assert!(records.successors.is_empty());
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!  sys/auth/users/<name>  AuthUser, if `sys/auth` is a head (`user_records.rs`)
 //!  sys/auth/roles/<name>  Role, likewise
 //!  sys/nodes/<id>         NodeRecord: state, addresses, zone, weight, version, store id
+//!  sys/successors/<id>    UInt64Value: the node that was admitted at this node's peer address
 //!  sys/keyspaces/<name>   KeyspaceRecord: settings; the plan of its creation or replacement
 //!  sys/ranges/<id>        RangeRecord: the published copy of a range
 //!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
@@ -59,6 +60,7 @@ pub(crate) const AGREEMENT: &[u8] = b"sys/agreement";
 const BACKUPS: &str = "sys/backups/";
 const BACKUP_RUNNERS: &str = "sys/backup-runners/";
 const NODES: &str = "sys/nodes/";
+const SUCCESSORS: &str = "sys/successors/";
 const KEYSPACES: &str = "sys/keyspaces/";
 const RANGES: &str = "sys/ranges/";
 const REPLICAS: &str = "sys/replicas/";
@@ -74,6 +76,10 @@ fn numbered(prefix: &str, id: u64) -> Bytes {
 
 pub(crate) fn node_key(id: u64) -> Bytes {
     numbered(NODES, id)
+}
+
+pub(crate) fn successor_key(old: u64) -> Bytes {
+    numbered(SUCCESSORS, old)
 }
 
 pub(crate) fn keyspace_key(name: &str) -> Bytes {
@@ -127,6 +133,8 @@ pub(crate) struct Records {
     pub(crate) backups: BTreeMap<String, Versioned<BackupScheduleRecord>>,
     pub(crate) backup_runners: BTreeMap<String, Versioned<BackupRunnerRecord>>,
     pub(crate) nodes: BTreeMap<u64, Versioned<NodeRecord>>,
+    /// The id of the node that was admitted at the peer address of another, by the id of that one.
+    pub(crate) successors: BTreeMap<u64, Versioned<u64>>,
     pub(crate) keyspaces: BTreeMap<String, Versioned<KeyspaceRecord>>,
     pub(crate) ranges: BTreeMap<RangeId, Versioned<RangeRecord>>,
     pub(crate) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
@@ -149,6 +157,7 @@ enum Name<'a> {
     Backup(&'a str),
     BackupRunner(&'a str),
     Node(u64),
+    Successor(u64),
     Keyspace(&'a str),
     Range(RangeId),
     Replica(ReplicaId),
@@ -185,6 +194,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     let number = |text: &str| text.parse::<u64>().ok();
     if let Some(id) = key.strip_prefix(NODES) {
         return number(id).map(Name::Node);
+    }
+    if let Some(id) = key.strip_prefix(SUCCESSORS) {
+        return number(id).map(Name::Successor);
     }
     if let Some(name) = key.strip_prefix(KEYSPACES) {
         return Some(Name::Keyspace(name));
@@ -248,6 +260,9 @@ impl Records {
             Name::Node(id) => {
                 self.nodes.insert(id, Versioned { value: decode(key, value)?, revision });
             }
+            Name::Successor(id) => {
+                self.successors.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
             Name::Keyspace(name) => {
                 let value = decode(key, value)?;
                 self.keyspaces.insert(name.to_owned(), Versioned { value, revision });
@@ -280,6 +295,7 @@ impl Records {
             Name::Backup(name) => drop(self.backups.remove(*name)),
             Name::BackupRunner(name) => drop(self.backup_runners.remove(*name)),
             Name::Node(id) => drop(self.nodes.remove(id)),
+            Name::Successor(id) => _ = self.successors.remove(id),
             Name::Keyspace(name) => drop(self.keyspaces.remove(*name)),
             Name::Range(id) => drop(self.ranges.remove(id)),
             Name::Replica(id) => drop(self.replicas.remove(id)),

@@ -16,6 +16,8 @@ const READY_MAX: Duration = Duration::from_secs(10);
 const ATTEMPTS: Duration = Duration::from_secs(5);
 /// Time to replace a node; far less than `cluster.dead_after_ms`.
 const REPLACEMENT_MAX: Duration = Duration::from_secs(90);
+/// Latency that makes one founder get the plan well after another.
+const DELAY: Duration = Duration::from_millis(100);
 
 /// Runs `script` on three machines that are down, empty and configured as founders.
 fn play(seed: u64, script: fn(&mut Cluster, u64) -> Result<(), Violation>) {
@@ -92,5 +94,55 @@ fn a_wiped_first_founder_waits_for_the_others_and_replaces_its_old_id() {
         assert_eq!(id_of(cluster, 0), Some(4));
         assert_one_cluster(cluster);
         Ok(())
+    });
+}
+
+/// Starts all machines, and wipes `victim` when the plan has reached one founder, but not `late`.
+fn wipe_during_bootstrap(
+    cluster: &mut Cluster,
+    late: usize,
+    victim: usize,
+) -> Result<(), Violation> {
+    let is_member =
+        |cluster: &Cluster, m| cluster.node(m).is_some_and(|node| node.status().node_id != 0);
+    let usual = cluster.set_latency(0, late, DELAY);
+    (0..3).for_each(|machine| cluster.start(machine));
+    cluster.run_until("a founder has the plan", REPLACEMENT_MAX, |c| is_member(c, 3 - late))?;
+    assert!(!is_member(cluster, late));
+    cluster.kill(victim);
+    cluster.wipe(victim);
+    cluster.set_latency(0, late, usual);
+    cluster.start(victim);
+    Ok(())
+}
+
+#[test]
+fn a_founder_that_is_wiped_during_the_bootstrap_is_replaced() {
+    for seed in 1..=2 {
+        play(seed, |cluster, seed| {
+            let victim = seed as usize;
+            wipe_during_bootstrap(cluster, victim, victim)?;
+            cluster.run_until("node 4 has replaced it", 2 * REPLACEMENT_MAX, |cluster| {
+                let map = cluster.node(0).map(|node| node.map().load());
+                are_ready(cluster)
+                    && id_of(cluster, victim) == Some(4)
+                    && map.is_some_and(|map| map.nodes.keys().all(|id| id.0 != seed + 1))
+            })?;
+            assert_one_cluster(cluster);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn all_founders_give_the_remedy_if_the_first_is_wiped_during_the_bootstrap() {
+    play(1, |cluster, _| {
+        wipe_during_bootstrap(cluster, 2, 0)?;
+        cluster.run_until("all give the remedy", REPLACEMENT_MAX, |cluster| {
+            (0..3).all(|machine| {
+                let problem = cluster.node(machine).and_then(|node| node.readiness().err());
+                problem.is_some_and(|problem| problem.contains("empty their data directories"))
+            })
+        })
     });
 }
