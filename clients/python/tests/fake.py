@@ -72,6 +72,7 @@ class Fake(grpc.GenericRpcHandler):
         handlers = {
             "Kv/Increment": (kv.IncrementRequest, self._increment),
             "Kv/BatchWrite": (kv.BatchWriteRequest, self._batch),
+            "Kv/BatchGet": (kv.BatchGetRequest, self._batch_get),
             "Kv/Delete": (kv.DeleteRequest, lambda _: kv.DeleteResponse(deleted=1)),
             "Session/Open": (pb.SessionOpenRequest, self._open),
             "Session/KeepAlive": (pb.SessionKeepAliveRequest, self._keep_alive),
@@ -146,6 +147,9 @@ class Fake(grpc.GenericRpcHandler):
             except Refusal as refusal:
                 response.results.add(status=kv.ItemStatus(grpc_code=9, error=refusal.info))
         return response
+
+    def _batch_get(self, request):
+        return kv.BatchGetResponse(items=[{} for _ in request.keys])
 
     def _acquire(self, _):
         return pb.LockAcquireResponse(acquired=True, fencing_token=7)

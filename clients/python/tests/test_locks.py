@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+import threading
 
 import pytest
 from fake import lose_response, refuse
@@ -88,3 +89,18 @@ def test_forked_child_neither_writes_nor_releases_the_lock(fake):
     subprocess.run(command, env=environment, check=True, timeout=30)
     assert len(fake.requests["Lock/Release"]) == 1
     assert not fake.requests["Kv/Increment"]
+
+
+def test_wait_beyond_the_range_of_grpc_deadlines_reaches_the_server(fake, client):
+    fake.faults["Lock/Acquire"].append(lambda *_: pb.LockAcquireResponse())
+    watchdog = threading.Timer(3, client.close)
+    watchdog.start()
+    with client.lock("a", wait=9e9):
+        watchdog.cancel()
+
+
+def test_revoke_with_a_bad_timeout_keeps_the_lease(db):
+    with db.lease("{kept}") as lease:
+        with pytest.raises(holdfast.Invalid):
+            lease.revoke(timeout=0)
+        lease.check()

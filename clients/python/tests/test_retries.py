@@ -11,7 +11,7 @@ import pytest
 from fake import lose_response, refuse
 
 import holdfast
-from holdfast import Increment, _clock
+from holdfast import Increment, _clock, _limits, _reads
 from holdfast._proto import common_pb2 as common
 from holdfast._proto import kv_pb2 as kv
 from holdfast._session import WINDOW, Session, Ticket
@@ -165,3 +165,18 @@ def test_proxy_is_not_used_for_loopback(fake, monkeypatch):
         monkeypatch.delenv("no_proxy", raising=False)
         with holdfast.connect(fake.addresses, timeout=2) as client:
             assert client.increment("a") == 1
+
+
+def test_batch_get_does_not_go_through_all_keys_for_each_request(fake, client, monkeypatch):
+    class Key(bytes):
+        hashed = 0
+
+        def __hash__(self):
+            Key.hashed += 1
+            return super().__hash__()
+
+    monkeypatch.setattr(_limits, "BATCH_OPERATIONS_MAX", 2)
+    keys = [Key(b"%d" % number) for number in range(100)]
+    assert _reads.batch_get(client._context, keys, common.ReadOptions(), None) == [None] * 100
+    assert len(fake.requests["Kv/BatchGet"]) == 50
+    assert Key.hashed < 10 * len(keys)

@@ -44,3 +44,18 @@ def test_wrong_certificate_is_reported_with_its_reason(secure, tmp_path):
     assert not caught.value.outcome_unknown
     with pytest.raises(holdfast.Unavailable, match=r"(?i)name"):
         put(secure, server_name="other.example.org")
+
+
+@pytest.mark.parametrize("kind", [str, str.encode])
+@pytest.mark.parametrize("option", ["ca", "cert", "key"])
+def test_pem_in_place_of_a_path_is_not_repeated_in_the_error(option, kind):
+    pem = kind("-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n")
+    with pytest.raises(holdfast.Invalid, match=f"{option} must be the path") as caught:
+        holdfast.connect("127.0.0.1:1", **{"cert": "app.crt", "key": "app.key", option: pem})
+    assert "secret" not in str(caught.value)
+
+
+def test_password_in_an_endpoint_is_not_repeated_in_the_error():
+    with pytest.raises(holdfast.Invalid, match="HOST:PORT") as caught:
+        holdfast.connect("https://app:secret@127.0.0.1:1")
+    assert "secret" not in str(caught.value)

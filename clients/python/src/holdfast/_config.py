@@ -25,7 +25,9 @@ def addresses(endpoints: str | Iterable[str]) -> list[str]:
     for address in found:
         match = _ADDRESS.fullmatch(address)
         if not match or not 0 < int(match[2]) < 2**16:
-            raise Invalid(f"an endpoint must have the form HOST:PORT, got {address!r}")
+            # A URL may contain a password.
+            shown = f"...@{address.rpartition('@')[2]}" if "@" in address else address
+            raise Invalid(f"an endpoint must have the form HOST:PORT, got {shown!r}")
     return found
 
 
@@ -43,6 +45,10 @@ def credentials(ca: File | None, cert: File | None, key: File | None) -> grpc.Ch
     """Loads the files first, because gRPC would only log that one is unusable."""
     if (cert is None) != (key is None):
         raise Invalid("cert and key must be given together")
+    for name, file in (("ca", ca), ("cert", cert), ("key", key)):
+        # The errors below repeat the path, which must not reveal a private key.
+        if not isinstance(file, str | os.PathLike | None) or "-----BEGIN" in str(file):
+            raise Invalid(f"{name} must be the path of a PEM file, not its contents")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         if ca is not None:

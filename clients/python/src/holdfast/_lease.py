@@ -7,6 +7,7 @@ import threading
 from functools import partial
 
 from . import _clock
+from . import _limits as limits
 from . import _once as once
 from ._context import Context
 from ._failure import Failure
@@ -52,6 +53,7 @@ class Lease:
 
         The renewals stop even if this fails, so the lease then expires. Further calls do nothing.
         """
+        timeout = None if timeout is None else limits.timeout(timeout)
         self._context.transport.check_usable()
         if not self._revoking.acquire(blocking=False):
             return

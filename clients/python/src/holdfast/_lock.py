@@ -23,6 +23,8 @@ _ABANDON_TIMEOUT = 1.0
 _WAIT_MIN = 0.1
 # The server ends a wait at most this long before its deadline, to leave the queue.
 _LEAVE_TIME = 0.25
+# gRPC's deadlines overflow in the year 2262, so a longer wait takes several requests.
+_WAIT_MAX = 1e9
 
 
 class Lock:
@@ -152,7 +154,8 @@ class Claim:
         attempts = Attempts(self.context.transport, left + _LEAVE_TIME)
 
         def attempt(node: Endpoint) -> pb.LockAcquireResponse:
-            return self._ask(node, None if math.isinf(left) else attempts.left(), wait=True)
+            limit = None if math.isinf(left) else min(attempts.left(), _WAIT_MAX)
+            return self._ask(node, limit, wait=True)
 
         return attempts.run(attempt)
 

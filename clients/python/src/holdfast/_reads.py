@@ -20,11 +20,12 @@ def batch_get(
 ) -> list[Entry | None]:
     attempts = context.attempts(timeout)
     found: dict[bytes, Entry | None] = {}
+    missing = list(dict.fromkeys(keys))
     count = limits.BATCH_OPERATIONS_MAX
 
     def attempt(node: Endpoint) -> None:
         nonlocal count
-        asked = [key for key in dict.fromkeys(keys) if key not in found][:count]
+        asked = missing[:count]
         request = kv.BatchGetRequest(keyspace=context.keyspace, keys=asked, read=read)
         response = node.call("Kv/BatchGet", request, kv.BatchGetResponse, attempts.limit())
         failures = []
@@ -33,6 +34,7 @@ def batch_get(
                 failures.append(Failure.from_info(item.status.error))
             else:
                 found[key] = decode.entry(item.entry) if item.found else None
+        missing[:count] = [key for key in asked if key not in found]
         # Entries that did not fit into the response are requested again, fewer at a time.
         for failure in failures:
             if not isinstance(failure.error, TooLarge) or len(asked) == 1:
@@ -41,7 +43,7 @@ def batch_get(
             count = len(asked) // 2
 
     try:
-        while len(found) < len(set(keys)):
+        while missing:
             attempts.run(attempt)
     except Failure as failure:
         raise failure.error from None

@@ -19,7 +19,7 @@ from .errors import Closed, Deadline, Unavailable
 T = TypeVar("T")
 R = TypeVar("R", bound=Message)
 
-_RESPONSE_BYTES_MAX = 64 << 20
+_RESPONSE_BYTES_MAX = 128 << 20
 _PING_INTERVAL_MS = 2000
 _PING_TIMEOUT_MS = 4000
 _OPTIONS: tuple[tuple[str, int | str], ...] = (
