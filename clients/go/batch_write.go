@@ -19,7 +19,8 @@ const (
 // A WriteResult is the result of one operation of [Client.BatchWrite].
 type WriteResult struct {
 	Result
-	// Err is the error that the operation would have returned by itself.
+	// Err is why the operation failed. An operation that is not permitted, or exceeds a limit of the
+	// cluster, also fails the others that were sent in the same request.
 	Err error
 }
 

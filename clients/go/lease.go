@@ -48,6 +48,8 @@ func (l *Lease) ID() LeaseID { return l.id }
 
 // Revoke ends the lease and deletes its keys.
 func (l *Lease) Revoke(ctx context.Context) error {
+	ctx, cancel := l.outlive(ctx)
+	defer cancel()
 	l.Abandon()
 	return l.client.RevokeLease(ctx, l.id)
 }

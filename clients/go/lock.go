@@ -23,7 +23,8 @@ type Lock struct {
 
 // Lock acquires a lock that expires ttl after its last renewal, waiting in its queue for as long as ctx
 // lasts. ctx does not affect the lock once it is held. After [ErrOutcomeUnknown], the lock may have been
-// granted, and is then blocked until its TTL is over.
+// granted, and is then blocked until its TTL is over. A request that a paused node executes after the
+// call has returned can block it for as long.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
 	return c.acquire(ctx, name, ttl, true)
 }
@@ -41,6 +42,8 @@ func (l *Lock) Token() uint64 { return l.claim.token }
 // that the work under it may have overlapped with another holder's. After any other error, the lock
 // expires by itself. Releasing it again does no harm.
 func (l *Lock) Release(ctx context.Context) error {
+	ctx, cancel := l.outlive(ctx)
+	defer cancel()
 	wasHeld := l.Err() == nil
 	lost := l.giveUp()
 	released, mayHaveRun, e := l.claim.release(ctx)
@@ -62,6 +65,9 @@ type claim struct {
 	owner  []byte
 	ttl    time.Duration
 	token  uint64
+	// since is a time on the clock of uptime before the first request. A delayed copy of any request
+	// can be granted, and a later request finds that grant without extending it.
+	since time.Duration
 	// isOpen says that the claim may hold the lock or a place in its queue.
 	isOpen bool
 }
@@ -70,7 +76,7 @@ func (c *Client) acquire(ctx context.Context, name string, ttl time.Duration, wa
 	if err := checkTTL(ttl); err != nil {
 		return nil, err
 	}
-	m := &claim{client: c, name: []byte(name), owner: randomID(), ttl: ttl.Truncate(time.Millisecond)}
+	m := &claim{client: c, name: []byte(name), owner: randomID(), ttl: ttl.Truncate(time.Millisecond), since: uptime()}
 	// The first request does not wait, so that an unreachable cluster is reported within the timeout.
 	k := c.newCall(ctx, 0)
 	first, e := m.ask(&k, false)
@@ -94,7 +100,7 @@ func (c *Client) acquire(ctx context.Context, name string, ttl time.Duration, wa
 func (m *claim) ask(k *call, wait bool) (term, *Error) {
 	request := &pb.LockAcquireRequest{Keyspace: m.client.keyspace, Name: m.name, Owner: m.owner, TtlMs: toMillis(m.ttl), Wait: wait}
 	var reply pb.LockAcquireResponse
-	granted := term{uptime(), m.ttl}
+	granted := term{m.since, m.ttl}
 	mayHaveRun, e := k.repeat(methodLockAcquire, request, &reply)
 	// A wait that a node ends with an error can leave its place in the queue behind.
 	m.isOpen = m.isOpen || mayHaveRun || reply.Acquired || wait

@@ -46,3 +46,21 @@ func TestScanResumesWithTheRestOfItsLimit(t *testing.T) {
 	}
 	equal(t, fmt.Sprint(keys), "[3 32 321]")
 }
+
+// A node that cannot start a watch confirms it without a token, and cancels it at once.
+func TestWatchThatCannotStartIsRetried(t *testing.T) {
+	codes := []pb.ErrorCode{pb.ErrorCode_ERROR_CODE_NO_QUORUM, 0, pb.ErrorCode_ERROR_CODE_UNKNOWN_KEYSPACE}
+	c := connect(t, fake(t, map[string]handler{methodWatch: func(n int, s grpc.ServerStream) error {
+		if codes[n-1] == 0 {
+			_ = s.SendMsg(&pb.WatchResponse{Created: true, ResumeToken: []byte("start")})
+		} else {
+			_ = s.SendMsg(&pb.WatchResponse{Created: true})
+			_ = s.SendMsg(&pb.WatchResponse{Canceled: true, CancelError: &pb.ErrorInfo{Code: codes[n-1]}})
+		}
+		return hang(n, s)
+	}}))
+	w, err := c.Watch(t.Context(), Watch{})
+	equal(t, err, nil)
+	equal(t, string(w.ResumeToken()), "start")
+	is(t, failure(c.Watch(t.Context(), Watch{})), ErrUnknownKeyspace)
+}

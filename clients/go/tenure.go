@@ -47,7 +47,7 @@ type tenure struct {
 // newTenure starts renewing in the background.
 func (c *Client) newTenure(lost error, first term, clock func() time.Duration, renew renewal) *tenure {
 	t := &tenure{lost: lost, clock: clock, term: first}
-	t.ctx, t.cancel = context.WithCancelCause(context.Background())
+	t.ctx, t.cancel = context.WithCancelCause(context.WithValue(context.Background(), t, true))
 	go t.keep(c.life, renew)
 	return t
 }
@@ -114,6 +114,18 @@ func (t *tenure) giveUp() error {
 		return e
 	}
 	return nil
+}
+
+// outlive returns the context for the request that ends the tenure. If ctx is derived from the tenure's
+// own context, giving up cancels it, so only its deadline is kept.
+func (t *tenure) outlive(ctx context.Context) (context.Context, context.CancelFunc) {
+	if ctx.Value(t) == nil {
+		return ctx, func() {}
+	}
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
+	}
+	return context.WithoutCancel(ctx), func() {}
 }
 
 // Remaining returns how long it is certain to last without another renewal, or 0 if it is over.

@@ -26,7 +26,7 @@ func (f *feed) open(k *call) *Error {
 		request := &pb.WatchRequest{Request: &pb.WatchRequest_Create{Create: f.create}}
 		s, failure := k.openStream(methodWatch, request, &first)
 		if failure == nil {
-			if failure = f.confirm(&first); failure == nil {
+			if failure = f.confirm(s, &first); failure == nil {
 				f.stream = s
 				return nil
 			}
@@ -39,7 +39,7 @@ func (f *feed) open(k *call) *Error {
 }
 
 // confirm records what "now" was, so that a failure before the first event leaves no gap.
-func (f *feed) confirm(first *pb.WatchResponse) *Error {
+func (f *feed) confirm(s *stream, first *pb.WatchResponse) *Error {
 	switch {
 	case first.Canceled:
 		return canceled(first)
@@ -48,6 +48,14 @@ func (f *feed) confirm(first *pb.WatchResponse) *Error {
 	case len(first.ResumeToken) > 0:
 		f.create.ResumeToken = first.ResumeToken
 	case len(f.create.ResumeToken) == 0 && f.create.FromRevision == 0:
+		// A node that cannot start the watch confirms it all the same, and cancels it at once.
+		var second pb.WatchResponse
+		if e := s.receive(firstPatience, &second); e != nil {
+			return e
+		}
+		if second.Canceled {
+			return canceled(&second)
+		}
 		return malformed("the watch was confirmed without a resume token")
 	}
 	return nil
