@@ -40,7 +40,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
-        test-kubernetes bench-footprint
+        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -55,6 +55,9 @@ build: ## build holdfast and holdfastd in target/release
 	@test -x $(HOLDFAST) || echo "The first build takes several minutes."
 	@$(CARGO) build --release --workspace --bins
 	@test -x $(HOLDFAST) -a -x "$(BIN)/holdfastd"
+
+package: ## build a static tarball, a Debian package and an image context in target/package (slow)
+	@CARGO="$(CARGO)" deploy/package
 
 dist: ## build profile-guided production binaries in target/guided (slow)
 	@CARGO="$(CARGO)" bench/profile/guided
@@ -100,6 +103,9 @@ test: ## run the tests of all crates, the three APIs on a real cluster, and a sh
 test-long: ## run the slower tests: faults, long simulations, examples, storage campaigns
 	@CARGO="$(CARGO)" tests/run long $(BESIDE)
 
+test-clients: ## lint, test and install the SDKs for Python and Go (CHECKS="lint test install")
+	@CARGO="$(CARGO)" tests/clients $(or $(CHECKS),lint test install)
+
 lint: ## check formatting, style rules, clippy and documentation without changing files
 	@$(CARGO) fmt --all --check
 	@$(CARGO) test --profile quick --quiet -p holdfast-tidy --test all
@@ -113,7 +119,7 @@ fix: ## format the code and apply clippy's suggestions
 	@$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged --quiet
 	@$(CARGO) fmt --all
 
-ci: ## run test, test-long and lint, as CI does
+ci: ## run test, test-long, lint and test-clients, as CI does
 verify: ### same as ci
 ci verify:
 	@.ci/run
@@ -126,6 +132,9 @@ upgrade-test: ## upgrade from an older version, roll back, and upgrade again (FR
 	@$(PROGRAMS)
 	@released=$$(CARGO="$(CARGO)" tests/released/build $(FROM)) && \
 		$(PROGRAM)/torture upgrade --from "$$released" --seed $(or $(SEED),1)
+
+test-deploy: ### test the tarball, the Debian package, the image, Compose and the chart (ONLY=)
+	@CARGO="$(CARGO)" ONLY="$(ONLY)" tests/deploy/run
 
 test-rest: ### test the REST API against its OpenAPI description (EXAMPLES=100 per operation)
 	@CARGO="$(CARGO)" tests/rest/run --max-examples $(or $(EXAMPLES),100)
@@ -155,10 +164,10 @@ campaign: ## simulate many seeds, saving failures in target/simulate (RUNS= SEED
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate campaign $(or $(RUNS),2000) $(or $(SEED),1000) $(SECONDS_EACH)
 
-torture: ## test real processes under every workload and fault (MINUTES=10 SEED= ONLY=kind,kind WITH=)
+torture: ## test real processes under every workload and fault (MINUTES=10 SEED= ONLY= WITH= SDK=)
 	@$(PROGRAMS)
 	@$(PROGRAM)/torture run --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) \
-		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH))
+		$(if $(ONLY),--only $(ONLY)) $(if $(WITH),--with $(WITH)) $(if $(SDK),--sdk $(SDK))
 
 score: ## write the reliability scorecard to tests/score (PARTS="torture leases …" SEED=)
 	@$(PROGRAMS)
@@ -224,6 +233,9 @@ bench-footprint: ### compare memory and disk space with etcd under Kubernetes' r
 
 bench-lists: ### compare the CPU time of lists and counts with etcd (ROUNDS=3 SMALL= HOLDFAST_BINARY=)
 	@CARGO="$(CARGO)" bench/etcd/lists/run -rounds $(or $(ROUNDS),3) $(if $(SMALL),-small)
+
+bench-sdk: ### compare the puts per second of the Go SDK and etcd's Go client (ROUNDS=5)
+	@CARGO="$(CARGO)" bench/sdk/run -rounds $(or $(ROUNDS),5)
 
 bench-report: ### measure one build, and update the figures and charts of the benchmarks page
 	@CARGO="$(CARGO)" bench/report
