@@ -1,6 +1,7 @@
 """The life of a cluster whose pods run as processes."""
 
 import contextlib
+import http.client
 import itertools
 import json
 import re
@@ -13,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from containers import Network, forward
-from kubelet import Pod, Release, secret_entries
+from kubelet import Pod, Release
 from kubernetes import NAME, Namespace
 from support import HOLDFAST, WORK, Json, equal, eventually, expect, refused, run
 
@@ -85,7 +86,9 @@ class Cases:
         for holder in ("node", "client-root", "client-invoices"):
             directory = WORK / holder
             directory.mkdir()
-            for name, text in secret_entries(release.objects[f"Secret/{NAME}-{holder}"]).items():
+            for name in ("ca.crt", "tls.crt", "tls.key"):
+                output = '--output=go-template={{index .data "' + name + '" | base64decode}}'
+                text = release.namespace.kubectl("get", "secret", f"{NAME}-{holder}", output)
                 (directory / name).write_text(text)
             equal((holder, peer_port_accepts(pod, holder)), (holder, holder == "node"))
 
@@ -97,7 +100,8 @@ class Cases:
         # This is what `kubectl port-forward` does.
         forward(("127.0.0.1", 17401), lambda: (pod.container.address, pod.port("client")))
         equal(get("client-root"), DATA["key1"])
-        refused("invoices", get, "client-invoices")
+        refused("permission denied", get, "client-invoices")
+        expect(b"holdfast_uptime_seconds" in scrape(pod), "metrics must need no certificate")
         release.destroy()
 
     def cluster_survives_new_addresses_and_lost_volumes(self) -> None:
@@ -247,6 +251,18 @@ def count_until(client: Pod, done: threading.Event) -> tuple[int, float]:
         equal(client.holdfast("incr", "counter"), str(count))
         slowest = max(slowest, time.monotonic() - started)
     return count, slowest
+
+
+def scrape(pod: Pod) -> bytes:
+    """Reads the metrics as the PodMonitor does: by IP address, verifying the Service's name."""
+    context = ssl.create_default_context(cafile=WORK / "node/ca.crt")
+    connection = http.client.HTTPConnection(pod.container.address, pod.port("console"), timeout=10)
+    with contextlib.closing(connection):
+        connection.connect()
+        name = f"{NAME}.clients.svc.cluster.local"
+        connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+        connection.request("GET", "/metrics")
+        return connection.getresponse().read()
 
 
 def peer_port_accepts(pod: Pod, holder: str) -> bool:
