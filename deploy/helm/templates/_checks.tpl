@@ -24,6 +24,10 @@
 {{- if and (lt $replicas $running) (ne $replicas (int .Values.shrinkTo)) -}}
   {{- fail (printf "lowering replicas from %d to %d can make data unavailable; run `holdfast cluster drain ID --wait` for the nodes of pod %s-%d and above, then add --set shrinkTo=%d" $running $replicas $name $replicas $replicas) -}}
 {{- end -}}
+{{- $surplus := printf "data-%s-%d" $name $replicas -}}
+{{- if and (eq $running 0) (ne $replicas (int .Values.shrinkTo)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $surplus) -}}
+  {{- fail (printf "volume claim %s is left from an installation with more than %d replicas, whose data may be needed; set replicas to the previous number, or add --set shrinkTo=%d if its node was removed" $surplus $replicas $replicas) -}}
+{{- end -}}
 {{- end -}}
 
 {{- define "holdfast.checkConfig" -}}
@@ -44,6 +48,11 @@
 
 {{- define "holdfast.checkTls" -}}
 {{- $tls := .Values.tls -}}
+{{- range $tls.extraNames -}}
+  {{- if regexMatch "^[0-9.]+$" . -}}
+    {{- fail (printf "tls.extraNames must contain DNS names, not the IP address %q; give the address a name, or provide the certificate with tls.source=secret" .) -}}
+  {{- end -}}
+{{- end -}}
 {{- if and (eq $tls.source "secret") (not $tls.secret.name) -}}
   {{- fail "tls.source is \"secret\", so tls.secret.name must be the name of a Secret with ca.crt, tls.crt and tls.key" -}}
 {{- end -}}

@@ -5,6 +5,10 @@ kind: Certificate
 metadata: {{- include "holdfast.metadata" (list . "-node") | nindent 2 }}
 spec:
   secretName: {{ include "holdfast.nodeSecret" . }}
+  secretTemplate:
+    labels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/instance: {{ quote $.Release.Name }}
   commonName: node
   uris: ["holdfast://node"]
   dnsNames: {{ include "holdfast.certificateNames" . }}
@@ -20,6 +24,10 @@ kind: Certificate
 metadata: {{- include "holdfast.metadata" (list $ (printf "-client-%s" .)) | nindent 2 }}
 spec:
   secretName: {{ include "holdfast.fullname" $ }}-client-{{ . }}
+  secretTemplate:
+    labels:
+      app.kubernetes.io/name: holdfast
+      app.kubernetes.io/instance: {{ quote $.Release.Name }}
   commonName: {{ quote . }}
   usages: [digital signature, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}

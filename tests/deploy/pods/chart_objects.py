@@ -55,6 +55,7 @@ BAD_VALUES: list[tuple[Json, str]] = [
     ({"config": {"cluster": {"founders": []}}}, "config.cluster.founders is set by the chart"),
     ({"config": {"log": {"a = 1\nb": 2}}}, "invalid key"),
     ({"tls": {"source": "off"}}, "certManager"),
+    ({"tls": {"extraNames": ["203.0.113.5"]}}, "not the IP address"),
     ({"tls": {"source": "secret"}}, "tls.secret.name must be"),
     ({"tls": {"secret": {"name": "own"}}}, "set tls.source=secret"),
     ({"tls": {"source": "certManager"}}, "issuerRef.name must be"),
@@ -157,7 +158,12 @@ def upgrades_keep_the_ca_and_renew_certificates_when_needed() -> None:
 
     refused("--set shrinkTo=3", namespace.helm, "upgrade", {"replicas": 3})
     run("helm", "uninstall", RELEASE, f"--namespace={namespace.name}")
-    equal(after("install", {})[0], ca)
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    left = json.dumps(claim | {"metadata": {"name": f"data-{NAME}-3"}, "spec": spec})
+    namespace.kubectl("apply", "--filename=-", stdin=left)
+    refused("with more than 3 replicas", namespace.helm, "install", {})
+    equal(after("install", {"shrinkTo": 3})[0], ca)
     namespace.kubectl("delete", "secret", f"{NAME}-ca")
     refused(f"Secret {NAME}-ca is missing", namespace.helm, "upgrade", {})
 
