@@ -38,6 +38,11 @@ impl Member {
     }
 }
 
+/// Returns the process group of `pid`, which is 0 if it belongs to an outer PID namespace.
+pub fn group_of(pid: i32) -> Option<i32> {
+    Member::of(&Path::new(PROCESSES).join(pid.to_string())).map(|member| member.group)
+}
+
 /// Returns the children of `root`, their children, and so on.
 pub fn below(root: Pid) -> Vec<Member> {
     below_in(Path::new(PROCESSES), root.as_raw_nonzero().get())

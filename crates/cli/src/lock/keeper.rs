@@ -31,7 +31,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, WaitStatus, getpgid, getpid, getppid, set_child_subreaper,
+    Pid, Signal, WaitOptions, WaitStatus, getpid, getppid, set_child_subreaper,
     set_parent_process_death_signal, wait,
 };
 use rustix::time::{ClockId, clock_gettime};
@@ -106,10 +106,12 @@ fn keep(arguments: &[OsString]) -> io::Result<u8> {
     let _ = fs::write("/proc/self/comm", KEEPER);
     set_child_subreaper(Some(getpid()))?;
     let pipe = File::open(format!("/proc/{holder}/fd/{pipe}"))?;
-    let group = getpgid(Pid::from_raw(holder))?;
+    // A group outside this PID namespace cannot be joined. Its 0 gives the command its own.
+    let group =
+        family::group_of(holder).ok_or_else(|| io::Error::other("the holder has exited"))?;
     let own = getpid().as_raw_nonzero().to_string();
     let mut child = Command::new(OWN);
-    child.arg(COMMAND).arg(own).args(command).process_group(group.as_raw_nonzero().get());
+    child.arg(COMMAND).arg(own).args(command).process_group(group);
     let child = i32::try_from(child.spawn()?.id()).map_err(io::Error::other)?;
     let (sender, events) = sync_channel(16);
     let beats = sender.clone();
