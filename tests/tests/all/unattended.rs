@@ -1,4 +1,4 @@
-//! What service managers, container engines and packages need from the binaries.
+//! The features of the binaries that service managers, container engines and packages need.
 
 use std::collections::BTreeMap;
 use std::fs;

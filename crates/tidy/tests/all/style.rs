@@ -19,8 +19,10 @@ const TOUCHES_THE_WORLD: [&str; 12] = [
 ];
 
 /// Modules elsewhere that may lift clippy's bans: the adapter between openraft and the runtime,
-/// code that prost generates, and the places where a simulation replaces the operating system.
-const BANS_LIFTED: [&str; 4] = [
+/// code that prost generates, the places where a simulation replaces the operating system, and the
+/// writer of man pages.
+const BANS_LIFTED: [&str; 5] = [
+    "crates/terminal/src/man.rs",
     "crates/replica/src/raft/runtime.rs",
     "crates/wire/src/lib.rs",
     "crates/testkit/src/sim/process.rs",
