@@ -38,7 +38,8 @@ fn a_removal_advises_to_delete_only_the_directory_of_a_node_that_responds_itself
     let displaced = Mock::advertising(&mock);
     for (mock, node, expected) in [
         (&mock, 1, "delete its data directory"),
-        (&mock, 2, "It did not respond"),
+        // The map of the mock does not have this node.
+        (&mock, 2, "It had already been removed"),
         (&displaced, 1, "A node of another cluster now uses its address"),
     ] {
         let (code, said) = run(mock, &format!("cluster remove {node}"));
