@@ -17,6 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const NOTIFICATIONS_MAX: usize = 100;
 
 fn command(program: &str, dir: &Path, line: &str) -> Command {
+    fs::create_dir_all(dir).expect("the directory of the test");
     let mut command = Command::new(binary(program));
     command.current_dir(dir).args(line.split(' '));
     command
