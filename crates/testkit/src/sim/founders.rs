@@ -124,10 +124,11 @@ fn a_founder_that_is_wiped_during_the_bootstrap_is_replaced() {
             wipe_during_bootstrap(cluster, victim, victim)?;
             cluster.run_until("node 4 has replaced it", 2 * REPLACEMENT_MAX, |cluster| {
                 let map = cluster.node(0).map(|node| node.map().load());
-                are_ready(cluster)
-                    && id_of(cluster, victim) == Some(4)
-                    && map.is_some_and(|map| map.nodes.keys().all(|id| id.0 != seed + 1))
+                let others = (1..=4).filter(|id| *id != seed + 1);
+                map.is_some_and(|map| map.nodes.keys().map(|id| id.0).eq(others))
             })?;
+            cluster.run_until("all are ready", READY_MAX, are_ready)?;
+            assert_eq!(id_of(cluster, victim), Some(4));
             assert_one_cluster(cluster);
             Ok(())
         });
