@@ -38,7 +38,7 @@ impl Phase {
 pub struct OwnNode {
     files: Arc<dyn NodeFiles>,
     phase: AtomicU8,
-    /// What the node waits for until it has read range 0, if it has founders.
+    /// The reason why a node with founders has not read range 0 yet.
     awaited: Mutex<Option<String>>,
 }
 
