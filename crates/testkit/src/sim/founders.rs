@@ -112,6 +112,8 @@ fn wipe_during_bootstrap(
     cluster.kill(victim);
     cluster.wipe(victim);
     cluster.set_latency(0, late, usual);
+    // Otherwise the request that is in flight would still give it the plan.
+    cluster.run_for(ATTEMPTS)?;
     cluster.start(victim);
     Ok(())
 }
