@@ -70,7 +70,7 @@ func (b *batchGet) run(pending []int) {
 				b.results[i].Err = refusal
 			}
 		}
-		// The response had no room for these values.
+		// These values did not fit into the response.
 		b.run(crowded[:len(crowded)/2])
 		b.run(crowded[len(crowded)/2:])
 		if e == nil {

@@ -184,7 +184,7 @@ func (k *call) backOff(failure *Error) *Error {
 	return k.ended(time.Now())
 }
 
-// repeat sends a request that is safe to repeat until it succeeds or fails for good. It also reports
+// repeat sends a request that is safe to repeat until it succeeds or fails permanently. It also reports
 // whether an attempt that failed may have been executed.
 func (k *call) repeat(method string, request any, reply response) (mayHaveRun bool, _ *Error) {
 	for {

@@ -10,9 +10,9 @@ import holdfast
 def secure(binary):
     with running("--tls", nodes=1) as cluster:
         cluster.cli("auth", "user", "add", "root")
-        cluster.cli("auth", "user", "add", "nobody")
+        cluster.cli("auth", "user", "add", "guest")
         cluster.keys = {
-            user: cluster.cli("auth", "key", "add", user) for user in ("root", "nobody")
+            user: cluster.cli("auth", "key", "add", user) for user in ("root", "guest")
         }
         cluster.cli("cert", "client", "root", "--dir", cluster.certs, "--force")
         cluster.cli("auth", "enable")
@@ -34,7 +34,7 @@ def test_missing_rights_have_their_own_errors(secure):
     with pytest.raises(holdfast.Unauthenticated):
         put(secure, token="wrong")
     with pytest.raises(holdfast.PermissionDenied):
-        put(secure, token=secure.keys["nobody"])
+        put(secure, token=secure.keys["guest"])
 
 
 def test_wrong_certificate_is_reported_with_its_reason(secure, tmp_path):

@@ -17,7 +17,7 @@ use super::kv::Ranges;
 use super::protocol::Line;
 use super::{Defect, locked};
 
-/// Time after which a watch that nobody reads is canceled.
+/// Time after which an unread watch is canceled.
 const UNREAD_MAX: Duration = Duration::from_secs(3);
 
 /// Everything that one watch of the SDK has delivered.

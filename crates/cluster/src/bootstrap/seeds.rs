@@ -3,7 +3,7 @@
 //! A node whose directory was wiped looks like one that never belonged to a cluster, but its peers
 //! know better. So an empty node asks the peers named in its configuration before it bootstraps a
 //! cluster or takes part in bootstrapping one. If they have a cluster, it asks them to take it in,
-//! as a new node. Seeds that do not answer prove nothing: `cluster init` goes on without them, and
+//! as a new node. Unreachable seeds prove nothing: `cluster init` continues without them, and
 //! a bootstrap without a command waits for them (`founders.rs`).
 
 use std::future::ready;

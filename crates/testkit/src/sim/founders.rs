@@ -1,4 +1,4 @@
-//! Scenarios in which all nodes have the same `cluster.founders`, and nobody gives a command.
+//! Scenarios in which all nodes have the same `cluster.founders`, and no command is given.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
