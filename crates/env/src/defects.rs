@@ -51,6 +51,8 @@ pub enum Part {
     Client,
     /// Backups, restores, and recovery after a lost majority.
     Backup,
+    /// Ranges that split.
+    Splits,
 }
 
 /// A name that no defect has, or a defect requested from a program built without them.
@@ -263,6 +265,74 @@ table! {
             "A survivor discards the entries that it does not know to be committed.";
         IDS_NOT_RAISED = "ids-not-raised":
             "After a recovery, range 0 hands out IDs that nodes have already stored.";
+    }
+    Splits {
+        SPLIT_BEFORE_CHILDREN = "split-before-children":
+            "A split is proposed before every voter's node has an empty child.";
+        APPLY_CREATES_CHILD = "apply-creates-child":
+            "Applying a split creates the child if the node does not have it.";
+        SEED_AFTER_APPLY = "seed-after-apply":
+            "A replica applies a split before it has seeded the child.";
+        CLOSED_CHILD_SKIPPED = "closed-child-skipped":
+            "A child that is still opening is not seeded.";
+        SEEDED_TWICE = "seeded-twice":
+            "A split that is applied again seeds a child that has data.";
+        CHILD_FOUNDED_EMPTY = "child-founded-empty":
+            "An empty child bootstraps its range like the replica of a new keyspace.";
+        SNAPSHOT_BEFORE_PUBLISHED = "snapshot-before-published":
+            "A parent sends a snapshot from after its split before the map has the child.";
+        MOVE_BEFORE_PUBLISHED = "move-before-published":
+            "A parent changes its members before the map has the child.";
+        PUBLISHED_BEFORE_COMMIT = "published-before-commit":
+            "A split is published before the child has committed an entry.";
+        RELEASED_BY_ENTRY = "released-by-entry":
+            "A parent holds back snapshots until it commits an entry after the publication.";
+        EMPTY_CHILD_ABSTAINS = "empty-child-abstains":
+            "An empty child does not vote.";
+        SPLIT_IGNORES_MEMBERS = "split-ignores-members":
+            "A split is applied although the members have changed since it was planned.";
+        VOID_BY_UNCOMMITTED = "void-by-uncommitted":
+            "A membership entry that is not committed makes a split void.";
+        LEASE_READ_SKIPS_APPLY = "lease-read-skips-apply":
+            "A lease read does not wait until the commit index is applied.";
+        NEWER_EPOCH_SERVED = "newer-epoch-served":
+            "A replica serves a request that was planned before its last split.";
+        OLDER_EPOCH_SERVED = "older-epoch-served":
+            "A replica serves a request that was planned after a split that it lacks.";
+        CHILD_FROM_SPLIT = "child-from-split":
+            "A divided watch continues in the child at the split, not at its own revision.";
+        TOKEN_FITTED_TO_MAP = "token-fitted-to-map":
+            "A token with a border that the map lacks is fitted to the map's spans.";
+        UNKNOWN_POINT_IGNORED = "unknown-point-ignored":
+            "A read ignores the read point of a range that the map lacks.";
+        CHILD_FORGETS_ANSWERS = "child-forgets-answers":
+            "A child inherits sessions without their stored results.";
+        INHERITED_OPENED = "inherited-opened":
+            "A young child lets a client open an inherited session again.";
+        EXPIRED_AT_ONCE = "expired-at-once":
+            "A session that a new child does not know is reported as expired at once.";
+        STALE_STAYS_STALE = "stale-stays-stale":
+            "A young child reports a stale sequence number as stale, not as expired.";
+        SDK_IGNORES_EPOCH = "sdk-ignores-epoch":
+            "The SDK ignores a newer epoch in the response that opens its session.";
+        WRONG_SPAN_REMEMBERED = "wrong-span-remembered":
+            "A session is asked before the span is checked, and stores that refusal.";
+        DELETED_TWICE = "deleted-twice":
+            "Both halves report the keys that a prefix deletion removed before the split.";
+        FOREIGN_LEASE_RENEWED = "foreign-lease-renewed":
+            "A parent renews a lease that belongs to its child.";
+        LINKED_FILE_SHORTENED = "linked-file-shortened":
+            "A removed replica shortens files that its sibling still uses.";
+        CHILD_EPOCH_RESTARTS = "child-epoch-restarts":
+            "The engine of a child counts the epochs of its span from the beginning.";
+        FOREIGN_ENTRY_COUNTED = "foreign-entry-counted":
+            "Expiry counts the index entries of the other half towards its limit.";
+        CHILD_CLOCK_FROM_WALL = "child-clock-from-wall":
+            "The clock of a child starts at the wall time, not at the time of its parent.";
+        PARENT_PUBLISHED_ALONE = "parent-published-alone":
+            "A parent publishes its lower half before the map has the child.";
+        HALVES_COUNT_DOUBLE = "halves-count-double":
+            "Both halves report the size of the whole range until they are rewritten.";
     }
 }
 

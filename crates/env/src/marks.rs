@@ -106,6 +106,20 @@ table! {
         "The contents of all replicas of a range were equal after one entry.";
     COUNTED_BY_SUMS = "counted by sums":
         "Keys were counted without visiting them.";
+    SPLIT_PLANNED = "split planned":
+        "A split was recorded with the IDs of its child.";
+    CHILDREN_CREATED = "children created":
+        "Every voter's node had an empty child, so the split could be proposed.";
+    CHILD_STAGED = "child staged":
+        "The files of a child were linked, and its engine was about to switch to them.";
+    CHILD_SEEDED = "child seeded":
+        "An empty child got the state of its parent.";
+    SPLIT_APPLIED = "split applied":
+        "A parent gave up the upper half of its span.";
+    SPLIT_PUBLISHED = "split published":
+        "The map got both halves of a range.";
+    SPLIT_VOID = "split void":
+        "A planned split was deleted because the members of its range had changed.";
     JOB_VOID = "job found its engine void":
         "A flush or a compaction came to nothing because its engine was destroyed or replaced.";
 }

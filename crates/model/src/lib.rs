@@ -23,7 +23,7 @@ pub use ids::{
 };
 pub use map::{
     ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, MapError,
-    NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole,
+    NodeDescriptor, RangeDescriptor, ReplicaDescriptor, ReplicaRole, Splits,
 };
 pub use position::{hashed_part, position};
 pub use size::{SIZE_UNITS, SizeError, parse_size};

@@ -51,8 +51,16 @@ pub const SESSION_ANSWER_BYTES_MAX: usize = 1_024;
 pub const SESSION_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of ranges of one keyspace at creation.
 pub const RANGES_PER_KEYSPACE_MAX: u32 = 256;
-/// Ranges of a keyspace created without a number of ranges.
+/// Ranges of a keyspace that never splits, and was created without a number of ranges.
 pub const RANGES_PER_KEYSPACE_DEFAULT: u32 = 8;
+/// Maximum number of ranges of one keyspace after splits.
+pub const RANGES_AFTER_SPLITS_MAX: u32 = 4_096;
+/// Size of a range's files above which it splits automatically, bytes (10 GiB).
+pub const RANGE_BYTES_DEFAULT: u64 = 10 << 30;
+/// Smallest size that a keyspace may choose instead, bytes (1 MiB).
+pub const RANGE_BYTES_MIN: u64 = 1 << 20;
+/// Positions of the narrowest span. A lease shares the upper 32 bits of its position with its key.
+pub const SPAN_WIDTH_MIN: u64 = 1 << 32;
 /// Longest name of a keyspace, lock or election, bytes.
 pub const NAME_BYTES_MAX: usize = 255;
 /// Longest failure zone of a node, bytes.

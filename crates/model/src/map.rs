@@ -67,6 +67,40 @@ pub enum KeyspaceKind {
     Etcd,
 }
 
+/// The setting by which the ranges of a keyspace split.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Splits {
+    /// The keyspace keeps its ranges.
+    #[default]
+    Never,
+    /// Ranges split on request.
+    Manual,
+    /// Ranges also split when their size, their load or new nodes call for it.
+    Auto,
+}
+
+impl Splits {
+    /// Whether ranges split at all.
+    pub fn may_split(self) -> bool {
+        self != Self::Never
+    }
+
+    /// Returns the name of the setting in commands and their output.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Never => "never",
+            Self::Manual => "manual",
+            Self::Auto => "auto",
+        }
+    }
+
+    /// Returns the setting with this [name](Splits::name), in any case.
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [Self::Never, Self::Manual, Self::Auto];
+        all.into_iter().find(|splits| splits.name().eq_ignore_ascii_case(name))
+    }
+}
+
 /// Limits of a keyspace besides the size of its data; 0 means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceLimits {
@@ -92,7 +126,7 @@ pub struct KeyspaceDescriptor {
     pub id: KeyspaceId,
     /// Its name. A replacement gives it another one.
     pub name: String,
-    /// Number of ranges at its creation.
+    /// Number of ranges.
     pub ranges: u32,
     /// Replicas per range (limited by the number of nodes).
     pub replication_factor: u32,
@@ -113,6 +147,13 @@ pub struct KeyspaceDescriptor {
     pub suspended: bool,
     /// The name that it was created with, once a replacement has renamed it.
     pub original_name: Option<String>,
+    /// Whether its ranges split.
+    pub splits: Splits,
+    /// Size of a range's files above which it splits automatically; 0 means
+    /// [`RANGE_BYTES_DEFAULT`](crate::limits::RANGE_BYTES_DEFAULT).
+    pub range_bytes: u64,
+    /// The number of ranges to which it is being split on request; 0 means none.
+    pub ranges_requested: u32,
 }
 
 impl KeyspaceDescriptor {
@@ -159,6 +200,8 @@ pub struct RangeDescriptor {
     pub replicas: Vec<ReplicaDescriptor>,
     /// The last known leader; a hint.
     pub leader: Option<NodeId>,
+    /// The range that takes the upper half in a planned split; a hint, until it is published.
+    pub child: Option<Box<RangeDescriptor>>,
 }
 
 impl RangeDescriptor {
@@ -235,12 +278,13 @@ impl ClusterMap {
 
     /// Stores `range`, replacing an older copy; an older or equal copy is ignored.
     ///
-    /// An equal copy only updates the leader hint.
+    /// An equal copy only updates the hints that it has.
     pub fn put_range(&mut self, range: RangeDescriptor) {
         if let Some(known) = self.ranges.get_mut(&range.id) {
             if !range.supersedes(known) {
-                if !known.supersedes(&range) && range.leader.is_some() {
-                    known.leader = range.leader;
+                if !known.supersedes(&range) {
+                    known.leader = range.leader.or(known.leader);
+                    known.child = range.child.or(known.child.take());
                 }
                 return;
             }
@@ -251,6 +295,29 @@ impl ClusterMap {
         }
         self.by_start.insert((range.keyspace, range.span.start), range.id);
         self.ranges.insert(range.id, range);
+    }
+
+    /// Replaces `parent` by its two halves if `epoch`, which one of its replicas has reported,
+    /// shows that the planned split has happened. Returns whether the map has changed.
+    ///
+    /// The result is ahead of range 0. Use it for routing only, and never pass it on as a copy.
+    pub fn anticipate_split(&mut self, parent: RangeId, epoch: RangeEpoch) -> bool {
+        let Some(range) = self.ranges.get_mut(&parent).filter(|range| range.epoch < epoch) else {
+            return false;
+        };
+        let Some(mut child) = range.child.take() else { return false };
+        (range.span.end, range.epoch) = (child.span.start, child.epoch);
+        child.leader = range.leader;
+        if let Some(keyspace) = self.keyspaces.values_mut().find(|one| one.id == child.keyspace) {
+            keyspace.ranges = keyspace.ranges.saturating_add(1);
+        }
+        self.put_range(*child);
+        true
+    }
+
+    /// Returns the range whose planned split creates `child`. Cost: a walk over all ranges.
+    pub fn parent_of(&self, child: RangeId) -> Option<&RangeDescriptor> {
+        self.ranges.values().find(|range| range.child.as_ref().is_some_and(|one| one.id == child))
     }
 
     /// Removes a range that was dropped. Kept for users of the SDK: nodes replace whole maps.
@@ -291,9 +358,10 @@ impl ClusterMap {
     }
 
     /// Returns the keyspace that a range belongs to, if the map has both. Cost: that of
-    /// [`ClusterMap::keyspace_with_id`] and one tree lookup.
+    /// [`ClusterMap::keyspace_with_id`] and one tree lookup; that of [`ClusterMap::parent_of`] for
+    /// a range that is not published.
     pub fn keyspace_of_range(&self, range: RangeId) -> Option<&KeyspaceDescriptor> {
-        self.keyspace_with_id(self.ranges.get(&range)?.keyspace)
+        self.keyspace_with_id(self.ranges.get(&range).or_else(|| self.parent_of(range))?.keyspace)
     }
 
     /// Returns the range of `keyspace` that holds `position`. Cost: two tree lookups.
@@ -345,6 +413,9 @@ mod tests {
                 quota_bytes: 0,
                 limits: KeyspaceLimits::default(),
                 suspended: false,
+                splits: Splits::Manual,
+                range_bytes: 0,
+                ranges_requested: 0,
             },
         );
         for (i, span) in Span::split_ring(count).into_iter().enumerate() {
@@ -356,9 +427,30 @@ mod tests {
                 membership_log: (1, 1),
                 replicas: Vec::new(),
                 leader: None,
+                child: None,
             });
         }
         map
+    }
+
+    #[test]
+    fn planned_split_is_anticipated_only_after_a_higher_epoch_was_seen() {
+        let (mut map, parent, child) = (map_with(2), RangeId(2), RangeId(9));
+        assert!(!map.anticipate_split(parent, RangeEpoch(2)), "no split is planned");
+        let mut planned = map.ranges[&parent].clone();
+        let (lower, span) = planned.span.halves().unwrap();
+        let upper = RangeDescriptor { id: child, span, epoch: RangeEpoch(2), ..planned.clone() };
+        planned.child = Some(Box::new(upper));
+        map.put_range(planned);
+        assert_eq!(map.keyspace_of_range(child).unwrap().name, "default");
+        assert!(!map.anticipate_split(parent, RangeEpoch(1)));
+        assert_eq!(map.lookup("", u64::MAX).unwrap().id, parent);
+
+        assert!(map.anticipate_split(parent, RangeEpoch(2)));
+        assert_eq!(map.lookup("", u64::MAX).unwrap().id, child);
+        assert_eq!(map.lookup("", span.start - 1).unwrap().span, lower);
+        assert_eq!(map.keyspace("").unwrap().ranges, 3);
+        assert!(!map.anticipate_split(parent, RangeEpoch(3)));
     }
 
     #[test]

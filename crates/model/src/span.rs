@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::limits::SPAN_WIDTH_MIN;
+
 /// The arc `[start, end)` of the ring `0..2^64`; `end == 0` means "to the top".
 ///
 /// A span never wraps: `start < end`, or `end == 0`. The whole ring is `[0, 0)`.
@@ -25,6 +27,24 @@ impl Span {
     /// Whether `position` is in the arc.
     pub fn contains(self, position: u64) -> bool {
         position >= self.start && (self.end == 0 || position < self.end)
+    }
+
+    /// Whether every position of `other` is in the arc.
+    pub fn covers(self, other: Self) -> bool {
+        self.contains(other.start) && self.contains(other.end.wrapping_sub(1))
+    }
+
+    /// Returns the number of positions in the arc.
+    pub fn width(self) -> u128 {
+        u128::from(self.end.wrapping_sub(1).wrapping_sub(self.start)) + 1
+    }
+
+    /// Returns the lower and the upper half; `None` if they would be narrower than
+    /// [`SPAN_WIDTH_MIN`].
+    pub fn halves(self) -> Option<(Self, Self)> {
+        let half = u64::try_from(self.width() / 2).ok().filter(|half| *half >= SPAN_WIDTH_MIN)?;
+        let middle = self.start + half;
+        Some((Self { end: middle, ..self }, Self { start: middle, ..self }))
     }
 
     /// Returns `count` equal arcs that cover the ring, in order.
@@ -52,6 +72,18 @@ impl fmt::Display for Span {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn top_of_the_ring_is_halved_down_to_the_narrowest_span() {
+        let (mut span, mut splits) = (Span::ALL, 0);
+        while let Some((lower, upper)) = span.halves() {
+            assert_eq!((lower.start, lower.end, upper.end), (span.start, upper.start, 0));
+            assert_eq!((lower.width(), upper.width()), (span.width() / 2, span.width() / 2));
+            assert!(span.covers(lower) && span.covers(upper) && !upper.covers(span));
+            (span, splits) = (upper, splits + 1);
+        }
+        assert_eq!((span.width(), splits), (u128::from(SPAN_WIDTH_MIN), 32));
+    }
 
     #[test]
     fn equal_arcs_cover_the_ring_without_overlap() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceId, KeyspaceKind,
     KeyspaceLimits, NodeDescriptor, NodeId, RangeDescriptor, RangeEpoch, RangeId,
-    ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span,
+    ReplicaDescriptor, ReplicaId, ReplicaRole, Revision, Span, Splits,
 };
 
 use crate::v1;
@@ -124,6 +124,26 @@ impl From<v1::KeyspaceKind> for KeyspaceKind {
     }
 }
 
+impl From<Splits> for v1::Splits {
+    fn from(splits: Splits) -> Self {
+        match splits {
+            Splits::Never => Self::Never,
+            Splits::Manual => Self::Manual,
+            Splits::Auto => Self::Auto,
+        }
+    }
+}
+
+impl From<v1::Splits> for Splits {
+    fn from(splits: v1::Splits) -> Self {
+        match splits {
+            v1::Splits::Unspecified | v1::Splits::Never => Self::Never,
+            v1::Splits::Manual => Self::Manual,
+            v1::Splits::Auto => Self::Auto,
+        }
+    }
+}
+
 impl From<KeyspaceLimits> for v1::KeyspaceLimits {
     fn from(limits: KeyspaceLimits) -> Self {
         let given = |limit: u64| Some(limit).filter(|limit| *limit > 0);
@@ -160,6 +180,10 @@ impl From<&KeyspaceDescriptor> for v1::Keyspace {
             limits: (k.limits != KeyspaceLimits::default()).then(|| k.limits.into()),
             suspended: k.suspended,
             original_name: k.original_name.clone().unwrap_or_default(),
+            // Absent, as in the records of earlier releases.
+            splits: if k.splits.may_split() { v1::Splits::from(k.splits).into() } else { 0 },
+            range_bytes: k.range_bytes,
+            ranges_requested: k.ranges_requested,
         }
     }
 }
@@ -172,7 +196,7 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
             return Err(bad("keyspace", "name is missing"));
         }
         let history = k.history.ok_or_else(|| bad("keyspace", "history is missing"))?;
-        let compaction = k.compaction().into();
+        let (compaction, splits) = (k.compaction().into(), k.splits().into());
         let kind = v1::KeyspaceKind::try_from(k.kind);
         let kind = kind.map_err(|_| bad("keyspace", "kind is unknown"))?.into();
         Ok(Self {
@@ -188,6 +212,9 @@ impl TryFrom<v1::Keyspace> for KeyspaceDescriptor {
             limits: k.limits.map(Into::into).unwrap_or_default(),
             suspended: k.suspended,
             original_name: Some(k.original_name).filter(|name| !name.is_empty()),
+            splits,
+            range_bytes: k.range_bytes,
+            ranges_requested: k.ranges_requested,
         })
     }
 }
@@ -213,6 +240,7 @@ impl From<&RangeDescriptor> for v1::Range {
             membership_index: r.membership_log.1,
             replicas,
             leader_node_id: r.leader.map_or(0, |n| n.0),
+            child: r.child.as_deref().map(|child| Box::new(child.into())),
         }
     }
 }
@@ -223,6 +251,10 @@ impl TryFrom<v1::Range> for RangeDescriptor {
     fn try_from(r: v1::Range) -> Result<Self, WireError> {
         let span = Span::new(r.start, r.end)
             .ok_or_else(|| bad("range", format!("span {:x}..{:x} is invalid", r.start, r.end)))?;
+        let child = r.child.map(|child| Self::try_from(*child).map(Box::new)).transpose()?;
+        if child.as_ref().is_some_and(|c| span.halves().is_none_or(|(_, upper)| upper != c.span)) {
+            return Err(bad("range", "its child must have the upper half of its span"));
+        }
         let replica = |c: v1::Replica| {
             if c.id == 0 || c.node_id == 0 {
                 return Err(bad("replica", "id must not be 0"));
@@ -238,6 +270,7 @@ impl TryFrom<v1::Range> for RangeDescriptor {
             membership_log: (r.membership_term, r.membership_index),
             replicas: r.replicas.into_iter().map(replica).collect::<Result<_, _>>()?,
             leader: (r.leader_node_id != 0).then_some(NodeId(r.leader_node_id)),
+            child,
         })
     }
 }

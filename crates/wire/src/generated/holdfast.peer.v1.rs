@@ -583,6 +583,12 @@ pub struct NodeReport {
     /// Its replicas that have a bad sector, and still vote.
     #[prost(uint64, repeated, tag = "8")]
     pub unreadable_replica_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The busy share of its least busy reactor in the last minute, in thousandths; absent = unknown.
+    #[prost(uint32, optional, tag = "9")]
+    pub idlest_busy_milli: ::core::option::Option<u32>,
+    /// Its replicas that still have tables with records of another range.
+    #[prost(uint64, repeated, tag = "10")]
+    pub foreign_replica_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedRange {
@@ -597,6 +603,37 @@ pub struct LedRange {
     /// Learners that are connected and close behind.
     #[prost(uint64, repeated, tag = "4")]
     pub caught_up_replica_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Set for ranges that may split.
+    #[prost(message, optional, tag = "5")]
+    pub split: ::core::option::Option<SplitReport>,
+}
+/// The facts on which the split of a range is decided. Shares are in thousandths.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitReport {
+    /// The epoch of the range at its leader.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// The size of the leader's files, including records of other ranges.
+    #[prost(uint64, tag = "2")]
+    pub stored_bytes: u64,
+    /// The nodes of voters that are disconnected or behind.
+    #[prost(uint64, repeated, tag = "3")]
+    pub behind_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// Keys and locks with a lease that the split could part from it.
+    #[prost(uint64, tag = "4")]
+    pub loose_attachments: u64,
+    /// The share of a sample of stored keys that is in the upper half; absent = unknown.
+    #[prost(uint32, optional, tag = "5")]
+    pub upper_keys_milli: ::core::option::Option<u32>,
+    /// The same for a sample of the requests of the last minute.
+    #[prost(uint32, optional, tag = "6")]
+    pub upper_requests_milli: ::core::option::Option<u32>,
+    /// The busy share of the leader's reactor in the last minute.
+    #[prost(uint32, tag = "7")]
+    pub reactor_busy_milli: u32,
+    /// The share of this range among the requests to all ranges of that reactor.
+    #[prost(uint32, tag = "8")]
+    pub reactor_share_milli: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutStepRequest {
@@ -1352,6 +1389,10 @@ pub struct ForwardRead {
     /// Part of a call that the keyspace's rate has admitted: charged to it, but not refused for it.
     #[prost(bool, tag = "21")]
     pub admitted: bool,
+    /// The epoch of the range for which the read was planned; 0 = it names single keys. A replica that
+    /// is behind waits, and one that is ahead refuses.
+    #[prost(uint64, tag = "24")]
+    pub epoch: u64,
     #[prost(
         oneof = "forward_read::Query",
         tags = "10, 11, 12, 13, 15, 16, 17, 18, 19, 20, 22, 23"
@@ -1989,6 +2030,9 @@ pub struct ForwardWatchRequest {
     /// The last change of the cluster's users that the sender knows.
     #[prost(uint64, tag = "12")]
     pub users_revision: u64,
+    /// As in ForwardRead.
+    #[prost(uint64, tag = "13")]
+    pub epoch: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardWatchResponse {

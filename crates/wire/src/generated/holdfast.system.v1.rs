@@ -339,6 +339,78 @@ pub mod move_record {
         }
     }
 }
+/// `sys/splits/<range>`: a requested or planned split of one range. From cluster version 5 on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SplitRecord {
+    /// The epoch of the range before the split.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Index of the membership entry that it was planned on; meaningless without `child`.
+    #[prost(uint64, tag = "2")]
+    pub planned_on: u64,
+    /// The range that takes the upper half, with one replica on the node of each voter; absent = the
+    /// split is only requested.
+    #[prost(message, optional, tag = "3")]
+    pub child: ::core::option::Option<super::super::v1::Range>,
+    #[prost(enumeration = "split_record::Cause", tag = "4")]
+    pub cause: i32,
+    /// The time of the request or decision, milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "5")]
+    pub since_ms: u64,
+}
+/// Nested message and enum types in `SplitRecord`.
+pub mod split_record {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Cause {
+        /// As manual.
+        Unspecified = 0,
+        Manual = 1,
+        /// The keyspace has fewer ranges than were requested.
+        Ranges = 2,
+        Size = 3,
+        Nodes = 4,
+        Load = 5,
+    }
+    impl Cause {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "CAUSE_UNSPECIFIED",
+                Self::Manual => "CAUSE_MANUAL",
+                Self::Ranges => "CAUSE_RANGES",
+                Self::Size => "CAUSE_SIZE",
+                Self::Nodes => "CAUSE_NODES",
+                Self::Load => "CAUSE_LOAD",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+                "CAUSE_MANUAL" => Some(Self::Manual),
+                "CAUSE_RANGES" => Some(Self::Ranges),
+                "CAUSE_SIZE" => Some(Self::Size),
+                "CAUSE_NODES" => Some(Self::Nodes),
+                "CAUSE_LOAD" => Some(Self::Load),
+                _ => None,
+            }
+        }
+    }
+}
 /// `sys/divergences/<id>`: a range whose replicas were found to differ, until they are equal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DivergenceRecord {
@@ -473,6 +545,11 @@ pub struct ReplicaDescriptor {
     /// The compaction of the keyspace's tables; unspecified = leveled.
     #[prost(enumeration = "super::super::v1::Compaction", tag = "8")]
     pub compaction: i32,
+    /// The replica on the same node that seeds this one in a split, and its range; 0 = none does.
+    #[prost(uint64, tag = "9")]
+    pub parent_range_id: u64,
+    #[prost(uint64, tag = "10")]
+    pub parent_replica_id: u64,
 }
 /// `IDENTITY` file of a data directory, with the memory of other nodes.
 #[derive(Clone, PartialEq, ::prost::Message)]

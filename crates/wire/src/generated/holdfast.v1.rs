@@ -165,6 +165,9 @@ pub struct ErrorInfo {
     /// restored or has been replaced. The node is healthy, and the name may pass to another keyspace.
     #[prost(bool, tag = "10")]
     pub suspended: bool,
+    /// If `ERROR_CODE_NOT_HERE` means that the range has split, its current epoch. 0 otherwise.
+    #[prost(uint64, tag = "11")]
+    pub range_epoch: u64,
 }
 /// The consistency guarantee of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -5805,6 +5808,10 @@ pub struct InitRequest {
     /// fewer nodes.
     #[prost(uint32, tag = "2")]
     pub replication_factor: u32,
+    /// Whether the ranges of the keyspace `default` split. It starts with one range if they may, and
+    /// with eight otherwise. Ignored if a node does not support cluster version 5.
+    #[prost(enumeration = "Splits", tag = "3")]
+    pub splits: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitResponse {
@@ -5876,6 +5883,10 @@ pub struct Range {
     /// A hint at the current leader, or 0 if unknown.
     #[prost(uint64, tag = "9")]
     pub leader_node_id: u64,
+    /// Set in the map while this range is being split: the range that takes the upper half of the
+    /// span. It may not exist yet. Once this range reports a higher `epoch`, the split has happened.
+    #[prost(message, optional, boxed, tag = "10")]
+    pub child: ::core::option::Option<::prost::alloc::boxed::Box<Range>>,
 }
 /// The retention policy for old versions of the keys in a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5938,6 +5949,17 @@ pub struct Keyspace {
     /// The name that the keyspace was created with, or empty if no replacement has ever renamed it.
     #[prost(string, tag = "12")]
     pub original_name: ::prost::alloc::string::String,
+    /// Whether the ranges split.
+    #[prost(enumeration = "Splits", tag = "13")]
+    pub splits: i32,
+    /// The size of a range's files above which it splits automatically, or 0 for the default of
+    /// 10 GiB.
+    #[prost(uint64, tag = "14")]
+    pub range_bytes: u64,
+    /// The number of ranges that was requested with `AlterKeyspace`, or 0. The widest ranges split
+    /// until `ranges` reaches it.
+    #[prost(uint32, tag = "15")]
+    pub ranges_requested: u32,
 }
 /// The key quota and rate limits of a keyspace. A limit that is unset or 0 does not apply. Requests
 /// above a rate limit fail with `ERROR_CODE_OVERLOADED`, except for deletes, releases and
@@ -6061,6 +6083,10 @@ pub struct ReplicaStatus {
     /// Whether the range rejects clients on purpose. See `Backup.Suspend`.
     #[prost(bool, tag = "22")]
     pub suspended: bool,
+    /// The size of the tables that still contain records of the other half after a split. Compactions
+    /// rewrite them in the background.
+    #[prost(uint64, tag = "23")]
+    pub foreign_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -6101,9 +6127,9 @@ pub struct StatusResponse {
     /// `cluster_version` until an upgrade is finalized.
     #[prost(uint32, tag = "13")]
     pub newest_version: u32,
-    /// Ranges that need to gain or lose replicas but cannot do so yet. The node reports those that it
-    /// decides on, as the leader of the range or of the system range. These waits do not keep clients
-    /// from using the cluster.
+    /// Ranges that need to split, or to gain or lose replicas, but cannot do so yet. The node reports
+    /// those that it decides on, as the leader of the range or of the system range. These waits do not
+    /// keep clients from using the cluster.
     #[prost(message, repeated, tag = "14")]
     pub waits: ::prost::alloc::vec::Vec<RangeWait>,
     /// Statistics of the node. Unset if the node runs an older version.
@@ -6146,7 +6172,7 @@ pub struct NodeFigures {
     #[prost(uint64, tag = "6")]
     pub lag_bytes: u64,
 }
-/// A range whose replica change is blocked.
+/// A range whose split or replica change is blocked.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeWait {
     #[prost(uint64, tag = "1")]
@@ -6191,8 +6217,8 @@ pub struct CreateKeyspaceRequest {
     /// 1 to 255 characters from `a-z`, `0-9`, `.`, `_` and `-`. It must not start with a dot.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The number of ranges, a power of two from 1 to 256. 0 selects the default of 8. An etcd
-    /// keyspace always has one range.
+    /// The initial number of ranges, a power of two from 1 to 256. 0 selects 1 if the ranges may
+    /// split, and 8 otherwise. An etcd keyspace always has one range.
     #[prost(uint32, tag = "2")]
     pub ranges: u32,
     /// The number of replicas of each range, or 0 for the cluster's default.
@@ -6217,6 +6243,16 @@ pub struct CreateKeyspaceRequest {
     /// cluster version 5.
     #[prost(bool, tag = "9")]
     pub suspended: bool,
+    /// Whether the ranges split. Those of an etcd keyspace never do. Splits require cluster version 5.
+    #[prost(enumeration = "Splits", tag = "10")]
+    pub splits: i32,
+    /// As in `Keyspace`: 0, or at least 1 MiB.
+    #[prost(uint64, tag = "11")]
+    pub range_bytes: u64,
+    /// Whether `splits` is only a preference, which is ignored if the cluster version or the kind of
+    /// the keyspace does not allow it.
+    #[prost(bool, tag = "12")]
+    pub splits_optional: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateKeyspaceResponse {
@@ -6240,6 +6276,16 @@ pub struct AlterKeyspaceRequest {
     /// Limits that are unset remain unchanged, and 0 removes a limit.
     #[prost(message, optional, tag = "5")]
     pub limits: ::core::option::Option<KeyspaceLimits>,
+    /// Whether the ranges split. `SPLITS_NEVER` withdraws the splits that have not begun.
+    #[prost(enumeration = "Splits", optional, tag = "6")]
+    pub splits: ::core::option::Option<i32>,
+    /// As in `Keyspace`. 0 restores the default.
+    #[prost(uint64, optional, tag = "7")]
+    pub range_bytes: ::core::option::Option<u64>,
+    /// The number of ranges, from the current number to 4,096. The widest ranges split in the
+    /// background until it is reached. The ranges of the keyspace must be allowed to split.
+    #[prost(uint32, optional, tag = "8")]
+    pub ranges: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AlterKeyspaceResponse {
@@ -6308,6 +6354,46 @@ pub struct MovesResponse {
     /// has moved since. Only the node that cancelled a move, as leader of the system range, lists it.
     #[prost(message, repeated, tag = "3")]
     pub cancelled: ::prost::alloc::vec::Vec<CancelledMove>,
+    /// The splits that are requested or in progress.
+    #[prost(message, repeated, tag = "4")]
+    pub splits: ::prost::alloc::vec::Vec<Split>,
+}
+/// A split that is requested or in progress.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Split {
+    /// The range that splits. It keeps its ID and the lower half of its span.
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The name of the keyspace that the range belongs to.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The epoch of the range before the split.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The range that takes the upper half, or 0 if the split has not begun.
+    #[prost(uint64, tag = "4")]
+    pub child_range_id: u64,
+    /// One of `manual`, `ranges`, `size`, `nodes` and `load`.
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+    /// The time of the request or decision, in milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "6")]
+    pub since_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitRangeRequest {
+    #[prost(uint64, tag = "1")]
+    pub range_id: u64,
+    /// The epoch of the range that the caller has seen, or 0 for the current one. If the range has
+    /// split since then, nothing happens, so that a retry does not split it again.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitRangeResponse {
+    /// The requested split. It has finished when the map shows the range with a higher epoch.
+    #[prost(message, optional, tag = "1")]
+    pub split: ::core::option::Option<Split>,
 }
 /// A move that the cluster gave up. The replica stays where it was.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6635,6 +6721,44 @@ pub struct ReplaceKeyspaceResponse {
     /// The name that the replaced keyspace has now, or empty if there is none.
     #[prost(string, tag = "2")]
     pub replaced: ::prost::alloc::string::String,
+}
+/// Whether the ranges of a keyspace split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Splits {
+    /// The same as `SPLITS_NEVER`.
+    Unspecified = 0,
+    /// The keyspace keeps its ranges.
+    Never = 1,
+    /// Ranges split on request.
+    Manual = 2,
+    /// Ranges split on request, and by themselves when their size, their load or new nodes call for
+    /// it.
+    Auto = 3,
+}
+impl Splits {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SPLITS_UNSPECIFIED",
+            Self::Never => "SPLITS_NEVER",
+            Self::Manual => "SPLITS_MANUAL",
+            Self::Auto => "SPLITS_AUTO",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SPLITS_UNSPECIFIED" => Some(Self::Unspecified),
+            "SPLITS_NEVER" => Some(Self::Never),
+            "SPLITS_MANUAL" => Some(Self::Manual),
+            "SPLITS_AUTO" => Some(Self::Auto),
+            _ => None,
+        }
+    }
 }
 /// The LSM compaction strategy, which determines how the storage engine merges its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7129,8 +7253,8 @@ pub mod cluster_client {
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "FinalizeUpgrade"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the replica moves in progress and the membership state of the nodes, as far as this node
-        /// knows them.
+        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
+        /// this node knows them.
         pub async fn moves(
             &mut self,
             request: impl tonic::IntoRequest<super::MovesRequest>,
@@ -7175,6 +7299,32 @@ pub mod cluster_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("holdfast.v1.Cluster", "MoveReplica"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
+        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
+        pub async fn split_range(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SplitRangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SplitRangeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/holdfast.v1.Cluster/SplitRange",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("holdfast.v1.Cluster", "SplitRange"));
             self.inner.unary(req, path, codec).await
         }
         /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
@@ -7498,8 +7648,8 @@ pub mod cluster_server {
             tonic::Response<super::FinalizeUpgradeResponse>,
             tonic::Status,
         >;
-        /// Lists the replica moves in progress and the membership state of the nodes, as far as this node
-        /// knows them.
+        /// Lists the replica moves and splits in progress and the membership state of the nodes, as far as
+        /// this node knows them.
         async fn moves(
             &self,
             request: tonic::Request<super::MovesRequest>,
@@ -7511,6 +7661,15 @@ pub mod cluster_server {
             request: tonic::Request<super::MoveReplicaRequest>,
         ) -> std::result::Result<
             tonic::Response<super::MoveReplicaResponse>,
+            tonic::Status,
+        >;
+        /// Requests that a range be split in the middle of its span. Returns when the request is recorded.
+        /// The split may have to wait; `Moves` shows its progress. Requires cluster version 5.
+        async fn split_range(
+            &self,
+            request: tonic::Request<super::SplitRangeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SplitRangeResponse>,
             tonic::Status,
         >;
         /// Starts moving all replicas off a node. Returns when the node is marked as draining. If the
@@ -7977,6 +8136,25 @@ pub mod cluster_server {
                     }
                     let settings = crate::unary::Settings {
                         shape: Some(&crate::shape::HOLDFAST_V1_MOVEREPLICAREQUEST),
+                        max_decoding_message_size: self.max_decoding_message_size,
+                        max_encoding_message_size: self.max_encoding_message_size,
+                    };
+                    crate::unary::serve::<Method, T, B>(self.inner.clone(), settings, req)
+                }
+                "/holdfast.v1.Cluster/SplitRange" => {
+                    struct Method;
+                    impl<T: Cluster> crate::unary::Method<T> for Method {
+                        type Request = super::SplitRangeRequest;
+                        type Response = super::SplitRangeResponse;
+                        fn call(
+                            service: &T,
+                            request: tonic::Request<Self::Request>,
+                        ) -> crate::unary::Answer<'_, Self::Response> {
+                            <T as Cluster>::split_range(service, request)
+                        }
+                    }
+                    let settings = crate::unary::Settings {
+                        shape: Some(&crate::shape::HOLDFAST_V1_SPLITRANGEREQUEST),
                         max_decoding_message_size: self.max_decoding_message_size,
                         max_encoding_message_size: self.max_encoding_message_size,
                     };
