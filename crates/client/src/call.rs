@@ -228,6 +228,7 @@ headerless!(
     DropKeyspaceResponse,
     MovesResponse,
     MoveReplicaResponse,
+    SplitRangeResponse,
     DrainNodeResponse,
     RemoveNodeResponse,
     MaintainNodeResponse,

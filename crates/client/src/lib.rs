@@ -104,7 +104,7 @@ pub use client::{Client, ClientBuilder};
 pub use cluster::{
     Cluster, Founded, KeyspaceChanges, KeyspaceOptions, LimitChanges, NodeStatus, ReplicaStatus,
 };
-pub use cluster::{Move, Moves, NodeStanding};
+pub use cluster::{Move, Moves, NodeStanding, Split, SplitChanges};
 pub use counter::{COUNTER_SHARDS_MAX, Counter};
 pub use election::{Election, Leader, Leaders, Leadership};
 pub use endpoint::{parse_endpoint, wants_encryption};
@@ -115,7 +115,7 @@ pub use environment::Environment as Doors;
 pub use error::Error;
 pub use holdfast_model::{
     ClusterId, ClusterMap, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, LeaseId,
-    NodeId, RangeId, Revision,
+    NodeId, RangeEpoch, RangeId, Revision, Splits,
 };
 pub use lease::{GrantLease, KeepAlive, Lease, LeaseState};
 pub use lock::{Lock, LockGuard, LockState};

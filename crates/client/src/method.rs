@@ -73,6 +73,8 @@ methods! {
     CLUSTER_MOVES = "/holdfast.v1.Cluster/Moves": MovesRequest -> MovesResponse;
     CLUSTER_MOVE_REPLICA = "/holdfast.v1.Cluster/MoveReplica":
         MoveReplicaRequest -> MoveReplicaResponse;
+    CLUSTER_SPLIT_RANGE = "/holdfast.v1.Cluster/SplitRange":
+        SplitRangeRequest -> SplitRangeResponse;
     CLUSTER_DRAIN_NODE = "/holdfast.v1.Cluster/DrainNode":
         DrainNodeRequest -> DrainNodeResponse;
     CLUSTER_REMOVE_NODE = "/holdfast.v1.Cluster/RemoveNode":

@@ -1,6 +1,7 @@
 //! Cluster administration: founding, map, status, keyspaces, leadership.
 
 mod nodes;
+mod splits;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use holdfast_model::{
     ClusterId, ClusterMap, Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits,
-    NodeId, RangeId,
+    NodeId, RangeId, Splits,
 };
 use holdfast_runtime::sleep;
 use holdfast_wire::v1::{self, ErrorCode};
@@ -24,6 +25,7 @@ use crate::method::{self, Method};
 use crate::transport::{Connection, Failure};
 
 pub use nodes::{Move, Moves, NodeStanding};
+pub use splits::{Split, SplitChanges};
 
 /// Minimum default time limit of calls that change the cluster.
 const CHANGE_PATIENCE: Duration = Duration::from_secs(30);
@@ -38,8 +40,9 @@ const TRY_PAUSE: Duration = Duration::from_millis(4);
 /// The settings of a new keyspace. Fields left at their default use the cluster's defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceOptions {
-    /// The number of ranges, a power of two from 1 to 256. 0 means 8, or 1 for an etcd keyspace,
-    /// which always has one range.
+    /// The number of ranges, a power of two from 1 to 256. 0 means one range that splits
+    /// automatically, or 8 if the keyspace never splits (see [`Cluster::splits`]). An etcd keyspace
+    /// always has one range.
     pub ranges: u32,
     /// The number of replicas of each range. 0 means the cluster's default.
     pub replication_factor: u32,
@@ -100,7 +103,8 @@ impl Client {
     /// ```
     pub fn cluster(&self) -> Cluster {
         let limits = KeyspaceLimits::default();
-        Cluster { client: self.clone(), patience: None, quota_bytes: 0, limits }
+        let splitting = SplitChanges::default();
+        Cluster { client: self.clone(), patience: None, quota_bytes: 0, limits, splitting }
     }
 }
 
@@ -111,6 +115,8 @@ pub struct Cluster {
     patience: Option<Duration>,
     quota_bytes: u64,
     limits: KeyspaceLimits,
+    /// The settings for splits that the caller has chosen for new keyspaces.
+    splitting: SplitChanges,
 }
 
 /// The response to [`Cluster::init`].
@@ -208,6 +214,10 @@ impl Cluster {
     /// consists of that node alone. A `replication_factor` of 0 means 3, or less if there are fewer
     /// nodes.
     ///
+    /// The keyspace `default` starts with one range that splits automatically, unless
+    /// [`Cluster::splits`] says otherwise. If a node runs a version without splits, it gets 8
+    /// ranges that never split, which [`KeyspaceDescriptor::splits`] shows.
+    ///
     /// # Errors
     /// * [`Error::FailedPrecondition`] if one of the nodes already belongs to a cluster.
     /// * [`Error::Unknown`] if the outcome is unknown. Call this method again: if the cluster was
@@ -218,7 +228,8 @@ impl Cluster {
         replication_factor: u32,
     ) -> Result<Founded, Error> {
         let peer_addresses = peer_addresses.to_vec();
-        let request = v1::InitRequest { peer_addresses, replication_factor };
+        let splits = v1::Splits::from(self.splitting.splits.unwrap_or(Splits::Auto)).into();
+        let request = v1::InitRequest { peer_addresses, replication_factor, splits };
         let seed = self.client.inner.cache.pool.first_seed().cloned();
         let seed = seed.ok_or(Error::Closed)?;
         let kind = Kind::Recognised;
@@ -346,13 +357,15 @@ impl Cluster {
 
     /// Creates a keyspace, and waits until all its ranges are available.
     ///
-    /// `ranges` is a power of two from 1 to 256, or 0 for the default of 8. A `replication_factor`
-    /// of 0 means the cluster's default. If `history` is `None`, old versions are retained for 10
-    /// minutes.
+    /// `ranges` is a power of two from 1 to 256, or 0 for one range that splits automatically (see
+    /// [`Cluster::splits`]). A `replication_factor` of 0 means the cluster's default. If `history`
+    /// is `None`, old versions are retained for 10 minutes.
     ///
     /// # Errors
     /// * [`Error::AlreadyExists`] if the name is in use.
     /// * [`Error::Invalid`] if the name or a setting is invalid.
+    /// * [`Error::Unimplemented`] if the keyspace was created by a node of an older version, which
+    ///   has ignored [`Cluster::splits`] or [`Cluster::range_bytes`].
     /// * [`Error::Unknown`] if the keyspace may have been created. Check the cluster map.
     pub async fn create_keyspace(
         &self,
@@ -375,6 +388,8 @@ impl Cluster {
         name: &str,
         options: KeyspaceOptions,
     ) -> Result<KeyspaceDescriptor, Error> {
+        let chosen = self.splitting.splits;
+        let preferred = (options.ranges == 0).then_some(Splits::Auto);
         let request = v1::CreateKeyspaceRequest {
             name: name.to_owned(),
             ranges: options.ranges,
@@ -385,9 +400,12 @@ impl Cluster {
             quota_bytes: self.quota_bytes,
             limits: (self.limits != KeyspaceLimits::default()).then(|| self.limits.into()),
             suspended: false,
+            splits: chosen.or(preferred).map_or(v1::Splits::Unspecified, Into::into).into(),
+            range_bytes: self.splitting.range_bytes.unwrap_or_default(),
+            splits_optional: chosen.is_none() && preferred.is_some(),
         };
         let answer = self.change(&method::KEYSPACE_CREATE, &request, Kind::Once).await?;
-        descriptor(answer.keyspace)
+        self.splitting.confirm(descriptor(answer.keyspace)?, "created")
     }
 
     /// Changes how long a keyspace retains old versions.
@@ -414,16 +432,7 @@ impl Cluster {
         name: &str,
         changes: KeyspaceChanges,
     ) -> Result<KeyspaceDescriptor, Error> {
-        let request = v1::AlterKeyspaceRequest {
-            name: name.to_owned(),
-            history: changes.history.map(Into::into),
-            quota_bytes: changes.quota_bytes,
-            replication_factor: changes.replication_factor,
-            limits: changes.limits.message(),
-        };
-        // Repeating the change has no further effect.
-        let answer = self.change(&method::KEYSPACE_ALTER, &request, Kind::Recognised).await?;
-        descriptor(answer.keyspace)
+        self.alter_keyspace_with_splits(name, changes, SplitChanges::default()).await
     }
 
     /// Drops a keyspace and all its data, and waits until none of its ranges can serve requests.

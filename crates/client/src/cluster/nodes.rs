@@ -59,6 +59,10 @@ impl Cluster {
     /// Returns [`Error::Unimplemented`] if the responding node runs an older version without this
     /// request.
     pub async fn moves(&self) -> Result<Moves, Error> {
+        Ok(self.ask_for_moves().await?.into())
+    }
+
+    pub(super) async fn ask_for_moves(&self) -> Result<v1::MovesResponse, Error> {
         let plan = Plan {
             target: Target::Anyone,
             prefer: Prefer::Nearest,
@@ -68,7 +72,7 @@ impl Cluster {
         };
         let request = v1::MovesRequest {};
         let answer = self.client.inner.call(&method::CLUSTER_MOVES, &request, plan).await;
-        Ok(answer.map_err(|ended| ended.error)?.into())
+        answer.map_err(|ended| ended.error)
     }
 
     /// Moves the replica of `range` from the node `from` to the node `to`, or to the most suitable
