@@ -266,6 +266,10 @@ impl File for Defended {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
+
+    fn links(&self) -> io::Result<u64> {
+        self.file.links()
+    }
 }
 
 impl Disk for Ballast {

@@ -109,6 +109,10 @@ pub trait File: Send + Sync + Debug {
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
 
+    /// Returns the number of names that the file has: more than 1 after [`Disk::hard_link`], 0 once
+    /// the last one is removed. A write through any of them changes the content of all.
+    fn links(&self) -> io::Result<u64>;
+
     /// Whether the file has no content.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
@@ -126,7 +130,8 @@ pub trait Disk: Send + Sync + Debug {
     /// Atomically renames a file or directory, replacing a file of that name.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives the file a second name.
+    /// Gives the file a second name, which is durable once its directory is synced. Some file
+    /// systems cannot; see [`refuses_links`].
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Deletes a file name.
@@ -221,6 +226,13 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
 /// both pass, and neither says anything about the data on the disk.
 pub fn lacks_room(error: &io::Error) -> bool {
     is_full(error) || lacks_descriptor(error)
+}
+
+/// Whether `error` of [`Disk::hard_link`] means that the file cannot have another name there, while
+/// a copy of it may work.
+pub fn refuses_links(error: &io::Error) -> bool {
+    let code = error.raw_os_error().map(Errno::from_raw_os_error);
+    matches!(code, Some(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS | Errno::MLINK | Errno::XDEV))
 }
 
 /// Whether `error` means that the file system is full, or that a quota is used up.

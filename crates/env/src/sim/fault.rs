@@ -54,6 +54,8 @@ pub enum Effect {
     Enospc,
     /// Opening: fails with EMFILE, nothing done.
     Emfile,
+    /// Link: fails with EPERM, as on a file system without hard links.
+    Eperm,
     /// Write: the first `bytes` get through, then ENOSPC.
     ShortWrite {
         /// The number of bytes written.
@@ -85,6 +87,7 @@ impl Effect {
             Self::Eio => Some(eio()),
             Self::Enospc => Some(enospc()),
             Self::Emfile => Some(Errno::MFILE.into()),
+            Self::Eperm => Some(Errno::PERM.into()),
             _ => None,
         }
     }

@@ -132,6 +132,10 @@ impl File for SimFile {
         self.disk
             .change(Operation::Look, &self.path, |state| Ok(state.tree.content(self.inode)?.len()))
     }
+
+    fn links(&self) -> io::Result<u64> {
+        self.disk.change(Operation::Look, &self.path, |state| Ok(state.tree.links(self.inode)))
+    }
 }
 
 /// The exclusive lock of a file while `is_held`; always a handle of the file as well.

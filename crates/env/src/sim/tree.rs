@@ -185,6 +185,15 @@ impl Tree {
         Ok(())
     }
 
+    /// Returns the number of names that a file has now, durable or not.
+    pub(super) fn links(&self, inode: Inode) -> u64 {
+        let directories = self.nodes.values().filter_map(|node| match node {
+            Node::Directory(directory) => Some(directory),
+            Node::File(_) => None,
+        });
+        directories.flat_map(|d| d.live.values()).filter(|named| **named == inode).count() as u64
+    }
+
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
         let inode = self.find_file(path)?;
         let from = self.place(path)?;

@@ -99,14 +99,16 @@ fn a_file_lives_until_its_last_name_and_handle_are_gone() {
     on_both(|disk, dir| {
         disk.replace(&dir.join("a"), b"text").unwrap();
         let handle = disk.open(&dir.join("a"), OpenMode::Read).unwrap();
+        assert_eq!(handle.links().unwrap(), 1);
         disk.hard_link(&dir.join("a"), &dir.join("b")).unwrap();
+        assert_eq!(handle.links().unwrap(), 2);
         let taken = disk.hard_link(&dir.join("a"), &dir.join("b")).unwrap_err();
         assert_eq!(taken.kind(), ErrorKind::AlreadyExists);
         disk.remove_file(&dir.join("a")).unwrap();
         assert_eq!(disk.read(&dir.join("b")).unwrap(), b"text");
         disk.remove_file(&dir.join("b")).unwrap();
         assert!(!disk.exists(&dir.join("b")).unwrap());
-        assert_eq!(handle.len().unwrap(), 4);
+        assert_eq!((handle.len().unwrap(), handle.links().unwrap()), (4, 0));
     });
 }
 

@@ -360,3 +360,26 @@ fn a_watcher_takes_images_between_any_two_calls_and_the_disk_goes_on() {
     assert_eq!(disk.image(0, 1).read(path).unwrap(), b"durable");
     assert_eq!(disk.read(path).unwrap(), b"moreble");
 }
+
+#[test]
+fn linked_file_takes_space_once_and_is_shared_after_a_power_cut() {
+    let disk = disk();
+    disk.create_dir_all(path("/e")).unwrap();
+    disk.sync_dir(path("/")).unwrap();
+    disk.replace(path("/d/a"), &[7; 10_000]).unwrap();
+    let free = disk.space(path("/")).unwrap();
+    disk.hard_link(path("/d/a"), path("/e/b")).unwrap();
+    assert_eq!(disk.space(path("/")).unwrap(), free);
+    let links = |disk: &SimDisk| disk.open(path("/d/a"), OpenMode::Read).unwrap().links().unwrap();
+    assert_eq!(links(&disk.image(0, 1)), 1, "the name is not durable yet");
+
+    disk.sync_dir(path("/e")).unwrap();
+    let image = disk.image(0, 1);
+    assert_eq!(links(&image), 2);
+    image.truncate(path("/d/a"), 5).unwrap();
+    assert_eq!(image.read(path("/e/b")).unwrap(), [7; 5]);
+    assert_eq!(disk.read(path("/e/b")).unwrap().len(), 10_000, "an image is a disk of its own");
+
+    disk.remove_file(path("/d/a")).unwrap();
+    assert_eq!(disk.space(path("/")).unwrap(), free, "the other name keeps the content");
+}
