@@ -12,8 +12,8 @@
 //! ```text
 //! header:
 //!   0  magic     8 bytes
-//!   8  version   u32
-//!  12  zero      u32
+//!   8  version   u32   2 if the range had split, else 1
+//!  12  epoch     u32   of the span it was written with; zero in version 1
 //!  16  birth     u128
 //!  32  checksum  u64   xxh3 of [0, 32), seeded by birth id and offset 0
 //! stored blocks from 40 on, one per value (`table/format.rs`)
@@ -42,10 +42,14 @@ use crate::limits::VALUE_BYTES_MAX;
 use crate::options::Compression;
 use crate::shared::BlockKey;
 use crate::sink::{Pace, Sink};
+use crate::span::FIRST_EPOCH;
 use crate::table::{FileDescriptor, Fill, Handle, Home, missing_is_corrupt, read_block};
 
 const MAGIC: &[u8; 8] = b"HFBLOBS\n";
-const VERSION: u32 = 1;
+/// The newest version of the format.
+const VERSION: u32 = 2;
+/// The version of files without an epoch, which binaries without splits can read.
+const VERSION_UNSPLIT: u32 = 1;
 /// Bytes of a header.
 pub(crate) const HEADER_BYTES: usize = 40;
 /// Bytes of a reference.
@@ -95,6 +99,7 @@ pub(crate) struct BlobFile {
     path: PathBuf,
     home: Home,
     opened_as: u64,
+    span_epoch: u64,
     is_obsolete: AtomicBool,
 }
 
@@ -108,13 +113,20 @@ impl BlobFile {
         }
         let mut header = [0; HEADER_BYTES];
         file.read_exact_at(&mut header, 0).map_err(|e| missing_is_corrupt(e, &path, "read"))?;
-        if header[..] != encode_header(descriptor.birth)[..] {
+        let span_epoch = claimed_epoch(&header).unwrap_or(0);
+        if header[..] != encode_header(descriptor.birth, span_epoch)[..] {
             let other = "blob file is not the one listed in the manifest";
             return Err(newer(&path, &header).unwrap_or_else(|| Error::corrupt(&path, 0, other)));
         }
         let opened_as = home.shared.next_opening();
         home.shared.keep_open(opened_as, file);
-        Ok(Self { descriptor, path, home, opened_as, is_obsolete: AtomicBool::new(false) })
+        let is_obsolete = AtomicBool::new(false);
+        Ok(Self { descriptor, path, home, opened_as, span_epoch, is_obsolete })
+    }
+
+    /// Returns the epoch of the span it was written with; 0 if the range had never split.
+    pub(crate) fn span_epoch(&self) -> u64 {
+        self.span_epoch
     }
 
     pub(crate) fn descriptor(&self) -> &FileDescriptor {
@@ -205,7 +217,12 @@ impl Drop for BlobFile {
 /// Returns the birth id in a header whose checksum is right, for callers without a manifest.
 pub(crate) fn claimed_birth(header: &[u8]) -> Option<BirthId> {
     let birth = Decoder::new(header.get(16..)?).u128()?;
-    (header == encode_header(birth)).then_some(birth)
+    (header == encode_header(birth, claimed_epoch(header)?)).then_some(birth)
+}
+
+/// Returns the epoch in a header, without verifying it.
+fn claimed_epoch(header: &[u8]) -> Option<u64> {
+    Decoder::new(header.get(12..)?).u32().map(u64::from)
 }
 
 /// Returns an error if a newer program wrote the file. The fields read here keep their places in
@@ -219,11 +236,15 @@ pub(crate) fn newer(path: &Path, header: &[u8]) -> Option<Error> {
     (sum == checksum::at(birth, 0, covered)).then_some(Error::Newer { path, found, known: VERSION })
 }
 
-fn encode_header(birth: BirthId) -> Vec<u8> {
+fn encode_header(birth: BirthId, span_epoch: u64) -> Vec<u8> {
+    let (version, epoch) = match span_epoch > FIRST_EPOCH {
+        true => (VERSION, u32::try_from(span_epoch).expect("each epoch halves a span of 64 bits")),
+        false => (VERSION_UNSPLIT, 0),
+    };
     let mut out = Vec::with_capacity(HEADER_BYTES);
     out.extend_from_slice(MAGIC);
-    out.put_u32(VERSION);
-    out.put_u32(0);
+    out.put_u32(version);
+    out.put_u32(epoch);
     out.put_u128(birth);
     let checksum = checksum::at(birth, 0, &out);
     out.put_u64(checksum);
@@ -242,11 +263,12 @@ impl BlobWriter {
         path: &Path,
         number: u64,
         birth: BirthId,
+        span_epoch: u64,
         compression: Compression,
         pace: Pace,
     ) -> Result<Self> {
         let mut sink = Sink::create(disk, path, number, birth, pace)?;
-        sink.append(&encode_header(birth));
+        sink.append(&encode_header(birth, span_epoch));
         Ok(Self { sink, compression })
     }
 
@@ -272,6 +294,15 @@ impl BlobWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn header_has_version_2_only_after_a_split() {
+        assert_eq!(encode_header(7, 1), encode_header(7, 0));
+        assert_eq!(encode_header(7, 1)[..17], *b"HFBLOBS\n\x01\0\0\0\0\0\0\0\x07");
+        let split = encode_header(7, 3);
+        assert_eq!(split[..17], *b"HFBLOBS\n\x02\0\0\0\x03\0\0\0\x07");
+        assert_eq!((claimed_birth(&split), claimed_epoch(&split)), (Some(7), Some(3)));
+    }
 
     #[test]
     fn reference_is_read_as_it_was_written_and_a_cut_one_is_refused() {

@@ -14,11 +14,12 @@ use crate::early::restore_weights;
 use crate::error::{Error, Result};
 use crate::held::HeldState;
 use crate::jobs::{Job, next_compaction, next_flush, next_job};
+use crate::links;
 use crate::open::open_tree;
 use crate::options::EngineOptions;
 use crate::read::{
     Direction, IsWanted, KeyRange, List, Scan, VersionCursor, VersionQuery, collect_changes,
-    collect_versions, count_keys, get_many,
+    collect_versions, count_keys, get_many, sample_keys,
 };
 use crate::replace::{self, Verified};
 use crate::scrub::Scrubber;
@@ -399,19 +400,23 @@ impl Engine {
         self.tree.watermarks.set(compacted.0, since, self.durable_point());
     }
 
-    /// Lets flushes and compactions drop the data keys for which `owns` returns false, because a
-    /// part of the range moved away. Readers must hide these keys themselves; the engine returns
-    /// them until they are dropped, in no particular order.
+    /// Lets flushes and compactions drop the keys for which `owns` returns false, because a part of
+    /// the range moved away, and rewrites all older files in the background. Readers must hide
+    /// these keys themselves: until all are dropped, the engine may return any of their records.
+    ///
+    /// A range that never split has `epoch` 1, and `owns` is then asked only about data keys. Each
+    /// further epoch has half the span of the one before.
     ///
     /// `since` is the index of the log entry that changed the span for the `epoch`-th time; a
     /// span of an epoch at or below the one in force is ignored. Must be called again after
     /// every opening, and before that entry is published. Later entries write no foreign keys.
     pub fn set_span(&self, epoch: u64, since: LogIndex, owns: Owns) {
         let _writer = self.tree.writer.lock();
-        let is_newer = self.tree.span.load().as_ref().is_none_or(|span| span.epoch < epoch);
-        if is_newer {
-            self.tree.state.load().memtables().for_each(|memtable| memtable.note_span(&*owns));
-            self.tree.span.store(Some(Arc::new(SpanFilter { epoch, since, owns })));
+        let earlier = self.tree.span.load_full();
+        if earlier.as_ref().is_none_or(|span| span.epoch < epoch) {
+            let owns_data = |key: &[u8]| owns(Family::Data, key);
+            self.tree.state.load().memtables().for_each(|memtable| memtable.note_span(&owns_data));
+            self.tree.span.store(Some(Arc::new(SpanFilter { epoch, since, owns, earlier })));
             self.tree.forget_rows();
         }
     }
@@ -507,6 +512,36 @@ impl Engine {
     /// Pins the durable state, without the memtables, until the snapshot is dropped.
     pub fn pin(&self) -> Snapshot {
         Snapshot::new(&self.tree)
+    }
+
+    /// Stages the durable state for another engine on the same disk, which then calls
+    /// [`Engine::switch_to`]. `dir`, a [`staging_dir`](crate::staging_dir) of that engine, is
+    /// emptied and gets hard links to all files, or verified copies if the file system has no
+    /// links. One more table holds `batch`, and the staged state is at `point`.
+    ///
+    /// This engine stays as it is. Waits for the disk. Cost: a link per file, and four syncs.
+    ///
+    /// # Panics
+    /// If `batch` changes data, if its records are not numbered from the durable point to `point`,
+    /// or if `point` is before the durable point.
+    ///
+    /// # Errors
+    /// [`Error::Unflushed`] if a memtable has records; [`Error::Void`]; environment and corruption
+    /// errors. Nothing is staged then, and the call can be repeated.
+    pub fn stage_links(&self, dir: &Path, batch: Batch, point: ReadPoint) -> Result<Verified> {
+        links::stage(&self.tree, dir, &batch, point)
+    }
+
+    /// Returns up to `count` data keys, spread about evenly over the stored bytes, foreign and
+    /// deleted ones included. A key that has a large share of the bytes is returned several times.
+    ///
+    /// Waits for the disk. Cost: at most `count` blocks, and a walk over the memtables unless they
+    /// are small beside the files.
+    ///
+    /// # Errors
+    /// Environment and corruption errors.
+    pub fn sample_keys(&self, count: usize) -> Result<Vec<Bytes>> {
+        sample_keys(&self.tree.state.load_full(), count)
     }
 
     /// Replaces everything the engine holds, memtables included, with a snapshot (see

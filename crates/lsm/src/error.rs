@@ -25,6 +25,9 @@ pub enum Error {
         /// The position it has reached.
         durable: u64,
     },
+    /// The memtables hold records that the request needs in tables. Flush them and retry.
+    #[error("the engine has records that are not flushed yet")]
+    Unflushed,
     /// The caller no longer waits for the read; it ended early.
     #[error("the read was canceled")]
     GivenUp,

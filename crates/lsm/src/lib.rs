@@ -11,6 +11,7 @@
 //! * The watermark applies only to tables that cover the log entry which set it.
 //! * In a table with sums, the `existed` bit of a data record says whether the next older record
 //!   of its key has a value, unless the key is foreign or under a range tombstone.
+//! * A file with a second link is unlinked, never shortened or overwritten.
 //! * No reader waits for a flush, a compaction or a manifest write: all of them end in one
 //!   pointer swap.
 //!
@@ -33,6 +34,7 @@ mod held;
 pub mod inspect;
 mod jobs;
 pub mod limits;
+mod links;
 mod manifest;
 mod memtable;
 mod open;

@@ -5,6 +5,9 @@
 //! MiB. So after the deletion of a large file every sync of the journal would wait, and with it
 //! every write of every range. Here the space becomes free a little at a time. Each step is synced:
 //! otherwise the file system would collect many of them and pass them on together.
+//!
+//! A file that has a second link belongs to another engine as well, and only loses this name. A
+//! file with one link gets no other that is ever used (`links.rs`).
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -65,6 +68,11 @@ impl Remains {
         while let Some(path) = self.files.pop() {
             let failed = |error| Error::unreferenced("shorten", &path, error);
             let file = self.disk.open(&path, OpenMode::Write).map_err(failed)?;
+            let is_shared = file.links().map_err(failed)? > 1;
+            if is_shared && !holdfast_env::defect!(LINKED_FILE_SHORTENED) {
+                self.disk.remove_file(&path).map_err(failed)?;
+                continue;
+            }
             let length = file.len().map_err(failed)?;
             if length > left {
                 file.set_len(length - left).and_then(|()| file.sync_all()).map_err(failed)?;

@@ -80,12 +80,8 @@ impl Staging {
     /// [`Error::Corrupt`] if the manifest is damaged; [`Error::NoSpace`] if the files cannot be
     /// reserved; environment errors.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, manifest: Bytes) -> Result<Self> {
-        let failed = |action| move |e| Error::unreferenced(action, dir, e);
         let base = read_manifest(&manifest, &dir.join(MANIFEST_NAME))?.base;
-        if disk.exists(dir).map_err(failed("look for"))? {
-            disk.remove_dir_all(dir).map_err(failed("delete"))?;
-        }
-        disk.create_dir_all(dir).map_err(failed("create"))?;
+        create_empty(disk.as_ref(), dir)?;
         let mut files = BTreeMap::new();
         for (name, file) in named_files(&base) {
             files.insert(name.clone(), StagingFile::reserve(disk.as_ref(), dir, name, file)?);
@@ -198,22 +194,10 @@ impl Staging {
         let damaged = self.files.values().filter(|f| f.verdict.lock().is_damaged());
         let damaged: Vec<String> = damaged.map(|f| f.expected.name.clone()).collect();
         if damaged.is_empty() {
-            return Ok(Completed::Verified(self.finish()?));
+            let verified = Verified::finish(self.disk.as_ref(), &self.dir, &self.manifest)?;
+            return Ok(Completed::Verified(verified));
         }
         Ok(Completed::Damaged(self, damaged))
-    }
-
-    /// Adds the manifest to files that are durable and verified.
-    fn finish(self) -> Result<Verified> {
-        let path = self.dir.join(MANIFEST_NAME);
-        open_patiently(|| self.disk.open(&path, OpenMode::CreateNew))
-            .and_then(|file| {
-                file.write_all_at(&self.manifest, 0)?;
-                file.sync_all()
-            })
-            .and_then(|()| self.disk.sync_dir(&self.dir))
-            .map_err(|e| Error::unreferenced("write", &path, e))?;
-        Ok(Verified { dir: self.dir })
     }
 }
 
@@ -224,6 +208,19 @@ pub struct Verified {
 }
 
 impl Verified {
+    /// Adds the manifest to the files in `dir`, which are durable and verified.
+    pub(crate) fn finish(disk: &dyn Disk, dir: &Path, manifest: &[u8]) -> Result<Self> {
+        let path = dir.join(MANIFEST_NAME);
+        open_patiently(|| disk.open(&path, OpenMode::CreateNew))
+            .and_then(|file| {
+                file.write_all_at(manifest, 0)?;
+                file.sync_all()
+            })
+            .and_then(|()| disk.sync_dir(dir))
+            .map_err(|e| Error::unreferenced("write", &path, e))?;
+        Ok(Self { dir: dir.to_path_buf() })
+    }
+
     /// Returns the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
@@ -266,6 +263,16 @@ pub(crate) fn switch_to(tree: &Tree, staged: &Verified, gate: u64) -> Result<Rea
     let version = switched?;
     old.end();
     Ok(install(tree, version, gate))
+}
+
+/// Creates a directory for staged files. Files that were there are unlinked and never reused: they
+/// may be links to those of another engine.
+pub(crate) fn create_empty(disk: &dyn Disk, dir: &Path) -> Result<()> {
+    let failed = |action| move |e| Error::unreferenced(action, dir, e);
+    if disk.exists(dir).map_err(failed("look for"))? {
+        disk.remove_dir_all(dir).map_err(failed("delete"))?;
+    }
+    disk.create_dir_all(dir).map_err(failed("create"))
 }
 
 /// Returns the names of all files that a manifest names, with their descriptors.

@@ -108,6 +108,10 @@ impl File for Probed {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
+
+    fn links(&self) -> io::Result<u64> {
+        self.file.links()
+    }
 }
 
 #[cfg(test)]
@@ -156,6 +160,10 @@ mod tests {
 
         fn len(&self) -> io::Result<u64> {
             Ok(PROBE.len() as u64)
+        }
+
+        fn links(&self) -> io::Result<u64> {
+            Ok(1)
         }
     }
 

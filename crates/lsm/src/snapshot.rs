@@ -49,7 +49,7 @@ impl PinnedFile {
         }
     }
 
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let number = self.descriptor().number;
         match self {
             Self::Table(_) => table_name(number),

@@ -1,22 +1,31 @@
-//! The span of the tree: the data keys that still belong to it after a part of it moved away.
+//! The span of the tree: the keys that still belong to it after a part of it moved away.
+//!
+//! Every table and blob file records the epoch of the span it was written with. A file of an
+//! earlier epoch is *foreign*: it may hold foreign records, and is rewritten in the background.
 //!
 //! Invariants:
 //! * A foreign key is dropped only in a state that already knows it is foreign: a merge or flush
 //!   uses the span if the durable state it results in covers the log entry that changed it. Earlier
 //!   entries may have to be applied again after a crash, and must find what they found before.
 //! * Readers hide foreign keys from that entry on, so it does not matter whether they are
-//!   still stored.
+//!   still stored, nor whether a dropped tombstone uncovers an older record of such a key.
+//! * Each epoch has half the span of the one before. A file has no record that is foreign at its
+//!   own epoch.
 
 use std::fmt;
 use std::sync::Arc;
 
 use holdfast_model::LogIndex;
 
-use crate::types::ReadPoint;
+use crate::tree::TreeState;
+use crate::types::{Family, ReadPoint};
 
-/// A function that returns whether a key of [`Family::Data`](crate::Family::Data) belongs to
-/// the tree.
-pub type Owns = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+/// The epoch of a span that was never split. Files that were written without a span have epoch 0,
+/// which means the same.
+pub(crate) const FIRST_EPOCH: u64 = 1;
+
+/// A function that returns whether a key of a family belongs to the tree.
+pub type Owns = Arc<dyn Fn(Family, &[u8]) -> bool + Send + Sync>;
 
 /// A span and the log entry from which on it is in force.
 #[derive(Clone)]
@@ -26,6 +35,16 @@ pub(crate) struct SpanFilter {
     /// The log entry that changed it.
     pub(crate) since: LogIndex,
     pub(crate) owns: Owns,
+    /// The span before it, for states that do not cover that entry. There are as many as splits.
+    pub(crate) earlier: Option<Arc<SpanFilter>>,
+}
+
+/// The bytes that may hold foreign records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ForeignBytes {
+    pub(crate) all: u64,
+    /// The part of them that belongs to the tree, estimated.
+    pub(crate) own: u64,
 }
 
 impl SpanFilter {
@@ -33,6 +52,50 @@ impl SpanFilter {
     pub(crate) fn is_known_at(&self, point: ReadPoint) -> bool {
         self.since <= point.index
     }
+
+    /// Whether a split has created this span.
+    pub(crate) fn is_split(&self) -> bool {
+        self.epoch > FIRST_EPOCH
+    }
+
+    /// Whether flushes and compactions drop the records of `key`. Only a split leaves foreign
+    /// records in the internal families.
+    pub(crate) fn drops(&self, family: Family, key: &[u8]) -> bool {
+        (family == Family::Data || self.is_split()) && !(self.owns)(family, key)
+    }
+
+    /// Returns the bytes of `state` that were written before the last split.
+    pub(crate) fn foreign_bytes(&self, state: &TreeState) -> ForeignBytes {
+        let mut foreign = ForeignBytes::default();
+        if !self.is_split() {
+            return foreign;
+        }
+        let mut add = |bytes: u64, splits: u64| {
+            if splits > 0 {
+                foreign.all += bytes;
+                foreign.own += bytes >> splits.min(u64::from(u64::BITS - 1));
+            }
+        };
+        let version = &state.version;
+        for table in version.tables() {
+            add(table.bytes(), splits_between(table.properties().span_epoch, self.epoch));
+        }
+        for used in version.blobs().iter() {
+            add(used.file.bytes(), splits_between(used.file.span_epoch(), self.epoch));
+        }
+        // Each memtable begins where the one before it ends.
+        let mut begin = version.point;
+        for memtable in state.sealed.iter().rev().chain([&state.active]) {
+            add(memtable.bytes(), u64::from(!self.is_known_at(begin) && !memtable.is_empty()));
+            begin = memtable.seal().point;
+        }
+        foreign
+    }
+}
+
+/// Returns the number of splits from the epoch of a file to `epoch`.
+pub(crate) fn splits_between(file_epoch: u64, epoch: u64) -> u64 {
+    epoch.saturating_sub(file_epoch.max(FIRST_EPOCH))
 }
 
 impl fmt::Debug for SpanFilter {

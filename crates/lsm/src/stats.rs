@@ -56,6 +56,12 @@ pub struct Stats {
     pub blob_bytes: u64,
     /// Bytes of blob files that records refer to.
     pub blob_live_bytes: u64,
+    /// Bytes of the files and memtables from before the last split, which may hold foreign records.
+    /// It is 0 once all are rewritten, and for a range that never split.
+    pub foreign_bytes: u64,
+    /// The part of [`Stats::foreign_bytes`] that belongs to the engine, estimated: half for each
+    /// split since a file was written.
+    pub foreign_own_bytes: u64,
     /// Bytes that compactions still have to rewrite until every level has its size.
     pub debt_bytes: u64,
     /// Memory of all filters, bytes.
@@ -101,6 +107,12 @@ impl Stats {
         self.memtable_bytes + self.level_bytes.iter().sum::<u64>() + self.blob_bytes
     }
 
+    /// Returns [`Stats::held_bytes`] without the estimated share of foreign records, so that both
+    /// halves of a split add up to the size of the whole.
+    pub fn own_bytes(&self) -> u64 {
+        self.held_bytes().saturating_sub(self.foreign_bytes) + self.foreign_own_bytes
+    }
+
     pub(crate) fn of(tree: &Tree) -> Self {
         let state = tree.state.load();
         let version = &state.version;
@@ -108,7 +120,11 @@ impl Stats {
         let counters = &tree.counters;
         let (filter_checks, filter_useful) = tree.home.graveyard.counts();
         let blobs = version.blobs();
+        let span = tree.span.load();
+        let foreign = span.as_ref().map(|span| span.foreign_bytes(&state)).unwrap_or_default();
         let mut stats = Self {
+            foreign_bytes: foreign.all,
+            foreign_own_bytes: foreign.own,
             blob_files: blobs.iter().count() as u64,
             blob_bytes: blobs.iter().map(|b| b.file.bytes()).sum(),
             blob_live_bytes: blobs.live_bytes(),

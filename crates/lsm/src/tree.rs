@@ -43,7 +43,7 @@ pub(crate) struct Tree {
     /// Serialises writers; a second writer is a mistake of the caller, but a harmless one.
     pub(crate) writer: Mutex<()>,
     pub(crate) watermarks: Watermarks,
-    /// The span of data keys that belong to the tree, if one was set.
+    /// The span of keys that belong to the tree, if one was set.
     pub(crate) span: ArcSwapOption<SpanFilter>,
     pub(crate) counters: Counters,
     pub(crate) unread: Unread,
@@ -171,7 +171,7 @@ impl Tree {
         let state = self.state.load();
         state.active.insert(batch, Seal { point, gate });
         let span = self.span.load();
-        let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(key));
+        let owns = |key: &[u8]| span.as_ref().is_none_or(|span| (span.owns)(Family::Data, key));
         if span.as_ref().is_some_and(|span| !span.is_known_at(before)) {
             state.active.note_batch(batch, &owns);
         }
@@ -308,7 +308,8 @@ impl Tree {
 
     /// Returns the span that tables ending at `point` may be written with.
     pub(crate) fn span_for(&self, point: ReadPoint) -> Option<Arc<SpanFilter>> {
-        self.span.load_full().filter(|span| span.is_known_at(point))
+        let mut spans = std::iter::successors(self.span.load_full(), |span| span.earlier.clone());
+        spans.find(|span| span.is_known_at(point))
     }
 }
 

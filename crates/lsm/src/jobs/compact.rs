@@ -67,7 +67,9 @@ fn move_down(tree: &Tree, work: &CompactWork) -> Result<()> {
 fn rewrite(tree: &Tree, work: &CompactWork) -> Result<Done> {
     let plan = &work.split.plan;
     let table_bytes = tree.options.table_bytes;
-    let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch);
+    // Without a span, as right after an opening, the output is still as clean as every input.
+    let inherited = plan.tables().map(|t| t.properties().span_epoch).min().unwrap_or(0);
+    let span_epoch = plan.span.as_ref().map_or(0, |span| span.epoch).max(inherited);
     let written = Written { floor: plan.watermark, span_epoch, can_wait: true };
     let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));

@@ -1,14 +1,18 @@
 //! Writes a sealed memtable as a table of level 0.
 
+use std::sync::Arc;
+
 use crate::error::Result;
 use crate::jobs::FlushWork;
-use crate::jobs::output::Output;
+use crate::jobs::output::{Made, Output};
 use crate::jobs::retain::Retain;
+use crate::memtable::Memtable;
 use crate::stats::Counters;
 use crate::table::{Stored, Written};
 use crate::tombstone::Fragments;
 use crate::tree::{Proposal, Tree};
 use crate::types::Family;
+use crate::version::Version;
 
 pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     let point = work.memtable.seal().point;
@@ -37,6 +41,17 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     Counters::add(&tree.counters.flushed_bytes, made.bytes);
     Counters::add(&tree.counters.dropped_records, dropped);
     Ok(())
+}
+
+/// Writes a memtable without data as a table that can follow `version` in level 0, but does not add
+/// it to the tree: its files are deleted with the result.
+pub(crate) fn write_aside(tree: &Tree, version: &Version, memtable: Arc<Memtable>) -> Result<Made> {
+    let work = FlushWork { generation: version.generation.clone(), memtable };
+    let span_epoch = tree.span_for(version.point).map_or(0, |span| span.epoch);
+    let written = Written { floor: version.floor, span_epoch, can_wait: false };
+    let mut output = Output::new(tree, &work.generation, 0, u64::MAX, written);
+    write_out(&work, Retain::new(version.floor, None), &mut output)?;
+    output.finish()
 }
 
 /// Writes the records that readers may still need and returns how many were left out.

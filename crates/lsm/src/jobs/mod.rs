@@ -21,6 +21,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+pub(crate) use flush::write_aside;
+pub(crate) use output::Made;
 pub(crate) use pick::{debt_bytes, level0_merge_bytes};
 
 use crate::early::is_level0_due;
@@ -121,13 +123,15 @@ fn cleaning(tree: &Tree) -> Option<Work> {
 }
 
 /// Seals the active memtable if dead data can be dropped only after its flush, because it holds the
-/// deletions or the log entry that set the watermark. Without writes it would never become full,
-/// and nothing beyond the durable point can be dropped. Returns whether it was due.
+/// deletions, or the log entry that set the watermark or split the range. Without writes it would
+/// never become full, and nothing beyond the durable point can be dropped. Returns whether it
+/// was due.
 fn seal_for_space(tree: &Tree) -> bool {
     let state = tree.state.load();
     let record_bytes = || state.version.record_bytes();
     let is_due = state.sealed.is_empty()
         && (state.active.is_worth_reclaiming(tree.watermarks.newest(), record_bytes)
+            || holds_split(tree, &state)
             || keeps_wanted_space(tree, &state)
             || is_held_back(tree, &state));
     if is_due {
@@ -135,6 +139,15 @@ fn seal_for_space(tree: &Tree) -> bool {
         tree.rotate();
     }
     is_due
+}
+
+/// Whether the log entry of the last split is applied, but not in the tables yet.
+fn holds_split(tree: &Tree, state: &TreeState) -> bool {
+    tree.span.load().as_ref().is_some_and(|span| {
+        span.is_split()
+            && !span.is_known_at(state.version.point)
+            && span.is_known_at(state.active.seal().point)
+    })
 }
 
 /// Whether space is wanted and the memtable keeps some: it takes less as a table, and what is dead
@@ -262,17 +275,19 @@ impl Job {
     }
 
     /// Returns the most urgent of `jobs`, which belong to several owners: the first that is no
-    /// compaction, since memory and journal wait for flushes; otherwise the first compaction. The
-    /// others are available again.
+    /// compaction, since memory and journal wait for flushes; otherwise the first compaction, and
+    /// last of all one that only drops foreign records. The others are available again.
     pub fn most_urgent<T>(jobs: impl IntoIterator<Item = (T, Self)>) -> Option<(T, Self)> {
-        let mut compaction = None;
+        let (mut compaction, mut rewrite) = (None, None);
         for (owner, job) in jobs {
             if job.kind() != JobKind::Compaction || holdfast_env::defect!(FLUSH_WAITS_ITS_TURN) {
                 return Some((owner, job));
             }
-            compaction.get_or_insert((owner, job));
+            let can_wait = matches!(&job.work, Work::Compact(work) if work.split.can_wait());
+            let first = if can_wait { &mut rewrite } else { &mut compaction };
+            first.get_or_insert((owner, job));
         }
-        compaction
+        compaction.or(rewrite)
     }
 
     /// Returns the kind of work.

@@ -362,7 +362,8 @@ impl<'a> Output<'a> {
         self.files.paths.push(path.clone());
         let disk = self.tree.home.disk.as_ref();
         let birth = self.tree.entropy.u128();
-        BlobWriter::create(disk, &path, number, birth, self.compression, self.pace())
+        let epoch = self.written.span_epoch;
+        BlobWriter::create(disk, &path, number, birth, epoch, self.compression, self.pace())
     }
 
     fn finish_blob(&mut self) -> Result<()> {

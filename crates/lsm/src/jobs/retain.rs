@@ -6,7 +6,7 @@
 //!   change of that revision.
 //! * Data hidden by a range tombstone at or below the watermark is dropped; in other families,
 //!   whatever a range tombstone hides.
-//! * Keys that left the tree with a part of its span are dropped.
+//! * Keys that left the tree with a part of its span are dropped, in every family.
 //! * Other families: the newest record of each key; a tombstone only while something older is
 //!   beneath it.
 
@@ -62,8 +62,7 @@ impl Retain {
             self.key.clear();
             self.key.extend_from_slice(key);
             self.is_covered = false;
-            let span = self.span.as_ref().filter(|_| family == Family::Data);
-            self.is_foreign = span.is_some_and(|span| !(span.owns)(key));
+            self.is_foreign = self.span.as_ref().is_some_and(|span| span.drops(family, key));
         }
         let watermark = self.watermark(family);
         // A record exactly at the watermark is a change that a reader may still ask for.
@@ -105,13 +104,17 @@ mod tests {
     }
 
     #[test]
-    fn keys_outside_the_span_go_in_the_data_family_alone() {
-        let owns: crate::span::Owns = Arc::new(|key| key < &b"m"[..]);
-        let since = holdfast_model::LogIndex(1);
-        let mut retain = Retain::new(0, Some(Arc::new(SpanFilter { epoch: 1, since, owns })));
-        let mut keeps = |family, key: &[u8]| retain.keeps(family, key, (5, 0), false, || true);
-        assert!(keeps(Family::Data, b"a") && !keeps(Family::Data, b"n"));
-        assert!(keeps(Family::Lock, b"n"));
+    fn internal_keys_outside_the_span_go_only_after_a_split() {
+        for epoch in [1, 2] {
+            let owns: crate::span::Owns = Arc::new(|_, key| key < &b"m"[..]);
+            let since = holdfast_model::LogIndex(1);
+            let span = SpanFilter { epoch, since, owns, earlier: None };
+            let mut retain = Retain::new(0, Some(Arc::new(span)));
+            let mut keeps = |family, key: &[u8]| retain.keeps(family, key, (5, 0), false, || true);
+            assert!(keeps(Family::Data, b"a") && !keeps(Family::Data, b"n"));
+            assert!(keeps(Family::Lock, b"a"));
+            assert_eq!(keeps(Family::Lock, b"n"), epoch == 1);
+        }
     }
 
     #[test]

@@ -101,6 +101,12 @@ impl Split {
         Some(part)
     }
 
+    /// Whether the part that was just taken should give way to other compactions. Once other parts
+    /// have begun it must not, because the tables would stay claimed meanwhile.
+    pub(crate) fn can_wait(&self) -> bool {
+        self.plan.is_for_span && self.progress.lock().waiting.len() + 1 == self.parts.len()
+    }
+
     pub(crate) fn part(&self, part: usize) -> &KeyInterval {
         &self.parts[part]
     }

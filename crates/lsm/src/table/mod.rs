@@ -71,4 +71,5 @@ pub(crate) use reader::{Cold, Fill, Lookup, Spot, Table};
 pub(crate) use sum::{Tally, weight};
 pub(crate) use tombstones::PIECES_MAX;
 pub(crate) use verify::{Verifier, verify_file};
+pub(crate) use walk::BlockWalk;
 pub(crate) use writer::{FileDescriptor, TableWriter, WriterOptions, Written};

@@ -139,7 +139,11 @@ fn a_table_with_sums_and_an_outline_is_written_and_read_in_version_3() {
 
 /// Returns the newest version of a file's format.
 fn newest_version(name: &str) -> u8 {
-    if name.ends_with(".tbl") { 3 } else { 1 }
+    match name.rsplit_once('.') {
+        Some((_, "tbl")) => 3,
+        Some((_, "blob")) => 2,
+        _ => 1,
+    }
 }
 
 /// A disk with the stored files of an engine in `dir`.

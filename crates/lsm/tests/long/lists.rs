@@ -215,7 +215,7 @@ fn foreign_keys_are_never_counted() {
     world.put("zz", "in the memtable");
     let (since, bound) = (world.model.point.index, key(100));
     world.model.moved = Some((since.0, bound.clone()));
-    world.engine.set_span(2, since, Arc::new(move |key| key < &bound[..]));
+    world.engine.set_span(2, since, Arc::new(move |_, key| key < &bound[..]));
     let beyond = (Bound::Included(Bytes::from("z")), Bound::Unbounded);
     assert_eq!(world.engine.count(beyond, world.model.point, None).unwrap(), None);
     world.engine.seal();

@@ -10,6 +10,7 @@ mod ended;
 mod golden;
 mod harness;
 mod held;
+mod links;
 mod lists;
 mod memory;
 mod model;

@@ -167,7 +167,7 @@ fn a_snapshot_outdates_all_rows() {
 fn a_foreign_key_that_has_left_the_tables_has_no_row() {
     let engine = Node::new(16 << 20).open("/r1");
     put(&engine, "before", "");
-    engine.set_span(2, engine.read_point().index, Arc::new(|key| key == b"own"));
+    engine.set_span(2, engine.read_point().index, Arc::new(|_, key| key == b"own"));
     put(&engine, "after", "");
     put(&engine, "own", "");
     flush(&engine);

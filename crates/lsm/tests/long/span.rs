@@ -1,6 +1,7 @@
 //! Keys that a split moved away are dropped from the tree, but not too early.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_lsm::{Family, Owns};
@@ -10,7 +11,7 @@ use crate::harness::{World, check, open_engine, small_options, stage};
 
 /// Keys below "key-500" stay.
 fn lower() -> Owns {
-    Arc::new(|key| key < &b"key-500"[..])
+    Arc::new(|_, key| key < &b"key-500"[..])
 }
 
 fn filled() -> World {
@@ -64,10 +65,12 @@ fn foreign_keys_stay_until_the_durable_state_knows_that_they_are_foreign() {
     world.engine.set_span(2, split, lower());
     world.work().unwrap();
     assert_eq!(foreign(&world), 500, "entries before the split may be applied again");
+    world.durable.store(world.gate, Ordering::Relaxed);
     world.put("key-000", "the entry that changed the span");
     world.work().unwrap();
     assert_eq!(foreign(&world), 500, "it is not durable yet");
-    world.flush();
+    world.durable.store(world.gate, Ordering::Relaxed);
+    world.work().unwrap();
     assert_eq!(foreign(&world), 0);
     forget(&mut world);
     world.check();
@@ -84,7 +87,7 @@ fn tables_written_with_the_span_are_not_written_again_after_a_restart() {
     world.engine.set_span(2, world.model.point.index, lower());
     world.work().unwrap();
     assert_eq!(world.engine.stats().compactions, 0);
-    let everything: Owns = Arc::new(|_| true);
+    let everything: Owns = Arc::new(|_, _| true);
     world.engine.set_span(1, world.model.point.index, everything);
     world.put("key-777", "is still foreign: an older span is ignored");
     world.flush();

@@ -201,8 +201,10 @@ impl Run {
     fn say_span(&mut self) {
         let Some((since, bound)) = self.world.model.moved.clone() else { return };
         self.spans += 1;
-        let owns: Owns = Arc::new(move |key| key < bound.as_ref());
-        self.world.engine.set_span(self.spans, LogIndex(since), owns);
+        let owns: Owns =
+            Arc::new(move |family, key| family != Family::Data || key < bound.as_ref());
+        // A range that never split has epoch 1.
+        self.world.engine.set_span(1 + self.spans, LogIndex(since), owns);
     }
 
     fn reopen(&mut self, image: SimDisk) {

@@ -24,6 +24,7 @@ use crate::table::{FamilyProperties, Table};
 use crate::types::Family;
 use crate::version::Version;
 
+mod foreign;
 mod overlap;
 
 /// A table is compacted for its own sake if at least one in this many of its records is dead.
@@ -65,6 +66,8 @@ pub(crate) struct Plan {
     pub(crate) output_level: usize,
     /// Whether the tables only change their level, because there is nothing to merge.
     pub(crate) is_move: bool,
+    /// Whether it was picked only to drop foreign records.
+    pub(crate) is_for_span: bool,
     pub(crate) watermark: u64,
     pub(crate) span: Option<Arc<SpanFilter>>,
     /// Blob files that are mostly dead; the values in them that the tables refer to are moved.
@@ -186,19 +189,7 @@ pub(crate) fn pick(
     let targets = Targets::of(version, options);
     let dead_blobs = collected_blobs(version, options, claims.wants_space);
     let picker = Picker { version, options, watermark, span, claims, targets, dead_blobs };
-    if options.compaction_style == CompactionStyle::Tiered {
-        let is_due = is_level0_due(version, options);
-        return if is_due { picker.level0() } else { None }.or_else(|| picker.garbage());
-    }
-    // Scores are in thousandths; a level is due from a score of one on.
-    let mut scores: Vec<(u64, usize)> =
-        (0..LEVELS - 1).map(|level| (picker.score_milli(level), level)).collect();
-    scores.retain(|(score, _)| *score >= 1_000);
-    scores.sort_by_key(|(score, level)| (std::cmp::Reverse(*score), *level));
-    scores
-        .into_iter()
-        .find_map(|(_, level)| if level == 0 { picker.level0() } else { picker.level(level) })
-        .or_else(|| picker.garbage())
+    picker.overdue().or_else(|| picker.garbage()).or_else(|| picker.foreign())
 }
 
 struct Picker<'a> {
@@ -226,7 +217,15 @@ fn collected_blobs(
         live.saturating_mul(BLOB_LIVE_SHARE) < all
             || wants_space && all.saturating_sub(live).saturating_mul(WANTED_SHARE) >= all.max(1)
     };
-    let mut dead: Vec<_> = version.blobs().iter().filter(is_dead).collect();
+    in_order(version, options, version.blobs().iter().filter(is_dead).collect())
+}
+
+/// Returns the first of the `dead` blob files of `version` in the order of [`collected_blobs`].
+fn in_order(
+    version: &Version,
+    options: &EngineOptions,
+    mut dead: Vec<&UsedBlob>,
+) -> BTreeMap<u64, usize> {
     if dead.is_empty() {
         return BTreeMap::new();
     }
@@ -258,6 +257,21 @@ fn within(files: impl Iterator<Item = (u64, u64)>, bytes_max: u64) -> Vec<u64> {
 }
 
 impl Picker<'_> {
+    /// Plans to compact a level that is over its size.
+    fn overdue(&self) -> Option<Plan> {
+        if self.options.compaction_style == CompactionStyle::Tiered {
+            return is_level0_due(self.version, self.options).then(|| self.level0()).flatten();
+        }
+        // Scores are in thousandths; a level is due from a score of one on.
+        let mut scores: Vec<(u64, usize)> =
+            (0..LEVELS - 1).map(|level| (self.score_milli(level), level)).collect();
+        scores.retain(|(score, _)| *score >= 1_000);
+        scores.sort_by_key(|(score, level)| (std::cmp::Reverse(*score), *level));
+        scores
+            .into_iter()
+            .find_map(|(_, level)| if level == 0 { self.level0() } else { self.level(level) })
+    }
+
     fn score_milli(&self, level: usize) -> u64 {
         let tables = self.version.level(level);
         if level == 0 {
@@ -293,6 +307,7 @@ impl Picker<'_> {
             inputs,
             output_level,
             is_move,
+            is_for_span: false,
             watermark,
             span,
             collected_blobs,
@@ -426,10 +441,8 @@ impl Picker<'_> {
             .or_else(|| self.merge_down_where(|level, t| self.hides_much(level, t)))
             .or_else(|| self.spent_ranges())
             .or_else(|| self.merge_down_where(|level, t| self.frees_much(level, t)))
-            // A mostly dead blob file keeps its space, and a table written with an older span keeps
-            // foreign keys.
+            // A mostly dead blob file keeps its space.
             .or_else(|| self.rewrite_where(|t| self.refers_to_dead(t)))
-            .or_else(|| self.rewrite_where(|t| self.is_foreign(t)))
             .or_else(|| self.tombstones_of_level0())
             .or_else(|| self.merge_down_where(|level, t| self.may_hide(level, t)))
             .or_else(|| self.without_sums())
@@ -564,12 +577,6 @@ impl Picker<'_> {
 
     fn refers_to_dead(&self, table: &Table) -> bool {
         table.properties().blobs.iter().any(|used| self.dead_blobs.contains_key(&used.file))
-    }
-
-    /// Whether the table was written before the span changed last.
-    fn is_foreign(&self, table: &Table) -> bool {
-        let epoch = self.span.as_ref().map_or(0, |span| span.epoch);
-        table.family(Family::Data).is_some() && table.properties().span_epoch < epoch
     }
 
     /// Plans to rewrite a table for which `is_due` is true.

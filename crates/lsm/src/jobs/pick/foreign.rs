@@ -1,0 +1,61 @@
+//! Picks the compactions that drop foreign records after a split.
+//!
+//! They run when nothing else is due, one at a time, and each frees its input before the next one
+//! begins. The space of a shared file is free once both halves have rewritten it, so at worst the
+//! disk holds the whole and both halves.
+
+use crate::blob_map::UsedBlob;
+use crate::early::is_level0_due;
+use crate::jobs::pick::{Picker, Plan, in_order};
+use crate::span::{FIRST_EPOCH, splits_between};
+use crate::table::Table;
+use crate::types::Family;
+
+impl Picker<'_> {
+    /// Plans to rewrite a table that is foreign, or that refers to a foreign blob file.
+    pub(super) fn foreign(mut self) -> Option<Plan> {
+        let epoch = self.epoch();
+        if epoch == 0 || self.must_yield() {
+            return None;
+        }
+        // Other compactions leave these values where they are, so that they stay short.
+        let is_foreign = |used: &&UsedBlob| splits_between(used.file.span_epoch(), epoch) > 0;
+        let blobs = self.version.blobs().iter().filter(is_foreign).collect();
+        self.dead_blobs = in_order(self.version, self.options, blobs);
+        // Level 0 goes first, because its merge also rewrites tables of the next level.
+        let is_level0_foreign = self.version.level(0).iter().any(|t| self.is_foreign(t));
+        let plan = is_level0_foreign.then(|| self.level0()).flatten();
+        let plan = plan
+            .or_else(|| self.rewrite_where(|t| self.is_foreign(t)))
+            .or_else(|| self.rewrite_where(|t| self.refers_to_dead(t)))?;
+        Some(Plan { is_for_span: true, ..plan })
+    }
+
+    /// Whether the table was written before the span changed last. Without a split it has no
+    /// foreign records, but counts need its data under the epoch of the span.
+    pub(super) fn is_foreign(&self, table: &Table) -> bool {
+        let (written, epoch) = (table.properties().span_epoch, self.epoch());
+        splits_between(written, epoch) > 0
+            || written < epoch && table.family(Family::Data).is_some()
+    }
+
+    /// Whether a rewrite is running already, or level 0 waits for tables that others have claimed.
+    /// One rewrite after another would keep it waiting, and writers with it.
+    fn must_yield(&self) -> bool {
+        let running = &self.claims.splits;
+        let is_level0_waiting =
+            || !self.claims.takes_level0 && is_level0_due(self.version, self.options);
+        running.iter().any(|split| split.plan.is_for_span)
+            || !running.is_empty() && is_level0_waiting()
+    }
+
+    /// Returns the epoch of the span, or 0 if there is none.
+    fn epoch(&self) -> u64 {
+        let epoch = self.span.as_ref().map_or(0, |span| span.epoch);
+        // A child gets its files by a switch, and so is never in its first generation.
+        if holdfast_env::defect!(CHILD_EPOCH_RESTARTS) && self.version.generation.number() > 1 {
+            return epoch.min(FIRST_EPOCH);
+        }
+        epoch
+    }
+}

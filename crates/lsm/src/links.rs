@@ -1,0 +1,149 @@
+//! Stages the state of a tree for a second tree on the same disk, without copying its files.
+//!
+//! Tables and blob files never change, so both trees can have a hard link to each. Everything in
+//! memory is kept per opening of a file, and each tree removes only its own name.
+//!
+//! Invariants:
+//! * The files are pinned while they are linked.
+//! * No link is handed out that was made after the tree was destroyed. So [`Remains`] that find
+//!   only one name of a file may shorten it.
+//! * Nothing refers to the staged directory: after a failure or a crash it is simply deleted.
+//!
+//! [`Remains`]: crate::Remains
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use holdfast_env::{Disk, OpenMode, open_patiently};
+
+use crate::blob_map::BlobMap;
+use crate::checksum::Whole;
+use crate::error::{Error, Result};
+use crate::jobs::{Made, write_aside};
+use crate::manifest::{LeveledTable, encode_manifest};
+use crate::memtable::{Memtable, Seal};
+use crate::replace::{Verified, create_empty};
+use crate::snapshot::PinnedFile;
+use crate::table::{missing_is_corrupt, verify_file};
+use crate::tree::Tree;
+use crate::types::{Batch, Family, ReadPoint};
+use crate::version::Version;
+
+/// Bytes that are copied at a time on a file system without hard links.
+const COPY_BYTES: u64 = 1 << 20;
+
+/// See [`Engine::stage_links`](crate::Engine::stage_links).
+pub(crate) fn stage(tree: &Tree, dir: &Path, batch: &Batch, point: ReadPoint) -> Result<Verified> {
+    let state = tree.state.load_full();
+    let version = &state.version;
+    version.generation.check()?;
+    if state.memtables().any(|memtable| !memtable.is_empty()) {
+        return Err(Error::Unflushed);
+    }
+    assert_follows(version.point, batch, point);
+    let staged = fill(tree, version, dir, batch, point);
+    // Checked after the last link. It also explains any error: the files may have been moved.
+    let staged = version.generation.check().and(staged);
+    if staged.is_err() {
+        // The links would keep the space of tables that the tree no longer needs. If they cannot be
+        // removed now, the next attempt removes them.
+        let _ = tree.home.disk.remove_dir_all(dir);
+    }
+    staged
+}
+
+/// Checks that `batch` and `point` can follow the tables, which end at `durable`.
+fn assert_follows(durable: ReadPoint, batch: &Batch, point: ReadPoint) {
+    let is_later = point.index >= durable.index && point.revision >= durable.revision;
+    assert!(is_later, "read points never go back");
+    let records = batch.operations().iter().map(|o| (o.family, o.seq));
+    let ranges = batch.range_tombstones().iter().map(|(family, range)| (*family, range.seq));
+    for (family, seq) in records.chain(ranges) {
+        assert!(family != Family::Data, "a staged batch has only internal records");
+        let is_newest = (durable.index.0..=point.index.0).contains(&seq);
+        assert!(is_newest, "a staged batch is newer than the tables, and its read point covers it");
+    }
+}
+
+fn fill(
+    tree: &Tree,
+    version: &Version,
+    dir: &Path,
+    batch: &Batch,
+    point: ReadPoint,
+) -> Result<Verified> {
+    create_empty(tree.home.disk.as_ref(), dir)?;
+    // The table is written among the tree's own and linked like them. Its number is then above
+    // theirs, which makes it the newest of level 0. Its first name is removed with `made`.
+    let made = write_batch(tree, version, batch, point)?;
+    let blobs = BlobMap::of(made.tables.iter());
+    let mut files = PinnedFile::all(version);
+    files.extend(made.tables.iter().cloned().map(PinnedFile::Table));
+    files.extend(blobs.iter().map(|used| PinnedFile::Blob(used.file.clone())));
+    for file in &files {
+        share(tree.home.disk.as_ref(), file, &dir.join(file.name()))?;
+    }
+    let mut base = version.to_base();
+    base.point = point;
+    base.added
+        .extend(made.tables.iter().map(|t| LeveledTable { level: 0, table: *t.descriptor() }));
+    base.added_blobs.extend(blobs.iter().map(|used| *used.file.descriptor()));
+    Verified::finish(tree.home.disk.as_ref(), dir, &encode_manifest(&base, tree.entropy.u128()))
+}
+
+fn write_batch(tree: &Tree, version: &Version, batch: &Batch, point: ReadPoint) -> Result<Made> {
+    let seal = Seal { point, gate: 0 };
+    let memtable = Arc::new(Memtable::new(tree.home.shared.clone(), seal, None));
+    memtable.insert(batch, seal);
+    write_aside(tree, version, memtable)
+}
+
+/// Gives `file` the second name `to`, or copies it there if the file system has no hard links.
+fn share(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
+    let from = file.path();
+    match disk.hard_link(from, to) {
+        Ok(()) => {}
+        Err(error) if holdfast_env::refuses_links(&error) => return copy(disk, file, to),
+        Err(error) if disk.exists(from).is_ok_and(|exists| !exists) => {
+            return Err(missing_is_corrupt(error, from, "link"));
+        }
+        Err(error) => return Err(Error::unreferenced("link", to, error)),
+    }
+    let links = open_patiently(|| disk.open(to, OpenMode::Read)).and_then(|file| file.links());
+    if links.map_err(|e| Error::unreferenced("count the links of", to, e))? > 1 {
+        return Ok(());
+    }
+    // A file system that does not report the second name would let either tree shorten the file.
+    disk.remove_file(to).map_err(|e| Error::unreferenced("delete", to, e))?;
+    copy(disk, file, to)
+}
+
+/// Copies `file` durably, and verifies both the original and the copy.
+fn copy(disk: &dyn Disk, file: &PinnedFile, to: &Path) -> Result<()> {
+    let failed = |action| move |e| Error::unreferenced(action, to, e);
+    let descriptor = file.descriptor();
+    let target = open_patiently(|| disk.open(to, OpenMode::CreateNew)).map_err(failed("create"))?;
+    target.allocate(descriptor.bytes).map_err(failed("reserve"))?;
+    let mut whole = Whole::new(descriptor.birth);
+    let mut buffer = Vec::new();
+    let mut offset = 0;
+    while offset < descriptor.bytes {
+        let bytes = COPY_BYTES.min(descriptor.bytes - offset);
+        buffer.resize(bytes as usize, 0);
+        file.read_raw(offset, &mut buffer)?;
+        whole.update(&buffer);
+        target.write_all_at(&buffer, offset).map_err(failed("write"))?;
+        target.write_out(offset, bytes);
+        offset += bytes;
+    }
+    if whole.digest() != descriptor.checksum {
+        return Err(Error::corrupt(file.path(), 0, "file checksum mismatch"));
+    }
+    target.sync_all().map_err(failed("sync"))?;
+    // A damaged copy is no reason to retire the original.
+    verify_file(disk, to, descriptor).map_err(|error| match error.is_corruption() {
+        true => failed("verify")(io::Error::other(error)),
+        false => error,
+    })
+}
