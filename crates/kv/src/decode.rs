@@ -5,8 +5,8 @@ use holdfast_model::LogIndex;
 use prost::Message;
 
 use crate::command::{
-    APPLY_VERSION, Envelope, EtcdOperation, EtcdStep, EtcdTxn, Operation, Txn, TxnOperation,
-    TxnStep,
+    APPLY_VERSION, Envelope, EtcdOperation, EtcdStep, EtcdTxn, Item, Operation,
+    SPLITS_APPLY_VERSION, Split, Txn, TxnOperation, TxnStep,
 };
 use crate::{Error, Kind, LogEntry, LogPosition, PerEntry, Result};
 
@@ -19,8 +19,16 @@ pub(crate) struct Decoded {
 /// The decoded content of an entry.
 pub(crate) enum Body {
     Envelope(Envelope),
+    Split(SplitEntry),
     Membership(Bytes),
     Blank,
+}
+
+/// An entry that holds a split and nothing else.
+pub(crate) struct SplitEntry {
+    pub stamp_ms: u64,
+    pub lag_ms: Option<i64>,
+    pub split: Box<Split>,
 }
 
 /// Decodes entries. The first must have the index `expected`; without one, any index is accepted.
@@ -36,13 +44,27 @@ pub(crate) fn decode(
         }
         expected = Some(LogIndex(index.0 + 1));
         let body = match &entry.kind {
-            Kind::Normal(payload) => Body::Envelope(decode_envelope(index, payload)?),
+            Kind::Normal(payload) => decode_payload(index, payload)?,
             Kind::Membership(membership) => Body::Membership(membership.clone()),
             Kind::Blank => Body::Blank,
         };
         decoded.push(Decoded { position: entry.position, body });
     }
     Ok(decoded)
+}
+
+fn decode_payload(index: LogIndex, payload: &Bytes) -> Result<Body> {
+    let envelope = decode_envelope(index, payload)?;
+    // The replica has seeded the child only if it has recognised the entry in the same way.
+    if envelope.apply_version >= SPLITS_APPLY_VERSION
+        && Envelope::is_split(payload)
+        && let [command] = envelope.commands.as_slice()
+        && let [Item { operation: Some(Operation::Split(split)), .. }] = command.items.as_slice()
+    {
+        let Envelope { stamp_ms, lag_ms, .. } = envelope;
+        return Ok(Body::Split(SplitEntry { stamp_ms, lag_ms, split: split.clone() }));
+    }
+    Ok(Body::Envelope(envelope))
 }
 
 fn decode_envelope(index: LogIndex, payload: &Bytes) -> Result<Envelope> {

@@ -13,6 +13,7 @@ use holdfast_model::{LogIndex, Span};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::Result;
+use crate::foreign::is_owned;
 use crate::hash::{field, sessions, settings, word};
 use crate::reader::{Published, SharedState};
 
@@ -155,7 +156,7 @@ impl Digester {
             match self.scan.as_mut().and_then(Scan::next).transpose()? {
                 Some((key, record)) => {
                     bytes += key.len() + record.value.len() + RECORD_BYTES;
-                    self.add(&key, &record);
+                    self.add(family, &key, &record);
                 }
                 None => {
                     self.scan = None;
@@ -166,8 +167,9 @@ impl Digester {
         self.finish().map(Some)
     }
 
-    fn add(&mut self, key: &Bytes, record: &Record) {
+    fn add(&mut self, family: Family, key: &Bytes, record: &Record) {
         let hash = match self.family.checked_sub(1) {
+            Some(_) if !is_owned(self.published.span(), family, key) => None,
             Some(number) => self.records.get_mut(number),
             None => {
                 let span = self.published.config.map(|config| config.span);
@@ -175,7 +177,7 @@ impl Digester {
                 part.and_then(|part| self.keys.get_mut(part))
             }
         };
-        // Keys outside the span may be there or not.
+        // Records outside the span may be there or not.
         let Some(hash) = hash else { return };
         field(hash, key);
         if self.family == 0 {

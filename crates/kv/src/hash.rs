@@ -2,10 +2,10 @@
 //!
 //! Covered: revision and clock; the newest version of every key in the span; sessions with their
 //! remembered answers; leases with their attachments, locks with their queues, the expiry index;
-//! the range's configuration, compacted revision, marks, suspension, alarms, users and roles. Left
-//! out, since it may differ between replicas with the same state: old versions (compaction drops
-//! them at any time), record numbers, the division of answers into chunks, and the log position of
-//! the state.
+//! the range's configuration, compacted revision, marks, suspension, alarms, users and roles, its
+//! splits and its loose attachments. Left out, since it may differ between replicas with the same
+//! state: old versions and foreign records (compaction drops them at any time), record numbers, the
+//! division of answers into chunks, and the log position of the state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -16,13 +16,14 @@ use holdfast_model::ClientId;
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::Result;
 use crate::auth::AuthStore;
+use crate::foreign::is_owned;
 use crate::reader::Published;
 use crate::records::{
     AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, ChunkRecord, Remembered,
     SessionRecord, session_from_key, unseal,
 };
+use crate::{Lineage, Result};
 
 /// Returns the hash of an engine's state at `point`. `goes_on` is called at every key with the
 /// number of keys so far, and may end the read with an error.
@@ -48,8 +49,10 @@ pub(crate) fn state_hash(
         word(&mut hash, u64::from(family.byte()));
         for found in scan(engine, family, point)? {
             let (key, record) = found?;
-            field(&mut hash, &key);
-            field(&mut hash, &record.value);
+            if is_owned(published.span(), family, &key) {
+                field(&mut hash, &key);
+                field(&mut hash, &record.value);
+            }
         }
     }
     sessions(&mut hash, scan(engine, Family::Session, point)?)?;
@@ -75,6 +78,12 @@ pub(crate) fn settings(hash: &mut Xxh3, point: ReadPoint, published: &Published)
     }
     if let Some(config) = published.config {
         field(hash, &config.to_configure().encode_to_vec());
+    }
+    if published.lineage != Lineage::default() {
+        field(hash, &published.lineage.to_record().encode_to_vec());
+    }
+    if let Some(loose) = published.loose.to_record() {
+        field(hash, &loose.encode_to_vec());
     }
 }
 

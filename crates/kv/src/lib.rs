@@ -3,7 +3,7 @@
 //! Owns: the commands of a range and their encoding, revisions, conditions and transactions, TTL by
 //! range time, leases, locks with fencing tokens, client sessions, history and its marks, watch
 //! events, users and their permissions, the size of live data, the reading and filling of a range
-//! for backups, and the layout of all this in the engine's families.
+//! for backups, its splits, and the layout of all this in the engine's families.
 //! Must never know: openraft, tonic, a wall clock, randomness, floating point, the network.
 //! Invariants:
 //! * The state after an entry depends only on the entries up to it: not on how they were divided
@@ -15,6 +15,7 @@
 //! * A mutation tagged with a session is executed at most once, and its outcome is remembered until
 //!   the session's watermark passes it.
 //! * A range that was never configured serves nothing, and no range serves a key outside its span.
+//! * No result and no digest depends on whether a record outside the span is still stored.
 //! Source: the exactly-once table follows Raft thesis §6.3; revisions follow etcd's data model.
 
 mod apply;
@@ -27,10 +28,13 @@ mod digest;
 mod entry;
 mod error;
 mod event;
+mod foreign;
 mod hash;
 mod key_map;
+mod lineage;
 mod live;
 mod log;
+mod loose;
 mod machine;
 mod outcome;
 mod prefetch;
@@ -51,12 +55,13 @@ pub use entry::{Entry, record_expires_at_ms, record_head_bytes};
 pub use error::Error;
 pub use event::{Event, EventKind, Previous, RevisionEvents};
 pub use holdfast_lsm::{Cached, ReadPoint};
+pub use lineage::{Birth, Lineage};
 pub use live::{LiveCount, LiveData};
 pub use log::{Applied, ApplyResult, Kind, LogEntry, LogPosition, PerCommand, PerEntry};
-pub use machine::StateMachine;
+pub use machine::{Seed, StateMachine};
 pub use outcome::{
     Alarm, EtcdOutcome, EtcdResult, LeaseOutcome, LockGrant, LockOutcome, LockStanding, LockState,
-    Mutation, Outcome, Refusal, Renewal, TxnOutcome, TxnResult,
+    Mutation, Outcome, Refusal, Renewal, SplitObstacle, TxnOutcome, TxnResult,
 };
 pub use prefetch::{ColdPart, Prepared, Warmed};
 pub use range_config::RangeConfig;

@@ -74,6 +74,8 @@ pub struct ApplyResult {
     /// Whether an entry suspended or advanced the range. All watches must end then, and no events
     /// up to `point` may be served from memory: imports and advances emit none.
     pub ends_watches: bool,
+    /// Whether an entry split the range. All watches and all waits for locks must end then.
+    pub has_split: bool,
     /// The earliest range time at which anything that these entries added or resumed may be due;
     /// none if there is nothing. See [`Reader::next_due_ms`](crate::Reader::next_due_ms).
     pub due_ms: Option<u64>,

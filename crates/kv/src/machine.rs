@@ -6,31 +6,47 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_env::defect;
-use holdfast_lsm::{Engine, Family, ReadPoint};
-use holdfast_model::{LogIndex, RangeEpoch, Revision, Span};
+use holdfast_lsm::{Batch, Engine, Family, ReadPoint};
+use holdfast_model::{LogIndex, RangeEpoch, ReplicaId, Revision, Span, Term};
 
-use crate::apply::{Applier, Changes};
+use crate::apply::{Applier, Changes, Half};
 use crate::auth::{AuthPart, AuthRole, AuthStore};
-use crate::command::Configure;
+use crate::command::{Configure, Split};
 use crate::decode::{Body, Decoded, decode};
 use crate::digest::Digester;
+use crate::foreign::is_owned;
 use crate::live::{Change, LiveCount, Tally};
-use crate::prefetch::Prepared;
+use crate::loose::Loose;
+use crate::prefetch::{Known, Prepared, Scope};
 use crate::progress::Progress;
 use crate::reader::{Published, Reader, SharedState, first_due_ms};
 use crate::records::{
     ALARMS, AUTH, AlarmsRecord, AuthRecord, AuthRoleRecord, AuthUserRecord, BACKUP, COMPACTED,
-    Class, CompactedRecord, Floors, MARKS, MarksRecord, RANGE_CONFIG, auth_part_from_key,
-    auth_parts, unseal,
+    Class, CompactedRecord, Floors, LOOSE, MARKS, MarksRecord, RANGE_CONFIG, SPLIT,
+    auth_part_from_key, auth_parts, unseal,
 };
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::Working;
-use crate::{Applied, ApplyResult, Error, LogEntry, LogPosition, PerEntry, RangeConfig, Result};
+use crate::{
+    Applied, ApplyResult, Error, Lineage, LogEntry, LogPosition, Outcome, PerCommand, PerEntry,
+    RangeConfig, Result,
+};
 
 /// Removals from the expiry index after which the first live entry is located again, so that
 /// readers and `Expire` do not scan through tombstones.
 const UNINDEXED_MAX: u64 = 4_096;
+
+/// The state with which the child of a split begins, relative to the state of its parent.
+pub struct Seed {
+    /// The split.
+    pub split: Split,
+    /// The records that make the child's state out of the parent's just before the split. They
+    /// put its applied position and its membership at the split's index, with term and leader 0.
+    pub batch: Batch,
+    /// The child's first read point.
+    pub point: ReadPoint,
+}
 
 /// The state of one range: the only writer of its engine's data.
 ///
@@ -130,6 +146,13 @@ impl StateMachine {
         }
         if let Some(value) = meta(&BACKUP)? {
             published.backup = Arc::new(unseal("meta", value)?);
+        }
+        if let Some(value) = meta(&SPLIT)? {
+            published.lineage = Lineage::of(&unseal("meta", value)?);
+        }
+        if let Some(value) = meta(&LOOSE)? {
+            let bad = Error::MalformedRecord { family: "meta", what: "invalid attachment counts" };
+            published.loose = Loose::of(unseal("meta", value)?).ok_or(bad)?;
         }
         self.engine.set_watermark(published.backup.watermark(published.compacted), point.index);
         self.shared.is_suspended.store(published.backup.is_suspended, Ordering::Release);
@@ -248,9 +271,50 @@ impl StateMachine {
         }
         let decoded = decode(entries, self.progress.next_index())?;
         let base = self.progress.applied().point;
-        let counts = self.progress.tally.counts();
+        let published = self.shared.published.load();
+        let scope = Scope {
+            span: published.span(),
+            may_split: published.config.is_some_and(|config| config.may_split),
+            counts: self.progress.tally.counts(),
+        };
         let decoded = (decoded, is_answered);
-        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, &self.sessions, counts)
+        Prepared::new(&self.engine, base, decoded, self.floors, &self.swept, &self.sessions, scope)
+    }
+
+    /// Returns the state of the child if `entry`, the next one to apply, is a split that will be
+    /// accepted; `None` if it will be refused, or is no split.
+    ///
+    /// Changes nothing, and returns the same on every replica. Nothing else may be applied before
+    /// `entry`. Cost: memory only, except for one seek if the span is not aligned to 2^32.
+    ///
+    /// # Errors
+    /// As [`StateMachine::prepare`].
+    pub fn seed(&self, entry: &LogEntry) -> Result<Option<Seed>> {
+        if self.poisoned {
+            return Err(Error::Poisoned);
+        }
+        let decoded = decode(std::slice::from_ref(entry), self.progress.next_index())?.pop();
+        let Some(Decoded { position, body: Body::Split(entry) }) = decoded else { return Ok(None) };
+        let (base, swept) = (self.progress.applied().point, Swept::default());
+        let work = Working::new(&self.engine, base, Known::default(), self.floors, swept, false);
+        let published = self.shared.published.load_full();
+        // A split changes no session; the child loads the stored ones.
+        let mut sessions = Sessions::default();
+        let mut applier = Applier::new(work, &mut sessions, &published, None, Tally::Unknown);
+        let members = self.progress.membership_index();
+        let outcome = applier.split_entry(&entry, position.index, members, Half::Child)?;
+        if !matches!(outcome, Outcome::Split { .. }) {
+            return Ok(None);
+        }
+        let birth = LogPosition { term: Term(0), leader: ReplicaId(0), index: position.index };
+        let membership = (birth, entry.split.membership.clone());
+        let Changes { mut batch, point, .. } = applier.finish(birth, Some(&membership))?;
+        if defect!(CHILD_FORGETS_ANSWERS) {
+            for key in self.sessions.chunk_keys() {
+                batch.delete(Family::Session, key, birth.index.0, 0);
+            }
+        }
+        Ok(Some(Seed { split: *entry.split, batch, point }))
     }
 
     /// Applies committed entries, in log order. Only tests call it: a replica takes the two steps
@@ -308,10 +372,21 @@ impl StateMachine {
         let mut outcomes = PerEntry::with_capacity(positions.len());
         let mut revisions = PerEntry::with_capacity(positions.len());
         let mut memberships = Vec::new();
+        let mut members = self.progress.membership_index();
         for Decoded { position, body } in decoded {
             let (answered, at) = match body {
                 Body::Envelope(envelope) => applier.envelope(envelope, position.index.0)?,
+                Body::Split(entry) => {
+                    match applier.split_entry(&entry, position.index, members, Half::Parent)? {
+                        outcome if is_answered => (
+                            PerCommand::from_buf([vec![outcome]]),
+                            PerCommand::from_buf([applier.revision()]),
+                        ),
+                        _ => Default::default(),
+                    }
+                }
                 Body::Membership(membership) => {
+                    members = Some(position.index);
                     memberships.push((position, membership));
                     Default::default()
                 }
@@ -339,6 +414,7 @@ impl StateMachine {
             config: changes.config,
             compacted: changes.compacted,
             ends_watches: changes.ends_watches,
+            has_split: changes.has_split,
             due_ms: changes.due_ms,
             urgent_due_ms: changes.urgent_due_ms,
             point: changes.point,
@@ -351,6 +427,10 @@ impl StateMachine {
         // Before readers see the span: the sums of a count would include its foreign keys.
         if let Some(config) = changes.config {
             self.tell_span(config, changes.point.index);
+        }
+        if changes.has_split {
+            // So would the size of the live data.
+            self.shared.live.set(None);
         }
         // This comes before the batch: a reader may refuse a state that is still readable, but must
         // never read one that is not.
@@ -373,6 +453,9 @@ impl StateMachine {
         if changes.compacted.is_some() {
             holdfast_env::sometimes!(HISTORY_COMPACTED);
         }
+        if changes.has_split {
+            holdfast_env::sometimes!(SPLIT_APPLIED);
+        }
         if let Some(published) = published {
             let watermark = published.backup.watermark(published.compacted);
             self.engine.set_watermark(watermark, changes.point.index);
@@ -391,12 +474,13 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Lets the engine drop the keys that are outside the span since the entry at `since`, or an
+    /// Lets the engine drop the records that are outside the span since the entry at `since`, or an
     /// earlier one. Readers and apply check the span themselves and never see them.
     fn tell_span(&self, config: RangeConfig, since: LogIndex) {
         // A range that has always owned everything has nothing to drop.
         if config.span != Span::ALL || config.epoch > RangeEpoch(1) {
-            self.engine.set_span(config.epoch.0, since, Arc::new(move |key| config.owns(key)));
+            let owns = move |family, key: &[u8]| is_owned(config.span, family, key);
+            self.engine.set_span(config.epoch.0, since, Arc::new(owns));
         }
     }
 
@@ -415,9 +499,10 @@ impl StateMachine {
     /// Raises the floor of each class of the expiry index to its first live entry. If a class has
     /// none, no later entry can be due before `clock_ms`.
     fn raise_floors(&mut self, clock_ms: u64) -> Result<()> {
+        let span = self.shared.published.load().span();
         for class in Class::ALL {
             let floor_ms = self.floors.of(class);
-            let first = first_due_ms(&self.engine, class, floor_ms)?;
+            let first = first_due_ms(&self.engine, span, class, floor_ms)?;
             self.floors.set(class, first.unwrap_or(clock_ms).max(floor_ms));
         }
         Ok(())

@@ -51,6 +51,11 @@ pub enum Outcome {
     EtcdAuth(AuthAnswer),
     /// The range's configuration was set.
     Configured(RangeConfig),
+    /// The range gave the upper half of its span to a child.
+    Split {
+        /// The epoch of both halves.
+        epoch: RangeEpoch,
+    },
     /// The range was marked, or marks were released.
     Marked {
         /// The range's revision at this command.
@@ -241,6 +246,9 @@ pub struct Renewal {
     pub ttl_ms: u64,
     /// Range time of its expiry, milliseconds; 0 if it does not exist or has expired.
     pub expires_at_ms: u64,
+    /// Whether the lease is outside the range's span, for example after a split. It was not
+    /// renewed and may well be alive: the caller must get [`Refusal::WrongSpan`] for it.
+    pub is_foreign: bool,
 }
 
 /// The caller's relation to a lock after its operation.
@@ -445,10 +453,39 @@ pub enum Refusal {
         /// The range's epoch.
         epoch: RangeEpoch,
     },
+    /// The range cannot split now.
+    #[error("the range cannot split: {0}")]
+    Unsplittable(SplitObstacle),
     /// The operation breaks a rule that is checked before proposing.
     #[error("the operation is malformed: {what}")]
     Malformed {
         /// The violated rule.
         what: &'static str,
+    },
+}
+
+/// The reason why a range refused to split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SplitObstacle {
+    /// The split was planned for another epoch; it may have been applied already.
+    #[error("the range's epoch has changed since the split was planned")]
+    Epoch,
+    /// The split was planned for another membership.
+    #[error("the range's members have changed since the split was planned")]
+    Members,
+    /// The range's configuration does not allow splits.
+    #[error("the range is not configured to allow splits")]
+    NotAllowed,
+    /// The halves would be narrower than the positions of one lease.
+    #[error("the range's span is too narrow to be divided")]
+    TooNarrow,
+    /// Keys or locks could end up in another range than their lease.
+    #[error(
+        "keys or locks that do not share the {{tag}} of their lease could be separated from it \
+         ({count} in total); wait until they are deleted or their leases end"
+    )]
+    LooseAttachments {
+        /// Their number.
+        count: u64,
     },
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, ReadPoint, Record};
-use holdfast_model::LeaseId;
+use holdfast_model::{LeaseId, Span};
 
 use crate::command::{
     Command, Condition, EtcdKeys, EtcdOperation, EtcdStep, EtcdTxn, Import, Item, Operation,
@@ -19,6 +19,7 @@ use crate::command::{
 };
 use crate::decode::{Body, Decoded};
 use crate::entry::unread_record;
+use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
 use crate::records::{
     Attachment, Class, Due, Floors, LockRecord, Subject, attachment_from_key, attachments_of,
@@ -58,6 +59,17 @@ pub(crate) struct Known {
     pub data: KeyMap<Option<Version>>,
     /// Records of internal families.
     pub records: BTreeMap<(Family, Bytes), Option<Bytes>>,
+}
+
+/// The settings of a range that decide which records its entries need.
+#[derive(Clone, Copy)]
+pub(crate) struct Scope {
+    /// Apply skips the records outside it.
+    pub span: Span,
+    /// Whether loose attachments are counted already.
+    pub may_split: bool,
+    /// Whether live data is counted: apply then needs the lengths of expired keys.
+    pub counts: bool,
 }
 
 /// A record, or a group of records, that an operation needs.
@@ -117,8 +129,7 @@ pub struct Prepared {
     /// Parts that were taken and not yet returned to [`Prepared::warm`].
     parts_out: usize,
     again: Again,
-    /// Whether live data is counted: apply then needs the lengths of expired keys.
-    counts: bool,
+    scope: Scope,
 }
 
 /// A part of the records that must be read from the disk.
@@ -128,7 +139,7 @@ pub struct ColdPart {
     needs: Vec<Need>,
     /// Shared by all parts.
     rooms: Arc<Rooms>,
-    counts: bool,
+    scope: Scope,
 }
 
 /// Memory budgets for values.
@@ -161,14 +172,14 @@ impl Prepared {
         floors: Floors,
         swept: &Swept,
         sessions: &Sessions,
-        counts: bool,
+        scope: Scope,
     ) -> Result<Self> {
         let rooms = Rooms::default();
-        let mut look = Look::new(engine, base, false, &rooms);
+        let mut look = Look::new(engine, base, false, &rooms, scope);
         (look.swept, look.is_answered) = (swept.clone(), is_answered);
         let envelopes = decoded.iter().filter_map(|entry| match &entry.body {
             Body::Envelope(envelope) => Some(envelope),
-            Body::Membership(_) | Body::Blank => None,
+            Body::Split(_) | Body::Membership(_) | Body::Blank => None,
         });
         let commands = envelopes.clone().flat_map(|envelope| &envelope.commands);
         let items: usize = commands.map(|command| command.items.len()).sum();
@@ -186,7 +197,7 @@ impl Prepared {
         let Look { known, cold, again, .. } = look;
         let engine = engine.clone();
         let parts_out = 0;
-        Ok(Self { decoded, known, base, is_answered, engine, cold, parts_out, again, counts })
+        Ok(Self { decoded, known, base, is_answered, engine, cold, parts_out, again, scope })
     }
 
     /// Takes the reads that need the disk, in at most `parts_max` parts of about the same number of
@@ -202,7 +213,7 @@ impl Prepared {
             base: self.base,
             needs: needs.to_vec(),
             rooms: rooms.clone(),
-            counts: self.counts,
+            scope: self.scope,
         };
         let length = needs.len().div_ceil(parts_max.max(1)).max(1);
         let parts: Vec<_> = needs.chunks(length).map(part).collect();
@@ -244,8 +255,7 @@ impl ColdPart {
     /// # Errors
     /// The engine errors of [`StateMachine::apply`](crate::StateMachine::apply).
     pub fn read(self) -> Result<Warmed> {
-        let mut look = Look::new(&self.engine, self.base, true, &self.rooms);
-        look.counts = self.counts;
+        let mut look = Look::new(&self.engine, self.base, true, &self.rooms, self.scope);
         let as_key = |need: &Need| match need {
             Need::Key(key) | Need::Value(key) => Some(key.clone()),
             _ => None,
@@ -284,16 +294,22 @@ struct Look<'a> {
     rooms: &'a Rooms,
     /// An interval known to be empty, which scans skip.
     swept: Swept,
-    counts: bool,
+    scope: Scope,
     /// Whether answers will contain the entries that operations ask for.
     is_answered: bool,
 }
 
 impl<'a> Look<'a> {
-    fn new(engine: &'a Engine, base: ReadPoint, waits: bool, rooms: &'a Rooms) -> Self {
+    fn new(
+        engine: &'a Engine,
+        base: ReadPoint,
+        waits: bool,
+        rooms: &'a Rooms,
+        scope: Scope,
+    ) -> Self {
         let (known, cold, again) = (Known::default(), BTreeSet::new(), Again::default());
-        let (swept, counts, is_answered) = (Swept::default(), false, true);
-        Self { engine, base, waits, known, cold, again, rooms, swept, counts, is_answered }
+        let (swept, is_answered) = (Swept::default(), true);
+        Self { engine, base, waits, known, cold, again, rooms, swept, scope, is_answered }
     }
 
     fn operation(&mut self, operation: &Operation, floors: Floors, clock_ms: u64) -> Result<()> {
@@ -336,6 +352,11 @@ impl<'a> Look<'a> {
             // It scans the range to find out whether that is empty.
             Operation::Suspend(_) => {
                 self.again.has_value |= self.is_answered;
+                Ok(())
+            }
+            // It scans all attachments of leases when it allows splits.
+            Operation::Configure(configure) => {
+                self.again.has_value |= configure.may_split && !self.scope.may_split;
                 Ok(())
             }
             // All other operations need only records in memory: sessions, and the few about
@@ -564,6 +585,9 @@ impl<'a> Look<'a> {
 
     /// Returns the record of an internal family; `None` if it is not in memory.
     fn record(&mut self, family: Family, key: Bytes) -> Result<Option<Option<Bytes>>> {
+        if !is_owned(self.scope.span, family, &key) {
+            return Ok(Some(None));
+        }
         if let Some(known) = self.known.records.get(&(family, key.clone())) {
             return Ok(Some(known.clone()));
         }
@@ -573,10 +597,11 @@ impl<'a> Look<'a> {
         Ok(Some(value))
     }
 
-    /// Whether a lease is known to be missing. Nothing is attached to it then, and a scan of its
-    /// attachments would find nothing.
+    /// Whether a lease is foreign, or known to be missing. Apply does not scan its attachments
+    /// then.
     fn is_gone(&self, id: LeaseId) -> bool {
-        matches!(self.known.records.get(&(Family::Lease, lease_key(id))), Some(None))
+        !self.scope.span.contains(id.position())
+            || matches!(self.known.records.get(&(Family::Lease, lease_key(id))), Some(None))
     }
 
     fn lease(&mut self, id: LeaseId) -> Result<bool> {
@@ -614,11 +639,13 @@ impl<'a> Look<'a> {
         let mut bytes = 0;
         for found in scan.by_ref().take(WALK_MAX) {
             let (key, record) = found?;
+            // Foreign keys count as well: apply reads through them.
             bytes += record.value.len();
             // A scan does not add long values to the cache.
             self.again.has_value |= record.value.len() > VALUE_HELD_BYTES_MAX;
-            let lease = decode(key, record)?.lease;
-            self.lease_of(lease.0)?;
+            if is_owned(self.scope.span, Family::Data, &key) {
+                self.lease_of(decode(key, record)?.lease.0)?;
+            }
             if bytes > WALK_BYTES_MAX {
                 break;
             }
@@ -635,12 +662,18 @@ impl<'a> Look<'a> {
         let (first, last) = class.interval(from_ms, to_ms.saturating_add(1));
         let bounds = (Bound::Included(first), Bound::Excluded(last));
         let mut counted = Vec::new();
-        for found in self.engine.scan(Family::Expiry, bounds, self.base, false)?.take(most + 1) {
+        let mut examined = 0;
+        for found in self.engine.scan(Family::Expiry, bounds, self.base, false)? {
             let (key, record) = found?;
+            if !is_owned(self.scope.span, Family::Expiry, &key) {
+                // Apply reads through them too, however many there are.
+                self.again.keys += 1;
+                continue;
+            }
             match Due::from_key(&key)?.subject {
                 Subject::Key(key) => {
                     self.lease_of(Due::lease(&record.value)?.0)?;
-                    if self.counts {
+                    if self.scope.counts {
                         counted.push(key);
                     }
                 }
@@ -650,6 +683,10 @@ impl<'a> Look<'a> {
                     self.attached(id)?;
                 }
                 Subject::Session(_) => {}
+            }
+            examined += 1;
+            if examined > most {
+                break;
             }
         }
         if counted.is_empty() { Ok(true) } else { self.doomed(counted) }

@@ -62,6 +62,11 @@ impl Progress {
         &self.applied
     }
 
+    /// The index of the last applied membership entry.
+    pub fn membership_index(&self) -> Option<LogIndex> {
+        self.applied.membership.as_ref().map(|(position, _)| position.index)
+    }
+
     /// The index that continues the log; none if any index may follow.
     pub fn next_index(&self) -> Option<LogIndex> {
         self.applied.position.map(|position| LogIndex(position.index.0 + 1))

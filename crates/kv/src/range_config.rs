@@ -17,6 +17,9 @@ pub struct RangeConfig {
     pub history: History,
     /// The apply behaviour of the range; see [`APPLY_VERSION`](crate::command::APPLY_VERSION).
     pub apply_version: u32,
+    /// Whether it accepts a split. It then attaches a key or lock only to a lease of the same
+    /// eighth of the ring.
+    pub may_split: bool,
 }
 
 impl RangeConfig {

@@ -16,6 +16,8 @@
 //! meta     "compacted"                            CompactedRecord
 //! meta     "marks"                                MarksRecord
 //! meta     "backup"                               `BackupState`: absent before the first change
+//! meta     "split"                                SplitRecord: absent before the first split
+//! meta     "loose"                                LooseRecord: absent while all counts are 0
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
 //! meta     "etcd/auth/role/" ‖ name               AuthRoleRecord
@@ -26,7 +28,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_lsm::Family;
-use holdfast_model::{ClientId, LeaseId};
+use holdfast_model::{ClientId, LeaseId, position};
 use prost::Message;
 use prost::encoding::message;
 
@@ -49,6 +51,10 @@ pub(crate) const COMPACTED: Bytes = Bytes::from_static(b"compacted");
 pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
 /// `meta`: kept marks and suspension.
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
+/// `meta`: the range's birth and its latest child.
+pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
+/// `meta`: the numbers of loose attachments.
+pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
 /// `meta`: the authentication state of an etcd keyspace, without its users and roles.
@@ -173,6 +179,41 @@ pub(crate) struct Mark {
     pub clock_ms: u64,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+}
+
+/// The splits that a range has taken part in.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct SplitRecord {
+    /// Its latest child; 0 if it has none.
+    #[prost(uint64, tag = "1")]
+    pub child: u64,
+    /// Log index of the split that created that child.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// Present if it is a child itself.
+    #[prost(message, optional, tag = "3")]
+    pub birth: Option<BirthRecord>,
+}
+
+/// The split that created a range.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct BirthRecord {
+    #[prost(uint64, tag = "1")]
+    pub parent: u64,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(uint64, tag = "3")]
+    pub clock_ms: u64,
+}
+
+/// The numbers of loose attachments; see `loose.rs`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LooseRecord {
+    /// One for each eighth of the ring.
+    #[prost(uint64, repeated, tag = "1")]
+    pub within: Vec<u64>,
+    #[prost(uint64, tag = "2")]
+    pub crossing: u64,
 }
 
 /// The raised alarms, by kind and member.
@@ -372,6 +413,10 @@ pub(crate) struct SessionRecord {
     /// Whether it has ended; the record prevents its id from being opened again.
     #[prost(bool, tag = "5")]
     pub ended: bool,
+    /// The range that opened it; 0 before apply behaviour 3. A child has inherited the session if
+    /// this is not its own id.
+    #[prost(uint64, tag = "6")]
+    pub range: u64,
 }
 
 /// The answers of one entry to one session.
@@ -546,6 +591,16 @@ impl Due {
         buffer.freeze()
     }
 
+    /// Returns the position of the subject of an index key; `None` for a session, which has none,
+    /// and for a malformed key.
+    pub fn position_of(key: &[u8]) -> Option<u64> {
+        match key.get(9..)?.split_first()? {
+            (1 | 3, name) => Some(position(name)),
+            (2, id) => Some(LeaseId(u64::from_be_bytes(id.try_into().ok()?)).position()),
+            _ => None,
+        }
+    }
+
     /// Reads a key of the `expiry` family.
     pub fn from_key(key: &Bytes) -> Result<Self> {
         const BAD: Error = Error::MalformedRecord { family: "expiry", what: "not an index key" };
@@ -573,6 +628,21 @@ impl Due {
 pub(crate) enum Attachment {
     Key(Bytes),
     Lock(Bytes),
+}
+
+impl Attachment {
+    /// Returns the key, or the name of the lock.
+    pub fn name(&self) -> &Bytes {
+        let (Self::Key(name) | Self::Lock(name)) = self;
+        name
+    }
+}
+
+/// Reads a key of the `lease` family: the lease, and whether it is the key of an attachment.
+pub(crate) fn lease_from_key(key: &[u8]) -> Result<(LeaseId, bool)> {
+    const BAD: Error = Error::MalformedRecord { family: "lease", what: "not a lease key" };
+    let (id, rest) = key.split_first_chunk().ok_or(BAD)?;
+    Ok((LeaseId(u64::from_be_bytes(*id)), !rest.is_empty()))
 }
 
 /// The key of a lease's record.

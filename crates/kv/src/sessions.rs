@@ -23,9 +23,11 @@ use holdfast_lsm::{Engine, Family, ReadPoint};
 use holdfast_model::limits::{
     REQUEST_DEADLINE_MAX, SESSION_IDLE_MAX, SESSION_UNANSWERED_MAX, SESSIONS_PER_RANGE_MAX,
 };
-use holdfast_model::{ClientId, LeaseId};
+use holdfast_model::{ClientId, LeaseId, RangeId};
 use smallvec::SmallVec;
 
+use crate::arena::Arena;
+use crate::command::SPLITS_APPLY_VERSION;
 use crate::records::{
     Answer, ChunkRecord, Due, Remembered, SessionRecord, Subject, chunk_key, seal_chunk, seal_in,
     session_from_key, session_key, unseal,
@@ -88,8 +90,8 @@ struct Kept {
 pub(crate) enum Verdict {
     /// It has not been executed: execute it, then call [`Sessions::remember`].
     Execute,
-    /// It has been executed: return this answer again.
-    Answered(Answer),
+    /// The entry with this index has executed it: return its answer again.
+    Answered(Answer, u64),
 }
 
 impl Sessions {
@@ -142,9 +144,24 @@ impl Sessions {
         self.len() * SESSION_BYTES + self.answers * ANSWER_BYTES
     }
 
-    /// Opens a session for `user`, or keeps it alive if it is open.
+    /// Whether the table has a session that another range than `range` opened.
+    pub fn is_from_other_range(&self, client: ClientId, range: RangeId) -> bool {
+        self.table.get(&client).is_some_and(|session| session.record.range != range.0)
+    }
+
+    /// Returns the keys of all stored chunks of answers.
+    pub fn chunk_keys(&self) -> Vec<Bytes> {
+        let (mut arena, mut keys) = (Arena::default(), Vec::new());
+        for (client, session) in &self.table {
+            keys.extend(session.chunks.keys().map(|index| chunk_key(&mut arena, *client, *index)));
+        }
+        keys
+    }
+
+    /// Opens a session for `user` in `range`, or keeps it alive if it is open.
     pub fn open(
         &mut self,
+        range: RangeId,
         client: ClientId,
         user: Option<&Bytes>,
         work: &mut Working<'_>,
@@ -166,6 +183,7 @@ impl Sessions {
             active_at_ms: work.clock_ms,
             indexed_ms,
             ended: false,
+            range: if self.apply_version >= SPLITS_APPLY_VERSION { range.0 } else { 0 },
         };
         self.table.insert(client, Session { record, ..Session::default() });
         self.dirty.push(client);
@@ -214,7 +232,7 @@ impl Sessions {
         }
         let known = session.answers.get(&seq);
         match known.filter(|_| !defect!(RETRY_APPLIED_AGAIN)) {
-            Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.answer)),
+            Some(kept) if kept.payload == payload => Ok(Verdict::Answered(kept.answer, kept.index)),
             Some(_) => Err(Refusal::SessionPayload),
             None if session.answers.len() >= SESSION_UNANSWERED_MAX => {
                 Err(Refusal::SessionUnanswered { limit: SESSION_UNANSWERED_MAX as u64 })
@@ -224,6 +242,11 @@ impl Sessions {
             }
             None => Ok(Verdict::Execute),
         }
+    }
+
+    /// Whether a session exists and is bound to `user`.
+    pub fn belongs_to(&self, client: ClientId, user: Option<&Bytes>) -> bool {
+        self.table.get(&client).is_some_and(|session| session.belongs_to(user))
     }
 
     /// Whether a session has the answer to its operation `seq`.
@@ -377,6 +400,6 @@ mod tests {
         let refused = Refusal::SessionMemory { limit: SESSION_TABLE_BYTES_MAX };
         assert!(matches!(sessions.verdict(client, 2, 9), Err(refusal) if refusal == refused));
         let retried = sessions.verdict(client, 1, 9);
-        assert!(matches!(retried, Ok(Verdict::Answered(given)) if given == answer));
+        assert!(matches!(retried, Ok(Verdict::Answered(given, 1)) if given == answer));
     }
 }

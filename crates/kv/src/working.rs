@@ -8,6 +8,7 @@
 //!   earlier in the call.
 //! * A cleared interval contains only records that were set after the clearing, none of
 //!   the engine's.
+//! * Reads of internal families never return a foreign record. Callers check keys of data.
 //! * After [`Working::roll_back`] every read returns the same as at the savepoint.
 
 use std::cell::RefCell;
@@ -17,16 +18,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_lsm::{Batch, Engine, Family, IsWanted, ReadPoint, Record, Scan, StandIn};
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
-use holdfast_model::{LeaseId, Revision};
+use holdfast_model::{LeaseId, Revision, Span};
 use prost::Message;
 use smallvec::SmallVec;
 
 use crate::arena::Arena;
 use crate::entry::{HEADER_BYTES_MAX, unread_record};
+use crate::foreign::is_owned;
 use crate::key_map::KeyMap;
 use crate::live::{Change, record_lengths};
+use crate::loose::Loose;
 use crate::prefetch::Known;
 use crate::records::{Class, Due, Floors, family_name, unseal};
 use crate::swept::Swept;
@@ -198,6 +202,7 @@ pub(crate) struct Savepoint {
     writes: usize,
     cleared: usize,
     revision: Revision,
+    loose: Loose,
 }
 
 /// The engine's state overlaid with the changes of one `apply` call.
@@ -209,7 +214,11 @@ pub(crate) struct Working<'a> {
     pub revision: Revision,
     /// Range time of the entry being applied.
     pub clock_ms: u64,
-    /// The expiry index has no live entries before these times.
+    /// The span of the range; records outside it are foreign.
+    pub span: Span,
+    /// The numbers of loose attachments.
+    pub loose: Loose,
+    /// The expiry index has no live entries before these times, except foreign ones.
     pub floors: Floors,
     /// An interval known to be empty, which scans skip.
     pub swept: Swept,
@@ -269,6 +278,8 @@ impl<'a> Working<'a> {
             base,
             revision: base.revision.max(Revision(1)),
             clock_ms: base.clock_ms,
+            span: Span::ALL,
+            loose: Loose::default(),
             floors,
             swept,
             earliest_due_ms: u64::MAX,
@@ -516,6 +527,9 @@ impl<'a> Working<'a> {
     }
 
     fn raw(&self, family: Family, key: &Bytes) -> Result<Option<Bytes>> {
+        if !is_owned(self.span, family, key) {
+            return Ok(None);
+        }
         if let Some(value) = self.internal.get(&(family, key.clone())) {
             return Ok(value.clone());
         }
@@ -559,12 +573,29 @@ impl<'a> Working<'a> {
     pub fn records(
         &self,
         family: Family,
-        (start, end): (Bytes, Bytes),
+        interval: (Bytes, Bytes),
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>> {
         let mut all = Vec::new();
-        if limit == 0 || start >= end {
-            return Ok(all);
+        if limit > 0 {
+            self.visit_records(family, interval, |key, value| {
+                all.push((key, value));
+                Ok(if all.len() < limit { Visit::On } else { Visit::Stop })
+            })?;
+        }
+        Ok(all)
+    }
+
+    /// Visits the records of `[start, end)` in an internal family in key order, until `visit`
+    /// returns [`Visit::Stop`].
+    pub fn visit_records(
+        &self,
+        family: Family,
+        (start, end): (Bytes, Bytes),
+        mut visit: impl FnMut(Bytes, Bytes) -> Result<Visit>,
+    ) -> Result<()> {
+        if start >= end {
+            return Ok(());
         }
         let overlay: BTreeMap<Bytes, Option<Bytes>> = self
             .internal
@@ -576,14 +607,14 @@ impl<'a> Working<'a> {
             found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
         };
         merge(stored.filter(is_left), overlay, |key, found| {
-            let value = match found {
-                Merged::Stored(record) => record.value,
-                Merged::Overlaid(value) => value,
-            };
-            all.push((key, value));
-            Ok(if all.len() < limit { Visit::On } else { Visit::Stop })
-        })?;
-        Ok(all)
+            let is_skipped = !is_owned(self.span, family, &key)
+                && !(family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED));
+            match found {
+                _ if is_skipped => Ok(Visit::On),
+                Merged::Stored(record) => visit(key, record.value),
+                Merged::Overlaid(value) => visit(key, value),
+            }
+        })
     }
 
     /// Returns at most `limit` entries of a class of the expiry index that are due before `to_ms`,
@@ -618,7 +649,7 @@ impl<'a> Working<'a> {
         self.undo = Some(Vec::new());
         let writes = self.writes.len();
         let cleared = self.cleared.len();
-        Savepoint { writes, cleared, revision: self.revision }
+        Savepoint { writes, cleared, revision: self.revision, loose: self.loose }
     }
 
     /// Ends a section and keeps its changes.
@@ -629,6 +660,7 @@ impl<'a> Working<'a> {
     /// Ends a section and undoes its changes.
     pub fn roll_back(&mut self, savepoint: Savepoint) {
         self.revision = savepoint.revision;
+        self.loose = savepoint.loose;
         // Removed keys are visible again.
         self.swept = Swept::default();
         self.cleared.truncate(savepoint.cleared);

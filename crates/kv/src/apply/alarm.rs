@@ -94,6 +94,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::Resume(_)
         | Operation::Import(_)
         | Operation::Advance(_)
+        | Operation::Split(_)
         | Operation::Noop(()) => false,
     }
 }

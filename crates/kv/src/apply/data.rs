@@ -50,7 +50,7 @@ impl Applier<'_> {
             return self.condition_failed(found.visible.as_ref());
         }
         let stored = self.stored_by(put);
-        self.check_lease(stored.lease, found.lease())?;
+        self.check_attachment(&put.key, stored.lease, found.lease())?;
         let asked = found.visible.as_ref().filter(|_| put.return_previous);
         let previous = self.returned(asked)?;
         self.bury(found.hidden)?;

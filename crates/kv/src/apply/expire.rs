@@ -3,6 +3,9 @@
 //!
 //! If many index entries are due at once, they are cleared as one interval, from the beginning of
 //! their class. That leaves a single tombstone, and the next clearing covers it with a longer one.
+//!
+//! Foreign entries are skipped and do not count towards the limit: some replicas have dropped them.
+//! The floor of the class moves past them, so that no later `Expire` reads them again.
 
 use bytes::Bytes;
 use holdfast_env::defect;

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_lsm::Family;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
-use holdfast_model::{LeaseId, RangeEpoch};
+use holdfast_model::{LeaseId, RangeEpoch, Span};
 
 use super::{Applier, CLEAR_RECORDS_MIN, OrStop};
-use crate::command::{LeaseGrant, LeaseRevoke, Renew, SavedLease};
+use crate::command::{LeaseGrant, LeaseRevoke, Renew, SPLITS_APPLY_VERSION, SavedLease};
 use crate::records::{
     Attachment, Due, LeaseRecord, Subject, attachment_from_key, attachment_key, attachments_of,
     lease_key, seal,
@@ -81,11 +81,13 @@ impl Applier<'_> {
     }
 
     pub(super) fn renew(&mut self, renew: &Renew) -> OrStop<Outcome> {
-        self.configured()?;
+        let reports_foreign = self.configured()?.apply_version >= SPLITS_APPLY_VERSION;
         let mut renewals = Vec::with_capacity(renew.leases.len());
         for id in renew.leases.iter().copied().map(LeaseId) {
-            let mut renewal = Renewal { id, ttl_ms: 0, expires_at_ms: 0 };
-            if let Some(mut record) = self.live_lease(id)? {
+            let mut renewal = Renewal { id, ttl_ms: 0, expires_at_ms: 0, is_foreign: false };
+            if reports_foreign && self.own_lease(id).is_err() {
+                renewal = self.foreign_renewal(renewal)?;
+            } else if let Some(mut record) = self.live_lease(id)? {
                 record.expires_at_ms = self.work.clock_ms.saturating_add(record.ttl_ms);
                 self.set_lease(id, Some(&record));
                 renewal.ttl_ms = record.ttl_ms;
@@ -94,6 +96,21 @@ impl Applier<'_> {
             renewals.push(renewal);
         }
         Ok(Outcome::Renewed(renewals))
+    }
+
+    /// Returns the result for a lease of another range. Only that range knows whether it is alive.
+    fn foreign_renewal(&mut self, unrenewed: Renewal) -> Result<Renewal> {
+        if !defect!(FOREIGN_LEASE_RENEWED) {
+            return Ok(Renewal { is_foreign: true, ..unrenewed });
+        }
+        let span = std::mem::replace(&mut self.work.span, Span::ALL);
+        let stored = self.live_lease(unrenewed.id);
+        self.work.span = span;
+        Ok(stored?.map_or(unrenewed, |LeaseRecord { ttl_ms, .. }| Renewal {
+            ttl_ms,
+            expires_at_ms: self.work.clock_ms.saturating_add(ttl_ms),
+            ..unrenewed
+        }))
     }
 
     pub(super) fn lease_revoke(&mut self, revoke: &LeaseRevoke) -> OrStop<Outcome> {
@@ -118,13 +135,16 @@ impl Applier<'_> {
         let attached = self.work.records(Family::Lease, interval, usize::MAX)?;
         let attached: Vec<_> = attached.into_iter().map(|(key, _)| key).collect();
         for attached in &attached {
-            match attachment_from_key(attached)? {
+            let attachment = attachment_from_key(attached)?;
+            self.count_loose(id, &attachment, -1);
+            match attachment {
                 Attachment::Key(key) => keys.push(key),
                 Attachment::Lock(name) => locks.push(name),
             }
         }
         self.forget_attached(attached, first, last);
         keys.retain(|key| self.owns(key));
+        locks.retain(|name| self.owns(name));
         let mut doomed = Vec::with_capacity(keys.len());
         for chunk in keys.chunks(FETCH_KEYS) {
             let entries = self.work.doomed(chunk)?.into_iter();
@@ -179,6 +199,15 @@ impl Applier<'_> {
         Ok(())
     }
 
+    /// Does the same as [`Applier::check_lease`] for a write by a client, which must not create an
+    /// attachment that crosses eighths of the ring either.
+    pub(super) fn check_attachment(&self, key: &Bytes, id: LeaseId, held: LeaseId) -> OrStop<()> {
+        if id != held {
+            self.check_eighth(id, key)?;
+        }
+        self.check_lease(id, held)
+    }
+
     /// Returns the lease if it exists and has not expired. None expires in a suspended range.
     pub(super) fn live_lease(&self, id: LeaseId) -> Result<Option<LeaseRecord>> {
         let clock_ms = self.work.clock_ms;
@@ -199,20 +228,21 @@ impl Applier<'_> {
     }
 
     pub(super) fn attach(&mut self, id: LeaseId, attachment: &Attachment) -> Result<()> {
-        self.count(id, 1)?;
+        self.count(id, attachment, 1)?;
         self.work.set(Family::Lease, attachment_key(id, attachment), Some(Bytes::new()));
         Ok(())
     }
 
     pub(super) fn detach(&mut self, id: LeaseId, attachment: &Attachment) -> Result<()> {
-        self.count(id, -1)?;
+        self.count(id, attachment, -1)?;
         self.work.set(Family::Lease, attachment_key(id, attachment), None);
         Ok(())
     }
 
     /// Adds to a lease's number of attachments; the record of an ending lease is already removed.
-    fn count(&mut self, id: LeaseId, change: i64) -> Result<()> {
+    fn count(&mut self, id: LeaseId, attachment: &Attachment, change: i64) -> Result<()> {
         if let Some(mut record) = self.lease(id)? {
+            self.count_loose(id, attachment, change);
             record.attached = record.attached.saturating_add_signed(change);
             self.set_lease(id, Some(&record));
         }

@@ -23,7 +23,7 @@ impl Applier<'_> {
             return Err(Refusal::Malformed { what: "a lock needs either a TTL or a lease" }.into());
         }
         let old = self.lock(&acquire.name)?;
-        self.check_party_lease(LeaseId(acquire.lease), &old)?;
+        self.check_party_lease(&acquire.name, LeaseId(acquire.lease), &old)?;
         let mut lock = old.clone();
         self.hand_on(&acquire.name, &mut lock)?;
         self.drop_dead_waiters(&mut lock, |party| is_of(party, &acquire.owner))?;
@@ -245,13 +245,17 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn check_party_lease(&self, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
+    fn check_party_lease(&self, name: &Bytes, id: LeaseId, lock: &LockRecord) -> OrStop<()> {
         if id.0 == 0 {
             return Ok(());
         }
         let record = self.live_lease(id)?.ok_or(Refusal::LeaseNotFound)?;
         let limit = RANGE_DELETE_KEYS_MAX as u64;
-        if record.attached >= limit && !leases(lock).contains(&id) {
+        if leases(lock).contains(&id) {
+            return Ok(());
+        }
+        self.check_eighth(id, name)?;
+        if record.attached >= limit {
             return Err(Refusal::LeaseFull { limit }.into());
         }
         Ok(())

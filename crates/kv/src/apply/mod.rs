@@ -19,7 +19,9 @@ mod import;
 mod lease;
 mod lock;
 mod range;
+mod reach;
 mod session;
+mod split;
 mod transaction;
 
 use std::borrow::Cow;
@@ -34,18 +36,21 @@ use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::{Command, Envelope, Item, Operation, User};
 use crate::live::Tally;
+use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
 use crate::reader::Published;
-use crate::records::{APPLIED, Floors, MEMBERSHIP, Mark};
+use crate::records::{APPLIED, Floors, LOOSE, MEMBERSHIP, Mark, seal};
 use crate::sessions::Sessions;
 use crate::swept::Swept;
 use crate::working::Working;
 pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
+pub(crate) use split::Half;
 
 use crate::{
-    Alarm, Error, Event, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig, Refusal, Result,
+    Alarm, Error, Event, Lineage, LockGrant, LogPosition, Outcome, PerCommand, RangeConfig,
+    Refusal, Result,
 };
 
 /// Deletions of at least this many records of an internal family use one range tombstone.
@@ -91,6 +96,10 @@ pub(crate) struct Applier<'a> {
     auth_changed: bool,
     backup: Cow<'a, Arc<BackupState>>,
     backup_changed: bool,
+    lineage: Lineage,
+    has_split: bool,
+    /// The numbers of loose attachments before these entries.
+    loose_before: Loose,
     /// Whether an entry has suspended or advanced the range.
     ends_watches: bool,
     has_imported: bool,
@@ -122,6 +131,7 @@ pub(crate) struct Changes {
     pub config: Option<RangeConfig>,
     pub compacted: Option<Revision>,
     pub ends_watches: bool,
+    pub has_split: bool,
     pub has_imported: bool,
     /// Set if something that readers see besides the engine has changed.
     pub published: Option<Published>,
@@ -138,13 +148,14 @@ pub(crate) struct Changes {
 impl<'a> Applier<'a> {
     /// Begins with the state of `work`.
     pub fn new(
-        work: Working<'a>,
+        mut work: Working<'a>,
         sessions: &'a mut Sessions,
         published: &'a Published,
         lag_ms: Option<i64>,
         tally: Tally,
     ) -> Self {
         sessions.apply_version = published.config.map_or(0, |config| config.apply_version);
+        (work.span, work.loose) = (published.span(), published.loose);
         Self {
             work,
             sessions,
@@ -160,6 +171,9 @@ impl<'a> Applier<'a> {
             auth_changed: false,
             backup: Cow::Borrowed(&published.backup),
             backup_changed: false,
+            lineage: published.lineage,
+            has_split: false,
+            loose_before: published.loose,
             ends_watches: false,
             has_imported: false,
             grants: Vec::new(),
@@ -181,6 +195,7 @@ impl<'a> Applier<'a> {
     ) -> Result<Changes> {
         self.store_marks();
         self.store_backup();
+        let (loose, loose_changed) = (self.work.loose, self.store_loose());
         self.sessions.store(&mut self.work);
         let revision = self.work.revision;
         let clock_ms = self.work.clock_ms;
@@ -203,7 +218,8 @@ impl<'a> Applier<'a> {
             || self.compacted_changed
             || self.alarms_changed
             || self.auth_changed
-            || self.backup_changed;
+            || self.backup_changed
+            || loose_changed;
         let swept = std::mem::take(&mut self.work.swept);
         let (batch, events) = self.work.into_batch(last.index.0);
         Ok(Changes {
@@ -216,6 +232,7 @@ impl<'a> Applier<'a> {
             config: config.filter(|_| self.config_changed),
             compacted: self.compacted_changed.then_some(compacted),
             ends_watches: self.ends_watches,
+            has_split: self.has_split,
             has_imported: self.has_imported,
             published: changed.then(|| Published {
                 since: last.index,
@@ -225,6 +242,8 @@ impl<'a> Applier<'a> {
                 alarms,
                 auth,
                 backup: backup.into_owned(),
+                lineage: self.lineage,
+                loose,
             }),
             due_ms,
             urgent_due_ms,
@@ -235,6 +254,21 @@ impl<'a> Applier<'a> {
         })
     }
 
+    /// Stores the numbers of loose attachments if they have changed; returns whether they have.
+    fn store_loose(&mut self) -> bool {
+        let has_changed = self.work.loose != self.loose_before;
+        if has_changed {
+            let record = self.work.loose.to_record();
+            self.work.set(Family::Meta, LOOSE, record.as_ref().map(seal));
+        }
+        has_changed
+    }
+
+    /// Returns the newest revision.
+    pub fn revision(&self) -> Revision {
+        self.work.revision
+    }
+
     /// Applies one entry. Returns one outcome per command and item, and the revision
     /// after each command; neither unless callers get them.
     pub fn envelope(
@@ -242,13 +276,7 @@ impl<'a> Applier<'a> {
         envelope: Envelope,
         index: u64,
     ) -> Result<(PerCommand<Vec<Outcome>>, PerCommand<Revision>)> {
-        self.index = index;
-        self.lag_ms = envelope.lag_ms;
-        if envelope.stamp_ms > self.work.clock_ms {
-            self.work.clock_ms = envelope.stamp_ms;
-            self.mark();
-            self.expire_marks();
-        }
+        self.begin_entry(index, envelope.stamp_ms, envelope.lag_ms);
         let answers = if self.is_answered { envelope.commands.len() } else { 0 };
         let (mut outcomes, mut revisions) =
             (PerCommand::with_capacity(answers), PerCommand::with_capacity(answers));
@@ -262,11 +290,25 @@ impl<'a> Applier<'a> {
         Ok((outcomes, revisions))
     }
 
+    /// Moves on to the entry at `index`, and to its range time.
+    fn begin_entry(&mut self, index: u64, stamp_ms: u64, lag_ms: Option<i64>) {
+        self.index = index;
+        self.lag_ms = lag_ms;
+        if stamp_ms > self.work.clock_ms {
+            self.work.clock_ms = stamp_ms;
+            self.mark();
+            self.expire_marks();
+        }
+    }
+
     fn command(&mut self, command: Command) -> Result<(Vec<Outcome>, Revision)> {
-        let Command { session, items, user } = command;
+        let Command { session, items, user, epoch } = command;
         self.answer_bytes_left = if self.is_answered { REQUEST_BYTES_MAX } else { 0 };
         self.remembered = None;
         let outcomes = match session {
+            _ if epoch != 0 && self.config.is_none_or(|config| config.epoch.0 != epoch) => {
+                self.each(items, |applier, _| Ok(Outcome::Refused(applier.wrong_span())))?
+            }
             Some(tag) => self.in_session(&tag, items, user.as_ref())?,
             None => self.each(items, |applier, item| applier.item(item, user.as_ref()))?,
         };
@@ -295,6 +337,9 @@ impl<'a> Applier<'a> {
         let Some(operation) = item.operation else {
             return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
         };
+        if self.has_narrowed() && self.reach(&operation).has_foreign {
+            return Ok(Outcome::Refused(self.wrong_span()));
+        }
         let outcome = settle(self.outside_session(operation, user))?;
         Ok(self.answerable(outcome))
     }
@@ -335,6 +380,9 @@ impl<'a> Applier<'a> {
             Operation::Noop(()) => Ok(Outcome::Noop),
             Operation::EtcdAlarm(alarm) => self.etcd_alarm(&alarm),
             Operation::Etcd(txn) => self.etcd(&txn),
+            Operation::Split(_) => {
+                Err(Refusal::Malformed { what: "a split needs an entry of its own" }.into())
+            }
             operation => self.mutation(&operation),
         }
     }

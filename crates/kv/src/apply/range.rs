@@ -7,8 +7,9 @@ use holdfast_lsm::{Family, ReadPoint};
 use holdfast_model::{History, KeyspaceId, RangeEpoch, RangeId, Revision, Span};
 
 use super::{Applier, OrStop};
-use crate::command::{Compact, Configure};
+use crate::command::{Compact, Configure, SPLITS_APPLY_VERSION};
 use crate::live::Tally;
+use crate::loose::Loose;
 use crate::records::{COMPACTED, CompactedRecord, MARKS, Mark, MarksRecord, RANGE_CONFIG, seal};
 use crate::swept::Swept;
 use crate::{Outcome, RangeConfig, Refusal};
@@ -31,15 +32,15 @@ impl RangeConfig {
             epoch: RangeEpoch(configure.epoch),
             history: configure.history.map(History::from).unwrap_or_default(),
             apply_version: configure.apply_version,
+            may_split: configure.may_split,
         })
     }
 
     /// Returns the command that sets this configuration; it is also its record.
     pub(crate) fn to_configure(self) -> Configure {
-        let mut configure =
-            Configure::new(self.range, self.keyspace, self.span, self.epoch, self.history);
-        configure.apply_version = self.apply_version;
-        configure
+        Configure::new(self.range, self.keyspace, self.span, self.epoch, self.history)
+            .with_apply_version(self.apply_version)
+            .with_may_split(self.may_split)
     }
 }
 
@@ -61,17 +62,29 @@ impl Applier<'_> {
             }
             config.apply_version = config.apply_version.max(current.apply_version);
         }
-        if current.is_none_or(|current| current.span != config.span) {
+        config.may_split &= config.apply_version >= SPLITS_APPLY_VERSION;
+        self.set_config(config);
+        if !config.may_split {
+            self.work.loose = Loose::default();
+        } else if current.is_none_or(|current| !current.may_split || current.span != config.span) {
+            self.work.loose = self.scan_loose()?;
+        }
+        Ok(Outcome::Configured(config))
+    }
+
+    /// Replaces the configuration.
+    pub(super) fn set_config(&mut self, config: RangeConfig) {
+        if self.config.is_none_or(|current| current.span != config.span) {
             // Other keys are in it now.
             self.tally = Tally::Unknown;
         }
         self.sessions.apply_version = config.apply_version;
         self.config = Some(config);
         self.config_changed = true;
+        self.work.span = config.span;
         // Keys outside the old span may be inside the new one.
         self.work.swept = Swept::default();
         self.work.set(Family::Meta, RANGE_CONFIG, Some(seal(&config.to_configure())));
-        Ok(Outcome::Configured(config))
     }
 
     pub(super) fn compact(&mut self, compact: &Compact) -> OrStop<Outcome> {

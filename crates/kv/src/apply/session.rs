@@ -1,6 +1,12 @@
 //! Exactly-once execution: commands in a session, and outcomes rebuilt from remembered answers.
+//!
+//! A child inherits all sessions of its parent with their answers, so a retry is recognised by the
+//! half that now has its keys. A client numbers its operations per range, though. It must not feed
+//! one session of the child from two such sequences, since the watermark of one would erase answers
+//! that the other still needs. A young child makes it draw a new client id instead.
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_model::limits::SESSION_ANSWER_BYTES_MAX;
 use holdfast_model::{ClientId, LeaseId, RangeEpoch, Revision};
 use xxhash_rust::xxh3::xxh3_64;
@@ -8,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{Applier, OrStop, Stop, settle};
 use crate::auth::AuthRefusal;
 use crate::command::{
-    Item, LeaseGrant, Operation, SessionClose, SessionKeepAlive, SessionOpen, SessionTag, User,
+    Item, LeaseGrant, Operation, SPLITS_APPLY_VERSION, SessionClose, SessionKeepAlive, SessionOpen,
+    SessionTag, User,
 };
 use crate::records::{Answer, Remembered};
 use crate::sessions::{Verdict, idle_max_ms};
@@ -55,17 +62,78 @@ impl Applier<'_> {
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
-        let name = user.map(|user| &user.name);
-        let served = if self.backup.is_suspended { Err(Refusal::Suspended) } else { Ok(()) };
-        let admitted = served.and_then(|()| self.check_user(user)).and_then(|()| {
-            let client = tag.client_id().ok_or(Refusal::SessionExpired)?;
-            self.sessions.touch(client, name, tag.watermark, &mut self.work)?;
-            Ok(client)
-        });
-        match admitted {
+        if self.has_narrowed()
+            && items.iter().any(|item| self.is_foreign(item))
+            && !defect!(WRONG_SPAN_REMEMBERED)
+        {
+            return self.with_foreign_items(tag, items, user);
+        }
+        match self.admit(tag, user) {
             Ok(client) => self.each(items, |applier, item| applier.tagged_item(client, item, user)),
             Err(refusal) => Ok(items.iter().map(|_| Outcome::Refused(refusal)).collect()),
         }
+    }
+
+    /// Checks that the session may execute a command, keeps it alive and raises its watermark.
+    fn admit(
+        &mut self,
+        tag: &SessionTag,
+        user: Option<&User>,
+    ) -> std::result::Result<ClientId, Refusal> {
+        if self.backup.is_suspended {
+            return Err(Refusal::Suspended);
+        }
+        self.check_user(user)?;
+        let client = tag.client_id().ok_or(Refusal::SessionExpired)?;
+        self.sessions.touch(client, user.map(|user| &user.name), tag.watermark, &mut self.work)?;
+        Ok(client)
+    }
+
+    fn is_foreign(&self, item: &Item) -> bool {
+        item.operation.as_ref().is_some_and(|operation| self.reach(operation).has_foreign)
+    }
+
+    /// Applies a command of which some items belong to another range. If all do, the session is
+    /// left alone: the command's watermark may be that of the other range.
+    fn with_foreign_items(
+        &mut self,
+        tag: &SessionTag,
+        items: Vec<Item>,
+        user: Option<&User>,
+    ) -> Result<Vec<Outcome>> {
+        let mut admitted = None;
+        self.each(items, |applier, item| {
+            if applier.is_foreign(&item) {
+                return applier.foreign_item(tag, &item, user);
+            }
+            match *admitted.get_or_insert_with(|| applier.admit(tag, user)) {
+                Ok(client) => applier.tagged_item(client, item, user),
+                Err(refusal) => Ok(Outcome::Refused(refusal)),
+            }
+        })
+    }
+
+    /// Refuses an item with a key outside the span, and changes nothing.
+    ///
+    /// The exception is the retry of a transaction that ran before a split divided its keys. No
+    /// range will serve it again, so a refusal would tell its client that it never ran. It gets
+    /// its answer without the results, for which no key has to be read.
+    fn foreign_item(
+        &mut self,
+        tag: &SessionTag,
+        item: &Item,
+        user: Option<&User>,
+    ) -> Result<Outcome> {
+        if let (Some(client), Some(operation)) = (tag.client_id(), &item.operation)
+            && self.reach(operation).has_own
+            && self.sessions.belongs_to(client, user.map(|user| &user.name))
+            && let payload = self.payload(operation)
+            && let Ok(Verdict::Answered(answer, index)) =
+                self.sessions.verdict(client, item.seq, payload)
+        {
+            return self.answered_again(&answer, index, operation);
+        }
+        Ok(Outcome::Refused(self.wrong_span()))
     }
 
     fn tagged_item(
@@ -87,14 +155,31 @@ impl Applier<'_> {
                 }
                 Ok(self.answerable(outcome))
             }
-            Ok(Verdict::Answered(answer)) => {
-                holdfast_env::sometimes!(DUPLICATE_ANSWERED);
-                self.remembered = Some(Revision(answer.revision));
-                let outcome = settle(self.outcome(&answer, &operation))?;
-                Ok(self.answerable(outcome))
+            Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),
+            // The watermark may come from the client's other sequence. It repeats a write that
+            // meets an expired session, but gives up on a stale one.
+            Err(Refusal::SessionStale { .. }) if self.is_young() && !defect!(STALE_STAYS_STALE) => {
+                Ok(Outcome::Refused(Refusal::SessionExpired))
             }
             Err(refusal) => Ok(Outcome::Refused(refusal)),
         }
+    }
+
+    /// Returns the outcome for a retry of an operation that the entry at `index` executed.
+    fn answered_again(
+        &mut self,
+        answer: &Answer,
+        index: u64,
+        operation: &Operation,
+    ) -> Result<Outcome> {
+        holdfast_env::sometimes!(DUPLICATE_ANSWERED);
+        self.remembered = Some(Revision(answer.revision));
+        let outcome = settle(self.outcome(answer, index, operation))?;
+        Ok(self.answerable(outcome))
+    }
+
+    fn is_young(&self) -> bool {
+        self.lineage.is_young(self.work.clock_ms)
     }
 
     fn checked_mutation(&mut self, operation: &Operation, user: Option<&User>) -> OrStop<Outcome> {
@@ -122,9 +207,15 @@ impl Applier<'_> {
         open: &SessionOpen,
         user: Option<&User>,
     ) -> OrStop<Outcome> {
-        self.configured()?;
+        let range = self.configured()?.range;
         let client = client(&open.client)?;
-        self.sessions.open(client, user.map(|user| &user.name), &mut self.work)?;
+        if self.is_young()
+            && self.sessions.is_from_other_range(client, range)
+            && !defect!(INHERITED_OPENED)
+        {
+            return Err(Refusal::SessionExpired.into());
+        }
+        self.sessions.open(range, client, user.map(|user| &user.name), &mut self.work)?;
         Ok(Outcome::Session { idle_max_ms: idle_max_ms() })
     }
 
@@ -192,6 +283,12 @@ impl Applier<'_> {
                 };
                 Answer { code, count, detail: lock.expires_at_ms, flag: lock.changed, ..base }
             }
+            Outcome::Refused(Refusal::WrongSpan { .. })
+                if self.sessions.apply_version >= SPLITS_APPLY_VERSION
+                    && !defect!(WRONG_SPAN_REMEMBERED) =>
+            {
+                return None;
+            }
             Outcome::Refused(refusal) => {
                 let (code, detail) = refused(refusal);
                 Answer { code, detail, ..base }
@@ -200,8 +297,9 @@ impl Applier<'_> {
         })
     }
 
-    /// Rebuilds an outcome. Values are read from history, as far as it reaches.
-    fn outcome(&mut self, answer: &Answer, operation: &Operation) -> OrStop<Outcome> {
+    /// Rebuilds the outcome that the entry at `index` gave. Values are read from history, as far as
+    /// it reaches.
+    fn outcome(&mut self, answer: &Answer, index: u64, operation: &Operation) -> OrStop<Outcome> {
         let revision = Revision(answer.revision);
         Ok(match answer.code {
             code::APPLIED => Outcome::Applied(Mutation {
@@ -209,7 +307,7 @@ impl Applier<'_> {
                 create_revision: Revision(answer.create_revision),
                 version: answer.version,
                 previous: self.previous(answer, operation)?,
-                count: answer.count,
+                count: self.count_again(answer, index, operation),
                 number: answer.number,
                 more: answer.flag,
             }),
@@ -219,6 +317,14 @@ impl Applier<'_> {
                 let succeeded = answer.flag;
                 let changed = answer.changed;
                 let known = TxnOutcome { succeeded, revision, changed, ..TxnOutcome::default() };
+                if self.lineage.was_wider_at(index)
+                    && let reach = self.reach(operation)
+                    && (reach.has_foreign || reach.has_wide_interval)
+                    && !defect!(WRONG_SPAN_REMEMBERED)
+                {
+                    // It may have seen keys that are in another range now.
+                    return Ok(Outcome::Txn(TxnOutcome { results_lost: true, ..known }));
+                }
                 Outcome::Txn(self.rerun(txn, known, answer.clock_ms)?)
             }
             code::LEASE => {
@@ -240,6 +346,16 @@ impl Applier<'_> {
             }
             _ => Outcome::Refused(refusal(answer)),
         })
+    }
+
+    /// Returns the number of keys to report for a retry. A deletion without a `{tag}` is repeated
+    /// at every range and the numbers are added up, so only the range that executed it reports
+    /// them. Whether keys were left is true for its descendants too.
+    fn count_again(&self, answer: &Answer, index: u64, operation: &Operation) -> u64 {
+        let is_reported_elsewhere = self.lineage.is_inherited(index)
+            && self.reach(operation).has_wide_interval
+            && !defect!(DELETED_TWICE);
+        if is_reported_elsewhere { 0 } else { answer.count }
     }
 
     /// Rebuilds the outcome of a failed condition. If history no longer has the entry of that time,
@@ -352,6 +468,7 @@ fn refused(refusal: &Refusal) -> (u32, u64) {
         | Refusal::Suspended
         | Refusal::NotSuspended
         | Refusal::Auth(_)
+        | Refusal::Unsplittable(_)
         | Refusal::StaleConfiguration { .. } => (code::MALFORMED, 0),
     }
 }

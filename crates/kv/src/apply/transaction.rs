@@ -313,7 +313,7 @@ impl TxnState for Live<'_, '_> {
         self.write_once(&put.key)?;
         let old = self.applier.find(&put.key)?.visible;
         let stored = self.applier.stored_by(put);
-        self.applier.check_lease(stored.lease, lease_of(old.as_ref()))?;
+        self.applier.check_attachment(&put.key, stored.lease, lease_of(old.as_ref()))?;
         let asked = old.as_ref().filter(|_| put.return_previous);
         let replaced = asked.map(|old| self.applier.work.complete(old)).transpose()?;
         let revision = self.revision();

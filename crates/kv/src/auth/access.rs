@@ -86,6 +86,7 @@ pub fn leases_of(operation: &Operation) -> BTreeSet<LeaseId> {
         | Operation::Suspend(_)
         | Operation::Resume(_)
         | Operation::Import(_)
+        | Operation::Split(_)
         | Operation::Advance(_)
         | Operation::Noop(()) => {}
     }

@@ -20,10 +20,11 @@ mod lease;
 mod lock;
 mod range;
 mod session;
+mod split;
 mod transaction;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use holdfast_model::ClientId;
+use holdfast_model::{ClientId, RangeEpoch};
 use prost::Message;
 
 pub use alarm::{EtcdAlarm, EtcdAlarmAction, EtcdAlarmKind};
@@ -49,6 +50,7 @@ pub use lock::{
 };
 pub use range::{Compact, Configure, Expire, HistorySetting};
 pub use session::{SessionClose, SessionKeepAlive, SessionOpen};
+pub use split::{Split, SplitReplica};
 pub use transaction::{
     Compare, CompareTarget, Comparison, Get, RangeRead, Txn, TxnOperation, TxnStep,
 };
@@ -60,7 +62,11 @@ pub use transaction::{
 /// |---|---|
 /// | 1 | |
 /// | 2 | the end of a session forgets an answer with the number 2^64 - 1 as well |
-pub const APPLY_VERSION: u32 = 2;
+/// | 3 | a range may split; a session records its range and does not remember `WrongSpan` |
+pub const APPLY_VERSION: u32 = 3;
+
+/// The first apply behaviour in which a range may split.
+pub const SPLITS_APPLY_VERSION: u32 = 3;
 
 /// The oldest behaviour that knows every field of an envelope: replicas with an older
 /// one would stop.
@@ -130,6 +136,10 @@ pub struct Command {
     /// The user that sent it; none if the cluster has no users, or if the range itself proposed it.
     #[prost(message, optional, tag = "3")]
     pub user: Option<User>,
+    /// The epoch of the range for which it was planned; 0 means any. At another epoch every item
+    /// is refused with `WrongSpan`. It is not part of the payload that a session compares.
+    #[prost(uint64, tag = "4")]
+    pub epoch: u64,
 }
 
 impl Command {
@@ -139,6 +149,7 @@ impl Command {
             session: None,
             items: vec![Item { seq: 0, operation: Some(operation.into()) }],
             user: None,
+            epoch: 0,
         }
     }
 
@@ -146,7 +157,14 @@ impl Command {
     pub fn batch(operations: impl IntoIterator<Item = Operation>) -> Self {
         let items =
             operations.into_iter().map(|o| Item { seq: 0, operation: Some(o) }).collect::<Vec<_>>();
-        Self { session: None, items, user: None }
+        Self { session: None, items, user: None, epoch: 0 }
+    }
+
+    /// Returns the same command for a range at `epoch` only. A command about more than single keys
+    /// needs this: after a split it would silently cover half of them.
+    #[must_use]
+    pub fn planned_for(self, epoch: RangeEpoch) -> Self {
+        Self { epoch: epoch.0, ..self }
     }
 
     /// Returns the same command inside a session; items are numbered from `first_seq` up. Only
@@ -217,7 +235,7 @@ pub struct Item {
     #[prost(
         oneof = "Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, \
-                23, 24, 25, 26, 27, 28"
+                23, 24, 25, 26, 27, 28, 29"
     )]
     pub operation: Option<Operation>,
 }
@@ -306,6 +324,9 @@ pub enum Operation {
     /// Raises the revision and the compacted revision.
     #[prost(message, tag = "28")]
     Advance(Advance),
+    /// Gives the upper half of the span to a new range.
+    #[prost(message, tag = "29")]
+    Split(Box<Split>),
 }
 
 impl From<EtcdTxn> for Operation {

@@ -47,6 +47,9 @@ pub struct Configure {
     /// The apply behaviour of the range from here on; 0 keeps the current one. Never lowered.
     #[prost(uint32, tag = "6")]
     pub apply_version: u32,
+    /// Whether the range accepts a [`Split`](super::Split); ignored before apply behaviour 3.
+    #[prost(bool, tag = "7")]
+    pub may_split: bool,
     /// Retention of old versions; none means the default.
     #[prost(oneof = "HistorySetting", tags = "10, 11, 12, 13")]
     pub history: Option<HistorySetting>,
@@ -68,6 +71,7 @@ impl Configure {
             span_end: span.end,
             epoch: epoch.0,
             apply_version: 1,
+            may_split: false,
             history: Some(history.into()),
         }
     }
@@ -76,6 +80,13 @@ impl Configure {
     #[must_use]
     pub fn with_apply_version(self, apply_version: u32) -> Self {
         Self { apply_version, ..self }
+    }
+
+    /// Returns the same for a range that may split, or may not. Allowing it makes every replica
+    /// read all attachments of the range's leases once.
+    #[must_use]
+    pub fn with_may_split(self, may_split: bool) -> Self {
+        Self { may_split, ..self }
     }
 }
 

@@ -19,7 +19,7 @@ use prost::Message;
 use super::{Published, Reader};
 use crate::backup_state::KeptMark;
 use crate::command::{AuthSet, KeyVersion, SavedAuthRecord, SavedLease};
-use crate::{Entry, Error, Result};
+use crate::{Entry, Error, RangeConfig, Result};
 
 /// The size at which a page ends at the latest, bytes.
 pub const BACKUP_PAGE_BYTES_MAX: usize = 4 << 20;
@@ -181,7 +181,8 @@ impl Reader {
         // Load the point first: what is published after it can only refuse more.
         let point = self.point();
         let published = self.shared.published.load_full();
-        let mut page = empty_page(request, &published, point)?;
+        let config = self.planned(published.config)?;
+        let mut page = empty_page(request, config, point)?;
         let position = match request.cursor.first() {
             None => None,
             Some(part) if *part == request.part as u8 => Some(request.cursor.slice(1..)),
@@ -207,7 +208,7 @@ impl Reader {
         if let Some(next) = next {
             page.next = [&[request.part as u8], next.as_slice()].concat().into();
         }
-        Ok(page)
+        self.confirmed(config, Ok(page))
     }
 
     /// The engine checks its own floor on the state that it then reads, so a compaction or a
@@ -255,14 +256,12 @@ impl Reader {
         let mut last = LeaseId(position.map_or(Ok(0), id).map_err(|_| BAD_CURSOR)?);
         for examined in 1..=LEASES_EXAMINED_MAX {
             self.check_wanted(examined)?;
-            let Some((id, record)) = self.lease_after(last)? else { return Ok(None) };
+            let Some((id, record)) = self.lease_after(last, page.span)? else { return Ok(None) };
             last = id;
-            if page.span.contains(id.position()) {
-                // A copy, which does not keep the block in memory.
-                let owner = Bytes::copy_from_slice(&record.owner);
-                page.bytes += owner.len() + RECORD_BYTES;
-                page.leases.push(SavedLease { id: id.0, ttl_ms: record.ttl_ms, owner });
-            }
+            // A copy, which does not keep the block in memory.
+            let owner = Bytes::copy_from_slice(&record.owner);
+            page.bytes += owner.len() + RECORD_BYTES;
+            page.leases.push(SavedLease { id: id.0, ttl_ms: record.ttl_ms, owner });
             if page.bytes >= bytes_max {
                 break;
             }
@@ -274,10 +273,9 @@ impl Reader {
 /// Returns a page without records, with the span and the revisions that `request` stands for.
 fn empty_page(
     request: &BackupRequest,
-    published: &Published,
+    config: RangeConfig,
     point: ReadPoint,
 ) -> Result<BackupPage> {
-    let config = published.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
     let Span { start, end } = request.span;
     if !config.span.contains(start) {
         return Err(Error::WrongSpan { epoch: config.epoch });

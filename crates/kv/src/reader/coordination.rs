@@ -4,7 +4,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Family};
-use holdfast_model::LeaseId;
+use holdfast_model::limits::SPAN_WIDTH_MIN;
+use holdfast_model::{LeaseId, Span};
 
 use super::{Reader, newest};
 use crate::apply::state_of;
@@ -12,7 +13,7 @@ use crate::records::{
     Attachment, LeaseRecord, LockRecord, attachment_from_key, attachment_key, attachments_of,
     lease_key, unseal,
 };
-use crate::{Error, LockState, Result};
+use crate::{Error, LockState, RangeConfig, Result};
 
 /// The public state of a lease. It may have expired and not be removed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +32,27 @@ impl Reader {
     /// Returns a lease.
     ///
     /// # Errors
-    /// Engine errors; [`Error::MalformedRecord`].
+    /// [`Error::WrongSpan`] if the lease is in another range; engine errors;
+    /// [`Error::MalformedRecord`].
     pub fn lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
-        self.shared.noted(self.read_lease(id))
+        self.of_own_lease(id, || self.read_lease(id))
+    }
+
+    /// Runs a read about a lease, if it is in the range's span.
+    fn of_own_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.in_span(|config| match config.span.contains(id.position()) {
+            true => read(),
+            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        })
+    }
+
+    /// Does the same for the keys or the owner of a lease. A range that has never split finds none
+    /// for a foreign lease: they are read to authorize a write that apply will refuse.
+    fn detail_of_lease<T>(&self, id: LeaseId, read: impl FnOnce() -> Result<T>) -> Result<T> {
+        self.in_span(|config| match config.epoch.0 <= 1 || config.span.contains(id.position()) {
+            true => read(),
+            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        })
     }
 
     fn read_lease(&self, id: LeaseId) -> Result<Option<LeaseInfo>> {
@@ -46,7 +65,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_owner(&self, id: LeaseId) -> Result<Bytes> {
-        self.shared.noted(self.read_lease_owner(id))
+        self.detail_of_lease(id, || self.read_lease_owner(id))
     }
 
     fn read_lease_owner(&self, id: LeaseId) -> Result<Bytes> {
@@ -62,7 +81,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
-        self.shared.noted(self.read_lease_cached(id))
+        self.of_own_lease(id, || self.read_lease_cached(id))
     }
 
     fn read_lease_cached(&self, id: LeaseId) -> Result<Cached<Option<LeaseInfo>>> {
@@ -80,29 +99,38 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn leases(&self, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
-        self.shared.noted(self.read_leases(after, limit))
+        self.in_span(|config| self.read_leases(config.span, after, limit))
     }
 
-    fn read_leases(&self, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
+    fn read_leases(&self, span: Span, after: LeaseId, limit: usize) -> Result<Vec<LeaseInfo>> {
         let mut leases = Vec::new();
         let mut last = after;
         while leases.len() < limit {
-            let Some((id, record)) = self.lease_after(last)? else { break };
+            let Some((id, record)) = self.lease_after(last, span)? else { break };
             leases.push(self.lease_info(id, &record));
             last = id;
         }
         Ok(leases)
     }
 
-    /// Returns the first lease after `after`, without reading through the attachments in between.
-    pub(super) fn lease_after(&self, after: LeaseId) -> Result<Option<(LeaseId, LeaseRecord)>> {
-        let mut next = after.0.checked_add(1);
+    /// Returns the first lease of `span` after `after`, without reading through the attachments
+    /// in between. Leases are ordered by position, so it reads at most one outside the span.
+    pub(super) fn lease_after(
+        &self,
+        after: LeaseId,
+        span: Span,
+    ) -> Result<Option<(LeaseId, LeaseRecord)>> {
+        let first = span.start.checked_next_multiple_of(SPAN_WIDTH_MIN);
+        let mut next = after.0.checked_add(1).zip(first).map(|(next, first)| next.max(first));
         while let Some(from) = next {
             let bounds = (Bound::Included(lease_key(LeaseId(from))), Bound::Unbounded);
             let mut scan = self.engine.scan(Family::Lease, bounds, newest(), false)?;
             let Some((key, record)) = scan.next().transpose()? else { break };
             let bytes = key.first_chunk::<8>();
             let id = LeaseId(bytes.map_or(u64::MAX, |bytes| u64::from_be_bytes(*bytes)));
+            if !span.contains(id.position()) {
+                break;
+            }
             // An attachment of an ending lease has no lease record before it.
             if key.len() == 8 {
                 return Ok(Some((id, unseal("lease", record.value)?)));
@@ -128,7 +156,7 @@ impl Reader {
     /// # Errors
     /// As [`Reader::lease`].
     pub fn lease_keys(&self, id: LeaseId, after: &Bytes, limit: usize) -> Result<Vec<Bytes>> {
-        self.shared.noted(self.read_lease_keys(id, after, limit))
+        self.detail_of_lease(id, || self.read_lease_keys(id, after, limit))
     }
 
     fn read_lease_keys(&self, id: LeaseId, after: &Bytes, limit: usize) -> Result<Vec<Bytes>> {
@@ -151,7 +179,7 @@ impl Reader {
     /// # Errors
     /// [`Error::WrongSpan`]; otherwise as [`Reader::lease`].
     pub fn lock(&self, name: &Bytes) -> Result<LockState> {
-        self.shared.noted(self.read_lock(name))
+        self.in_span(|config| self.read_lock(config, name))
     }
 
     /// Returns at most `limit` held locks by name: those whose names start with `prefix` and come
@@ -165,16 +193,16 @@ impl Reader {
         after: &Bytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, LockState)>> {
-        self.shared.noted(self.read_locks(prefix, after, limit))
+        self.in_span(|config| self.read_locks(config, prefix, after, limit))
     }
 
     fn read_locks(
         &self,
+        config: RangeConfig,
         prefix: &Bytes,
         after: &Bytes,
         limit: usize,
     ) -> Result<Vec<(Bytes, LockState)>> {
-        let config = self.configured()?;
         let first = match after >= prefix {
             true => Bound::Excluded(after.clone()),
             false => Bound::Included(prefix.clone()),
@@ -189,7 +217,7 @@ impl Reader {
             if !config.owns(&name) {
                 continue;
             }
-            let state = self.read_lock(&name)?;
+            let state = self.read_lock(config, &name)?;
             if state.is_held() {
                 locks.push((name, state));
             }
@@ -197,8 +225,7 @@ impl Reader {
         Ok(locks)
     }
 
-    fn read_lock(&self, name: &Bytes) -> Result<LockState> {
-        let config = self.configured()?;
+    fn read_lock(&self, config: RangeConfig, name: &Bytes) -> Result<LockState> {
         if !config.owns(name) {
             return Err(Error::WrongSpan { epoch: config.epoch });
         }

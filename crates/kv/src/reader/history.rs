@@ -7,7 +7,7 @@ use holdfast_model::Revision;
 
 use super::{At, Reader, View};
 use crate::working::decode;
-use crate::{Entry, Error, Event, EventKind, Previous, Result, RevisionEvents};
+use crate::{Entry, Error, Event, EventKind, Previous, RangeConfig, Result, RevisionEvents};
 
 /// Changes in order, up to a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`Error::Compacted`] if changes after `since` are no longer complete: the watcher
-    /// must start over.
+    /// must start over. [`Error::WrongSpan`] if the range split meanwhile.
     pub fn changes(
         &self,
         since: Revision,
@@ -104,17 +104,17 @@ impl Reader {
         bytes_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
-        self.shared.noted(self.read_changes(since, upto, bytes_max, previous))
+        self.in_span(|config| self.read_changes(config, since, upto, bytes_max, previous))
     }
 
     fn read_changes(
         &self,
+        config: RangeConfig,
         since: Revision,
         upto: Revision,
         bytes_max: usize,
         previous: bool,
     ) -> Result<ChangesPage> {
-        let config = self.configured()?;
         if since.0.saturating_add(1) < self.compacted().0 && !defect!(WATCH_LOSES_COMPACTED) {
             return Err(Error::Compacted { oldest: self.compacted() });
         }
@@ -132,7 +132,7 @@ impl Reader {
             let revision = change.revision;
             let mut event = event(change)?;
             if previous {
-                event.previous = Previous::Loaded(self.previous(&event)?);
+                event.previous = Previous::Loaded(self.read_previous(&event)?);
             }
             match page.revisions.last_mut() {
                 Some(last) if last.revision == revision => last.events.push(event),
@@ -145,22 +145,29 @@ impl Reader {
     /// Returns the version before an event; none if there was none or history no longer has it.
     ///
     /// # Errors
-    /// Engine errors.
+    /// [`Error::WrongSpan`] if the key has left the range since; engine errors.
     pub fn previous(&self, event: &Event) -> Result<Option<Entry>> {
         if let Previous::Loaded(previous) = &event.previous {
             return Ok(previous.clone());
         }
+        self.in_span(|config| match config.owns(&event.entry.key) {
+            true => self.read_previous(event),
+            false => Err(Error::WrongSpan { epoch: config.epoch }),
+        })
+    }
+
+    fn read_previous(&self, event: &Event) -> Result<Option<Entry>> {
         let key = &event.entry.key;
         let before = Revision(event.entry.revision.0.saturating_sub(1));
         if before < self.compacted() {
             return Ok(None);
         }
         let found = self.engine.get(Family::Data, key, self.point().at_revision(before));
-        self.shared.noted(match found {
+        match found {
             Ok(record) => record.map(|record| decode(key.clone(), record)).transpose(),
             Err(holdfast_lsm::Error::Compacted { .. }) => Ok(None),
             Err(error) => Err(error.into()),
-        })
+        }
     }
 }
 

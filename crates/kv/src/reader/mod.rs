@@ -5,7 +5,8 @@
 //! Invariants:
 //! * A read of the current state hides entries that have expired by the clock of its read point. A
 //!   read at an explicit revision hides nothing.
-//! * Nothing outside the span is shown.
+//! * Nothing outside the span is shown. A read that a split overtakes fails with `WrongSpan`: the
+//!   engine may have dropped records of the span that it began with.
 //! * The replicated compacted revision decides what can be read, never what the engine still holds.
 //!   Only backups read below it, as far as the replicated kept marks reach.
 
@@ -25,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use holdfast_lsm::{Cached, Engine, Family, IsWanted, ReadPoint, Record};
-use holdfast_model::{LogIndex, RangeEpoch, Revision};
+use holdfast_model::{LogIndex, RangeEpoch, Revision, Span};
 
 pub use backup::{BACKUP_PAGE_BYTES_MAX, BackupPage, BackupPart, BackupRequest};
 pub use coordination::LeaseInfo;
@@ -40,14 +41,18 @@ use crate::apply::compactable;
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
 use crate::command::EtcdAlarmKind;
+use crate::foreign::is_owned;
 use crate::live::LiveGauge;
+use crate::loose::Loose;
 use crate::progress::at_least_one;
 use crate::records::{APPLIED, AppliedRecord, Class, Due, Floors, Mark, unseal};
 use crate::working::decode;
-use crate::{Alarm as EtcdAlarm, Entry, Error, LiveData, RangeConfig, Result};
+use crate::{Alarm as EtcdAlarm, Entry, Error, Lineage, LiveData, RangeConfig, Result};
 
 /// Maximum number of restarts of a current read that compaction has overtaken.
 const RESTARTS_MAX: usize = 64;
+/// Maximum number of foreign entries that one search of the expiry index reads through.
+const FOREIGN_ENTRIES_MAX: usize = 512;
 
 /// The state that readers see besides the engine; replaced as a whole.
 #[derive(Clone, Debug, Default)]
@@ -62,6 +67,8 @@ pub(crate) struct Published {
     pub alarms: Vec<EtcdAlarm>,
     pub auth: Arc<AuthStore>,
     pub backup: Arc<BackupState>,
+    pub lineage: Lineage,
+    pub loose: Loose,
 }
 
 /// An index that no state reaches.
@@ -71,6 +78,11 @@ impl Published {
     /// The value while one state replaces another: everything is refused.
     pub fn withdrawn() -> Self {
         Self { since: NEVER, ..Self::default() }
+    }
+
+    /// The span outside which records are foreign.
+    pub fn span(&self) -> Span {
+        self.config.map_or(Span::ALL, |config| config.span)
     }
 }
 
@@ -141,6 +153,8 @@ pub struct Reader {
     shared: Arc<SharedState>,
     /// `None`: the read always runs to its end.
     is_wanted: Option<IsWanted>,
+    /// `None`: it reads at any epoch.
+    planned_epoch: Option<RangeEpoch>,
 }
 
 /// The state that a read sees, with what it hides.
@@ -159,7 +173,20 @@ impl View {
 
 impl Reader {
     pub(crate) fn new(engine: Arc<Engine>, shared: Arc<SharedState>) -> Self {
-        Self { engine, shared, is_wanted: None }
+        Self { engine, shared, is_wanted: None, planned_epoch: None }
+    }
+
+    /// Returns the same view for reads that fail with [`Error::WrongSpan`] unless the range is at
+    /// `epoch` from their start to their end; 0 means any epoch. Without this, a read of more than
+    /// single keys covers the span that the range has when the read starts.
+    #[must_use]
+    pub fn planned_for(&self, epoch: RangeEpoch) -> Self {
+        Self { planned_epoch: Some(epoch).filter(|epoch| epoch.0 != 0), ..self.clone() }
+    }
+
+    /// Returns the epoch that [`Reader::planned_for`] has set.
+    pub fn planned_epoch(&self) -> Option<RangeEpoch> {
+        self.planned_epoch
     }
 
     /// Returns the same view for a read that ends with [`Error::GivenUp`] soon after `is_wanted`
@@ -195,6 +222,19 @@ impl Reader {
     /// Returns the range's configuration; none before the first one.
     pub fn range_config(&self) -> Option<RangeConfig> {
         self.shared.published.load().config
+    }
+
+    /// Returns the range's birth and its latest split. They change together with its configuration.
+    pub fn lineage(&self) -> Lineage {
+        self.shared.published.load().lineage
+    }
+
+    /// Returns the number of keys and locks that the next split could part from their lease; the
+    /// split is refused unless it is 0. They are counted only while the range
+    /// [may split](RangeConfig::may_split). Cost: memory only.
+    pub fn loose_attachments(&self) -> u64 {
+        let published = self.shared.published.load();
+        published.loose.at_risk(published.span())
     }
 
     /// Returns the oldest readable revision; 0 if nothing was compacted.
@@ -365,6 +405,9 @@ impl Reader {
     /// Returns the earliest range time at which an `Expire` has something to handle; none if
     /// nothing ever expires. In a suspended range, only kept marks expire.
     ///
+    /// The time may be too early while a long run of foreign entries is stored. An `Expire` at that
+    /// time removes nothing, and moves the next search past them.
+    ///
     /// # Errors
     /// As [`Reader::lease`].
     pub fn next_due_ms(&self) -> Result<Option<u64>> {
@@ -374,7 +417,7 @@ impl Reader {
             return Ok(first);
         }
         for class in Class::ALL {
-            let due = self.shared.noted(first_due_ms(&self.engine, class, floors.of(class)))?;
+            let due = self.first_due_ms(class, floors)?;
             first = first.into_iter().chain(due).min();
         }
         Ok(first)
@@ -388,9 +431,12 @@ impl Reader {
         if self.is_suspended() {
             return Ok(None);
         }
-        let floors = **self.shared.floors.load();
-        let class = Class::Urgent;
-        self.shared.noted(first_due_ms(&self.engine, class, floors.of(class)))
+        self.first_due_ms(Class::Urgent, **self.shared.floors.load())
+    }
+
+    fn first_due_ms(&self, class: Class, floors: Floors) -> Result<Option<u64>> {
+        let span = self.shared.published.load().span();
+        self.shared.noted(first_due_ms(&self.engine, span, class, floors.of(class)))
     }
 
     /// Returns a hash of the whole logical state; see `hash.rs` for what it covers.
@@ -419,7 +465,7 @@ impl Reader {
     fn look<T>(&self, at: At, read: impl Fn(&View) -> Result<T>) -> Result<T> {
         let mut restarts = 0;
         loop {
-            let answer = self.view(at).and_then(|view| read(&view));
+            let answer = self.view(at).and_then(|view| self.confirmed(view.config, read(&view)));
             match answer {
                 Err(Error::Compacted { .. }) if at == At::Current && restarts < RESTARTS_MAX => {
                     restarts += 1;
@@ -433,7 +479,7 @@ impl Reader {
         // Load the point first: what is published after it can only refuse more.
         let newest = self.point();
         let published = self.shared.published.load();
-        let config = published.config.ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })?;
+        let config = self.planned(published.config)?;
         let (point, hide_ms) = match at {
             At::Current => {
                 return Ok(View { point: newest, hide_ms: Some(newest.clock_ms), config });
@@ -458,8 +504,28 @@ impl Reader {
         }
     }
 
-    fn configured(&self) -> Result<RangeConfig> {
-        self.range_config().ok_or(Error::WrongSpan { epoch: RangeEpoch(0) })
+    /// Runs a read of the newest state, within the span that the range has throughout.
+    fn in_span<T>(&self, read: impl FnOnce(RangeConfig) -> Result<T>) -> Result<T> {
+        let config = self.planned(self.range_config())?;
+        self.shared.noted(self.confirmed(config, read(config)))
+    }
+
+    /// Returns the configuration, if there is one and this view may read at its epoch.
+    fn planned(&self, config: Option<RangeConfig>) -> Result<RangeConfig> {
+        let is_planned = |epoch| self.planned_epoch.is_none_or(|planned| planned == epoch);
+        match config {
+            Some(config) if is_planned(config.epoch) => Ok(config),
+            _ => Err(Error::WrongSpan { epoch: config.map_or(RangeEpoch(0), |now| now.epoch) }),
+        }
+    }
+
+    /// Returns what was read with `config`, if the range still has its span. A span is published
+    /// before the engine may drop anything outside it, and withdrawn before a snapshot arrives.
+    fn confirmed<T>(&self, config: RangeConfig, read: Result<T>) -> Result<T> {
+        let found = read?;
+        let published = self.shared.published.load();
+        let epoch = published.config.as_ref().map_or(RangeEpoch(0), |now| now.epoch);
+        if epoch == config.epoch { Ok(found) } else { Err(Error::WrongSpan { epoch }) }
     }
 }
 
@@ -474,11 +540,21 @@ fn newest() -> ReadPoint {
     ReadPoint { revision: Revision(u64::MAX), index: LogIndex(u64::MAX), clock_ms: u64::MAX }
 }
 
-/// Returns the time of the first entry of a class of the expiry index at or after `from_ms`.
-pub(crate) fn first_due_ms(engine: &Engine, class: Class, from_ms: u64) -> Result<Option<u64>> {
+/// Returns the time of the first entry in `span` of a class of the expiry index at or after
+/// `from_ms`. After many foreign entries it returns the time of the last one, which is not later.
+pub(crate) fn first_due_ms(
+    engine: &Engine,
+    span: Span,
+    class: Class,
+    from_ms: u64,
+) -> Result<Option<u64>> {
     let (first, last) = class.interval(from_ms, u64::MAX);
     let bounds = (Bound::Included(first), Bound::Excluded(last));
-    let mut scan = engine.scan(Family::Expiry, bounds, newest(), false)?;
-    let first = scan.next().transpose()?;
-    first.map(|(key, _)| Due::from_key(&key).map(|due| due.at_ms)).transpose()
+    for (skipped, found) in engine.scan(Family::Expiry, bounds, newest(), false)?.enumerate() {
+        let (key, _) = found?;
+        if is_owned(span, Family::Expiry, &key) || skipped >= FOREIGN_ENTRIES_MAX {
+            return Ok(Some(Due::from_key(&key)?.at_ms));
+        }
+    }
+    Ok(None)
 }

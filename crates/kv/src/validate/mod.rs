@@ -3,12 +3,15 @@
 mod auth;
 mod backup;
 mod etcd;
+mod split;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_model::limits;
 use prost::Message;
+
+pub(crate) use split::split;
 
 use crate::command::{
     Command, CompareTarget, Comparison, Condition, DeleteRange, Increment, LOCK_OWNER_BYTES_MAX,
@@ -112,6 +115,9 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Invalid> {
     }
     for item in &command.items {
         match &item.operation {
+            Some(Operation::Split(_)) if command.items.len() > 1 || command.session.is_some() => {
+                return rule("a split must be the only operation of a request without a session");
+            }
             Some(operation) => limits.operation(operation)?,
             None => return rule("an operation is missing"),
         }
@@ -179,6 +185,7 @@ impl Limits {
             Operation::Mark(mark) => backup::mark(mark),
             Operation::Import(import) => self.import(import),
             Operation::Advance(advance) => backup::floor(advance.floor),
+            Operation::Split(planned) => split(planned),
             Operation::ReleaseMarks(_)
             | Operation::Suspend(_)
             | Operation::Resume(_)

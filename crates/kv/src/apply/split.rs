@@ -1,0 +1,157 @@
+//! The split of a range, and the loose attachments that delay it.
+//!
+//! The parent and the child run the same code on the same state, each for its own half. Only
+//! records of the `meta` family change; the rest is divided by skipping foreign records.
+
+use bytes::Bytes;
+use holdfast_env::defect;
+use holdfast_lsm::Family;
+use holdfast_model::{LeaseId, LogIndex, RangeEpoch, RangeId, Span, position};
+
+use super::{Applier, OrStop, settle};
+use crate::command::Split;
+use crate::decode::SplitEntry;
+use crate::loose::{Loose, crosses_eighths};
+use crate::records::{
+    Attachment, SPLIT, attachment_from_key, attachments_of, lease_from_key, lease_key, seal,
+};
+use crate::working::Visit;
+use crate::{Birth, Lineage, Outcome, RangeConfig, Refusal, Result, SplitObstacle, validate};
+
+/// The range for which a split is applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Half {
+    /// It keeps its id and the lower half.
+    Parent,
+    /// It gets the upper half.
+    Child,
+}
+
+impl Applier<'_> {
+    /// Applies the entry at `index` for one half. `membership` is the index of the last membership
+    /// entry before it.
+    pub fn split_entry(
+        &mut self,
+        entry: &SplitEntry,
+        index: LogIndex,
+        membership: Option<LogIndex>,
+        half: Half,
+    ) -> Result<Outcome> {
+        self.begin_entry(index.0, entry.stamp_ms, entry.lag_ms);
+        settle(self.split(&entry.split, membership, half))
+    }
+
+    fn split(
+        &mut self,
+        split: &Split,
+        membership: Option<LogIndex>,
+        half: Half,
+    ) -> OrStop<Outcome> {
+        let parent = self.configured()?;
+        let (lower, upper) = self.halves(parent, split, membership)?;
+        let epoch = RangeEpoch(parent.epoch.0.saturating_add(1));
+        let (child, index) = (RangeId(split.child_range), LogIndex(self.index));
+        let (range, span, lineage) = match half {
+            Half::Parent => {
+                let (child, split_index) = (Some(child), Some(index));
+                (parent.range, lower, Lineage { child, split_index, ..self.lineage })
+            }
+            Half::Child => {
+                let birth = Birth { parent: parent.range, index, clock_ms: self.work.clock_ms };
+                (child, upper, Lineage { birth: Some(birth), ..Lineage::default() })
+            }
+        };
+        self.set_config(RangeConfig { range, span, epoch, ..parent });
+        self.work.loose = self.work.loose.of_half(span);
+        self.lineage = lineage;
+        self.work.set(Family::Meta, SPLIT, Some(seal(&lineage.to_record())));
+        self.has_split = true;
+        Ok(Outcome::Split { epoch })
+    }
+
+    /// Returns the halves of the span, or refuses the split.
+    fn halves(
+        &self,
+        config: RangeConfig,
+        split: &Split,
+        membership: Option<LogIndex>,
+    ) -> OrStop<(Span, Span)> {
+        let refused = |obstacle| Err(Refusal::Unsplittable(obstacle).into());
+        if split.epoch != config.epoch.0 {
+            return refused(SplitObstacle::Epoch);
+        }
+        if validate::split(split).is_err() || split.child_range == config.range.0 {
+            return Err(Refusal::Malformed { what: "the child of the split is invalid" }.into());
+        }
+        let members_since = membership.map_or(0, |index| index.0);
+        if split.planned_on != members_since && !defect!(SPLIT_IGNORES_MEMBERS) {
+            return refused(SplitObstacle::Members);
+        }
+        if !config.may_split {
+            return refused(SplitObstacle::NotAllowed);
+        }
+        let Some((lower, upper)) = config.span.halves() else {
+            return refused(SplitObstacle::TooNarrow);
+        };
+        match self.work.loose.at_risk(config.span) + self.parted_at(upper.start)? {
+            0 => Ok((lower, upper)),
+            count => refused(SplitObstacle::LooseAttachments { count }),
+        }
+    }
+
+    /// Returns the number of attachments that share the upper 32 bits with their lease, and yet
+    /// lie beyond `border`. That needs a keyspace whose initial ranges were not a power of two.
+    fn parted_at(&self, border: u64) -> Result<u64> {
+        let (first, last) = (LeaseId::new(border, 0), LeaseId::new(border, u32::MAX));
+        let mut count = 0;
+        if first.position() != border {
+            self.visit_attachments(first, last, |_, at| {
+                count += u64::from((border..=last.0).contains(&at));
+            })?;
+        }
+        Ok(count)
+    }
+
+    /// Counts all loose attachments. Cost: reads every lease and attachment of the range.
+    pub(super) fn scan_loose(&self) -> Result<Loose> {
+        let mut loose = Loose::default();
+        self.visit_attachments(LeaseId(0), LeaseId(u64::MAX), |id, at| loose.count(id, at, 1))?;
+        Ok(loose)
+    }
+
+    /// Visits the attachments of the leases from `first` to `last`, with their positions.
+    fn visit_attachments(
+        &self,
+        first: LeaseId,
+        last: LeaseId,
+        mut visit: impl FnMut(LeaseId, u64),
+    ) -> Result<()> {
+        let interval = (lease_key(first), attachments_of(last).1);
+        self.work.visit_records(Family::Lease, interval, |key, _| {
+            if let (id, true) = lease_from_key(&key)? {
+                visit(id, position(attachment_from_key(&key)?.name()));
+            }
+            Ok(Visit::On)
+        })
+    }
+
+    /// Adds `change` to the loose attachments, if `attachment` is one and they are counted.
+    pub(super) fn count_loose(&mut self, id: LeaseId, attachment: &Attachment, change: i64) {
+        if self.may_split() {
+            self.work.loose.count(id, position(attachment.name()), change);
+        }
+    }
+
+    /// Refuses to attach a key or lock to a lease of another eighth of the ring, if the range may
+    /// split. A keyspace of eight ranges does not find such a lease either.
+    pub(super) fn check_eighth(&self, id: LeaseId, name: &Bytes) -> OrStop<()> {
+        if id.0 != 0 && self.may_split() && crosses_eighths(id, position(name)) {
+            return Err(Refusal::LeaseNotFound.into());
+        }
+        Ok(())
+    }
+
+    fn may_split(&self) -> bool {
+        self.config.is_some_and(|config| config.may_split)
+    }
+}

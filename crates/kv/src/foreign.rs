@@ -1,0 +1,65 @@
+//! The positions of stored records, which decide the half of a split that each belongs to.
+//!
+//! Tables are ordered by key and spans by hash, so after a split both halves store all records of
+//! their parent. Those outside the span are *foreign*. Each replica drops them at its own time, so
+//! nothing may depend on whether they are still there.
+//!
+//! | family | position |
+//! |---|---|
+//! | data, lock | of the key or name |
+//! | lease | of the lease, also for its attachments |
+//! | expiry | of the entry's subject; none for a session |
+//! | session, meta | none: both halves keep them |
+
+use holdfast_lsm::Family;
+use holdfast_model::{LeaseId, Span, position};
+
+use crate::records::Due;
+
+/// Whether a range with `span` owns the record under `key`. A malformed key counts as owned, so
+/// that it is reported and not dropped. Cost: at most one hash.
+#[inline]
+pub(crate) fn is_owned(span: Span, family: Family, key: &[u8]) -> bool {
+    span == Span::ALL || position_of(family, key).is_none_or(|at| span.contains(at))
+}
+
+fn position_of(family: Family, key: &[u8]) -> Option<u64> {
+    match family {
+        Family::Data | Family::Lock => Some(position(key)),
+        Family::Lease => key.first_chunk().map(|id| LeaseId(u64::from_be_bytes(*id)).position()),
+        Family::Expiry => Due::position_of(key),
+        Family::Session | Family::Meta => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use holdfast_model::ClientId;
+
+    use super::*;
+    use crate::records::{Attachment, Subject, attachment_key, lease_key};
+
+    #[test]
+    fn record_belongs_to_the_half_of_its_subject_or_to_both() {
+        let (lower, upper) = Span::ALL.halves().unwrap();
+        // The position of "a" is e6c6…, that of "b" is 575a….
+        let (high, low, lease) = (Bytes::from("a"), Bytes::from("b"), LeaseId(u64::MAX));
+        let due = |subject| (Family::Expiry, Due::new(9, subject).key());
+        for ((family, key), owners) in [
+            ((Family::Data, low.clone()), (true, false)),
+            ((Family::Lock, high.clone()), (false, true)),
+            ((Family::Lease, lease_key(lease)), (false, true)),
+            ((Family::Lease, attachment_key(lease, &Attachment::Key(low.clone()))), (false, true)),
+            (due(Subject::Key(high.clone())), (false, true)),
+            (due(Subject::Lock(low)), (true, false)),
+            (due(Subject::Lease(lease)), (false, true)),
+            (due(Subject::Session(ClientId(1))), (true, true)),
+            ((Family::Session, high.clone()), (true, true)),
+            ((Family::Meta, high), (true, true)),
+        ] {
+            let found = (is_owned(lower, family, &key), is_owned(upper, family, &key));
+            assert_eq!(found, owners, "{family:?} {key:?}");
+        }
+    }
+}
