@@ -12,6 +12,7 @@ use holdfast_watch::WatchHistory;
 use crate::admission::Admission;
 use crate::landing::Landing;
 use crate::peers::Peers;
+use crate::split::Relatives;
 
 /// The environment and the shared parts of the node that a replica runs on.
 #[derive(Clone)]
@@ -24,6 +25,8 @@ pub struct Deps {
     pub engine: Arc<Engine>,
     /// The connections to other nodes.
     pub peers: Arc<dyn Peers>,
+    /// The other half of a split on this node, and the node's map.
+    pub relatives: Arc<dyn Relatives>,
     /// Clocks.
     pub clock: Arc<dyn Clock>,
     /// Randomness.

@@ -34,7 +34,8 @@ pub enum Error {
     /// Another voter was asked to lead, and this replica has not heard of it since. It may lead.
     #[error("timed out: {0}")]
     Unconfirmed(&'static str),
-    /// The membership is not the one the change was planned on, or another change is under way.
+    /// A membership change or a split is refused: the membership is not the one that it was
+    /// planned on, or another change is in progress, for example.
     #[error("membership change refused: {0}")]
     Membership(String),
 

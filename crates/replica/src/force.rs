@@ -102,9 +102,6 @@ pub(crate) async fn append(
 ) -> Result<()> {
     let journal = &deps.journal;
     let applied = applied.map(|at| codec::to_journal(&codec::from_kv(at)));
-    if let Some(applied) = applied.filter(|_| journal.log_state(group).last.is_none()) {
-        journal.purge(group, applied).map_err(Error::Journal)?;
-    }
     if defect!(LOG_END_DROPPED) {
         let known = journal.committed(group).max(applied).map(|position| position.index);
         durably(|done| journal.truncate_after(group, known, done)).await?;

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use holdfast_env::defect;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_kv::{LiveData, RangeConfig};
-use holdfast_lsm::Engine;
-use holdfast_model::{NodeId, RangeDescriptor};
+use holdfast_lsm::{Engine, Stats};
+use holdfast_model::{NodeId, RangeDescriptor, position};
+use holdfast_runtime::BoxFuture;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use holdfast_wire::v1;
 
@@ -19,6 +21,8 @@ use crate::status::Status;
 const LAG_ENTRIES_MAX: u64 = 500;
 /// ... and this many bytes: a few of the largest values.
 const LAG_BYTES_MAX: u64 = 64 << 20;
+/// Keys from which the share of the upper half is estimated.
+const SAMPLED_KEYS: usize = 256;
 
 /// A replica of this node, with its place and its storage.
 pub struct Hosted {
@@ -26,7 +30,7 @@ pub struct Hosted {
     pub group: GroupId,
     /// The descriptor it was created from.
     pub descriptor: ReplicaDescriptor,
-    /// Its range as of its creation.
+    /// Its range as of its creation. Splits change span and epoch: see [`Hosted::range_config`].
     pub range: RangeDescriptor,
     /// The Raft group.
     pub replica: Replica,
@@ -78,6 +82,7 @@ impl Hosted {
             membership_index: position.index.0,
             replicas: membership.members.iter().map(replica).collect(),
             leader_node_id: leader.0,
+            child: None,
         })
     }
 
@@ -107,9 +112,35 @@ impl Hosted {
         behind.map(|(_, node)| *node).collect()
     }
 
-    /// Returns the bytes the replica holds in memory and on disk. Cost: a sum over its tables.
+    /// Returns the bytes the replica holds in memory and on disk. Files from before a split count
+    /// by the share that it still owns. Cost: a sum over its tables.
     pub fn data_bytes(&self) -> u64 {
+        own_bytes(&self.engine.stats())
+    }
+
+    /// Returns the bytes the replica holds, with all records of other ranges.
+    pub fn stored_bytes(&self) -> u64 {
         self.engine.stats().held_bytes()
+    }
+
+    /// Returns the size of the files that may still contain records of other ranges.
+    pub fn foreign_bytes(&self) -> u64 {
+        self.engine.stats().foreign_bytes
+    }
+
+    /// Returns the share of the upper half of the span in a sample of the range's keys, in
+    /// thousandths; `None` if there is no such half, or no key could be read. Reads on the pool.
+    pub fn upper_keys_milli(&self) -> BoxFuture<'_, Option<u32>> {
+        Box::pin(async move {
+            let span = self.range_config()?.span;
+            let (_, upper) = span.halves()?;
+            let engine = self.engine.clone();
+            let sampled = self.replica.inner.pool.run(move || engine.sample_keys(SAMPLED_KEYS));
+            let keys = sampled.await.ok()?.ok()?;
+            let own = keys.iter().map(|key| position(key)).filter(|at| span.contains(*at));
+            let above = own.clone().filter(|at| upper.contains(*at)).count();
+            u32::try_from((above * 1_000).checked_div(own.count())?).ok()
+        })
     }
 
     /// Returns the data that counts towards the quota of the keyspace.
@@ -120,8 +151,10 @@ impl Hosted {
     pub fn counted(&self) -> LiveData {
         self.replica.reader().live().unwrap_or_else(|| {
             let stats = self.engine.stats();
-            let bytes = stats.held_bytes().saturating_sub(stats.deletion_bytes);
-            LiveData { keys: 0, bytes }
+            let counted = u128::from(stats.held_bytes().saturating_sub(stats.deletion_bytes));
+            let own =
+                counted * u128::from(own_bytes(&stats)) / u128::from(stats.held_bytes().max(1));
+            LiveData { keys: 0, bytes: u64::try_from(own).unwrap_or(u64::MAX) }
         })
     }
 
@@ -138,6 +171,7 @@ impl Hosted {
             _ => BTreeSet::new(),
         };
         let live = self.replica.reader().live();
+        let stats = self.engine.stats();
         v1::ReplicaStatus {
             range_id: self.group.range.0,
             replica_id: self.group.replica.0,
@@ -150,7 +184,8 @@ impl Hosted {
             durable_index: status.durable.0,
             revision: status.point.revision.0,
             clock_ms: status.point.clock_ms,
-            data_bytes: self.data_bytes(),
+            data_bytes: own_bytes(&stats),
+            foreign_bytes: stats.foreign_bytes,
             fully_replicated: status.role == Role::Leader && behind.is_empty(),
             keyspace: self.descriptor.keyspace.clone(),
             failure: String::new(),
@@ -162,6 +197,10 @@ impl Hosted {
             ..v1::ReplicaStatus::default()
         }
     }
+}
+
+fn own_bytes(stats: &Stats) -> u64 {
+    if defect!(HALVES_COUNT_DOUBLE) { stats.held_bytes() } else { stats.own_bytes() }
 }
 
 /// Returns the name of a role in status answers and metrics.

@@ -115,6 +115,9 @@ impl Replica {
         Box::pin(async move {
             let inner = &self.inner;
             inner.check_ready()?;
+            if defect!(EMPTY_CHILD_ABSTAINS) && inner.is_empty_child() {
+                return Err(Error::Stopped("it has no data yet".into()));
+            }
             let own = inner.raft.server_metrics().borrow_watched().vote;
             let vote = convert::vote_request_from_wire(&request, own)?;
             let is_transfer = vote.leadership_transfer_from == Some(own);
@@ -258,6 +261,9 @@ impl Replica {
         if header.range_id != options.range.0 || header.to_replica != options.replica.0 {
             return Err(Error::Misdirected("the snapshot is addressed to another replica"));
         }
+        if inner.awaits_seed() {
+            return Err(Error::Stopped("it is about to get its data from a split".into()));
+        }
         Incoming::from_header(header)
     }
 }
@@ -394,7 +400,7 @@ impl Inner {
     }
 
     /// Waits until the journal has room for the entries of `request`, and the core and apply keep
-    /// up. `None` if the session ends before that.
+    /// up; an empty child also waits for its seed. `None` if the session ends before that.
     async fn let_in(
         &self,
         request: &peer::AppendRequest,
@@ -404,7 +410,8 @@ impl Inner {
         let bytes = request.entries.iter().map(record).sum();
         let began = self.clock.monotonic();
         loop {
-            if !self.waiting.is_long() && (bytes == 0 || !self.is_apply_behind()) {
+            let is_ready = !self.waiting.is_long() && !self.awaits_seed();
+            if is_ready && (bytes == 0 || !self.is_apply_behind()) {
                 if bytes == 0 {
                     return Some(None);
                 }
@@ -415,7 +422,7 @@ impl Inner {
                 self.admission.note_wait(self.clock.monotonic().saturating_sub(began));
             }
             // The sender no longer wants an answer.
-            if session.is_closed() {
+            if session.is_closed() || self.health.is_stopping() {
                 return None;
             }
             sleep(ENTER_RETRY).await;
@@ -423,9 +430,11 @@ impl Inner {
     }
 
     /// Whether a watch or a read may wait for what is committed. Every read waits for the first
-    /// configuration: without it, a replica knows none of its keys.
+    /// configuration: without it, a replica knows none of its keys. After a split, writes to the
+    /// upper half wait for the seeds.
     fn is_watched(&self) -> bool {
         self.reader.range_config().is_none()
+            || self.network.tail.has_uncommitted_split()
             || self.follower_reads.are_expected(self.clock.monotonic())
             || self.progress.applied.receiver_count() > 0
             || self.progress.hub.is_watched()

@@ -1,8 +1,9 @@
 //! One Raft group: the only crate that names openraft.
 //!
 //! Owns: the setup of openraft and its binding to `journal`, `lsm` and `kv`; proposing, reading,
-//! watching, snapshots, membership, leadership of one range; the port to its peers ([`Peers`]).
-//! Must never know: tonic servers, sockets, other ranges, placement.
+//! watching, snapshots, membership, leadership and splits of one range; the ports to its peers
+//! ([`Peers`]) and to the other half of a split ([`Relatives`]).
+//! Must never know: tonic servers, sockets, unrelated ranges, placement.
 //! Invariants:
 //! * A command that is reported as committed is in the journals of a quorum.
 //! * A read joins a round that starts after it arrived, never one under way.
@@ -38,6 +39,7 @@ mod removals;
 mod renewals;
 mod replica;
 mod sleep;
+mod split;
 mod standstill;
 mod status;
 mod unapplied;
@@ -66,4 +68,7 @@ pub use raft::transfers::SnapshotProgress;
 pub use read::{Bound, ReadLevel, ReadRequest, ReadView};
 pub use renewals::Renewed;
 pub use replica::Replica;
+pub use split::Relatives;
+pub use split::child::Heritage;
+pub use split::seed::{Seeding, StagedSeed};
 pub use status::Status;

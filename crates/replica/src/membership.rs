@@ -1,14 +1,16 @@
 //! Membership of a range: founding, learners, joint changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use holdfast_env::defect;
 use holdfast_kv::LogPosition;
-use holdfast_model::{NodeId, ReplicaId};
+use holdfast_model::{LogIndex, NodeId, ReplicaId};
 use holdfast_runtime::{BoxFuture, sleep, timeout};
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, InitializeError, RaftError};
+use openraft::errors::{ClientWriteError, InitializeError, PreconditionFailed, RaftError};
 use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Precondition};
 
@@ -16,7 +18,7 @@ use crate::error::{Error, Result};
 use crate::peers::PeerAddress;
 use crate::raft::codec;
 use crate::raft::runtime;
-use crate::raft::types::{Membership, Payload, RaftNode, StoredMembership, TypeConfig};
+use crate::raft::types::{LeaderId, Membership, Payload, RaftNode, StoredMembership, TypeConfig};
 use crate::replica::{Inner, Replica};
 
 /// Longest duration of one step of a change. openraft itself would wait forever.
@@ -81,6 +83,13 @@ impl Replica {
         (position.as_ref().map(codec::to_kv), is_committed)
     }
 
+    /// Returns the index of the last membership entry that is applied here. A split that was
+    /// applied before that entry shows in the range's epoch if the epoch is read afterwards.
+    pub fn applied_membership_index(&self) -> Option<LogIndex> {
+        let index = self.inner.progress.membership_index.load(Ordering::Acquire);
+        (index != u64::MAX).then_some(LogIndex(index))
+    }
+
     /// The last members that this replica knows to be committed.
     pub fn committed_membership(&self) -> MembershipInfo {
         let metrics = self.inner.raft.server_metrics();
@@ -96,8 +105,8 @@ impl Replica {
     ///
     /// # Errors
     /// [`Error::NotLeader`], also from a new leader that no quorum has answered yet: try again;
-    /// [`Error::Membership`], also while a change of voters is under way; [`Error::Timeout`]: it
-    /// may still happen.
+    /// [`Error::Membership`], also while a change of voters is under way or a split is not
+    /// published; [`Error::Timeout`]: it may still happen.
     pub fn add_learners(
         &self,
         learners: BTreeMap<ReplicaId, NodeId>,
@@ -198,7 +207,7 @@ impl Replica {
     }
 
     /// Returns the membership that a change was planned on, if it is still the last one.
-    fn planned(&self, planned_on: LogPosition) -> Result<MembershipInfo> {
+    pub(crate) fn planned(&self, planned_on: LogPosition) -> Result<MembershipInfo> {
         let leadership = &self.inner.leadership;
         if !leadership.is_leader() {
             return Err(Error::NotLeader { leader: leadership.leader() });
@@ -234,7 +243,8 @@ impl Replica {
         let joint = Membership::new(sets, nodes);
         let joint = joint.map_err(|error| Error::Membership(error.to_string()))?;
         let raft = &self.inner.raft;
-        self.settled(raft.append_membership(joint, Payload::Blank, [unchanged(planned_on)])).await
+        let conditions = self.conditions(planned_on);
+        self.settled(raft.append_membership(joint, Payload::Blank, conditions)).await
     }
 
     async fn change(
@@ -243,20 +253,31 @@ impl Replica {
         planned_on: LogPosition,
     ) -> Result<()> {
         let raft = &self.inner.raft;
-        let changing = raft.change_membership_if(change, false, [unchanged(planned_on)]);
+        let changing = raft.change_membership_if(change, false, self.conditions(planned_on));
         self.settled(changing).await.map(drop)
+    }
+
+    /// Returns the conditions of a change. One is that this leadership lasts: another leader could
+    /// append a split after the log was checked for one.
+    fn conditions(&self, planned_on: LogPosition) -> [Precondition<TypeConfig>; 2] {
+        let term = self.inner.leadership.info().term.0;
+        let committed_leader_id = LeaderId { term, node_id: self.inner.options.replica };
+        [Precondition::CommittedLeaderId { committed_leader_id }, unchanged(planned_on)]
     }
 
     /// Waits until a change is made or refused, but not forever. Returns the position of its entry.
     async fn settled(&self, changing: impl Future<Output = Changed>) -> Result<LogPosition> {
         let changing = async {
             self.inner.sleep.rouse().await;
-            changing.await
+            if defect!(MOVE_BEFORE_PUBLISHED) {
+                return settle(changing.await);
+            }
+            let _turn = self.inner.take_turn().await?;
+            self.inner.check_published()?;
+            settle(changing.await)
         };
         let changing = runtime::scope(self.inner.context.clone(), changing);
-        settle(
-            timeout(CHANGE_MAX, changing).await.map_err(|_| Error::Timeout("membership change"))?,
-        )
+        timeout(CHANGE_MAX, changing).await.map_err(|_| Error::Timeout("membership change"))?
     }
 
     /// Refuses newcomers for which the new quorum could have to wait: they must be close behind
@@ -314,6 +335,10 @@ pub(crate) fn votes(membership: &StoredMembership, replica: ReplicaId) -> Option
 
 /// See [`Replica::initialize`].
 pub(crate) async fn initialize(inner: &Inner, voters: BTreeMap<ReplicaId, NodeId>) -> Result<()> {
+    // Two empty children would elect one of themselves, and the upper half would be lost.
+    if inner.options.is_child && !defect!(CHILD_FOUNDED_EMPTY) {
+        return Ok(());
+    }
     let members: BTreeMap<_, _> =
         voters.into_iter().map(|(id, node)| (id, RaftNode(node))).collect();
     let initializing = inner.raft.initialize(members);
@@ -325,7 +350,7 @@ pub(crate) async fn initialize(inner: &Inner, voters: BTreeMap<ReplicaId, NodeId
     }
 }
 
-fn refused(reason: &str) -> Error {
+pub(crate) fn refused(reason: &str) -> Error {
     Error::Membership(reason.to_owned())
 }
 
@@ -343,6 +368,9 @@ fn settle(changed: Changed) -> Result<LogPosition> {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             Error::NotLeader { leader: crate::proposer::leader_of(&forward) }
         }
+        RaftError::APIError(ClientWriteError::PreconditionFailed(
+            PreconditionFailed::CommittedLeaderIdMismatch { .. },
+        )) => Error::NotLeader { leader: None },
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
             Error::Timeout("leadership was lost during the membership change")
         }

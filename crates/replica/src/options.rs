@@ -101,6 +101,8 @@ pub struct ReplicaOptions {
     /// Directory of the engine; snapshots are staged beside it, in directories that end
     /// in `.staging-` and a number. The caller removes those that an earlier process has left.
     pub dir: PathBuf,
+    /// Whether it was created to be seeded by a split. It then never bootstraps its range.
+    pub is_child: bool,
     /// Timings.
     pub timings: Timings,
     /// Bytes of commands of this range that may be under way.
@@ -131,6 +133,7 @@ impl ReplicaOptions {
             range,
             replica,
             dir,
+            is_child: false,
             timings: Timings::default(),
             in_flight_bytes_max: 32 << 20,
             retention_bytes: 64 << 20,

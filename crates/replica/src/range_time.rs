@@ -118,6 +118,11 @@ impl LeaderTime {
         }
     }
 
+    /// Returns the same time for the child of a split, whose own terms begin after 0.
+    pub(crate) fn handed_down(self) -> Self {
+        Self { term: Term(0), ..self }
+    }
+
     /// Returns the term of the leader that sent it.
     pub(crate) fn term(&self) -> Term {
         self.term

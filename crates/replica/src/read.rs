@@ -118,6 +118,25 @@ impl Replica {
         })
     }
 
+    /// Waits until this replica has applied the split that gave its range `epoch`. Returns the
+    /// epoch that it has then, which may be a later one.
+    ///
+    /// # Errors
+    /// [`ReadError::Behind`] at the deadline, [`ReadError::Stopped`].
+    pub fn await_epoch(
+        &self,
+        epoch: RangeEpoch,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<RangeEpoch, ReadError>> {
+        Box::pin(async move {
+            let reached = || RangeEpoch(self.inner.progress.epoch.load(Ordering::Acquire));
+            if reached() < epoch {
+                self.apply_until(|_| reached() >= epoch, deadline).await?;
+            }
+            Ok(reached())
+        })
+    }
+
     /// Returns the current range time, milliseconds, as far as this replica knows.
     ///
     /// The clock of a read point stands still while there are no writes, so the remaining
@@ -150,7 +169,10 @@ impl Replica {
         let mut last = ReadError::Deadline;
         loop {
             match deadline.limit(rounds.join()).await {
+                Ok(Ok(found)) if by_lease && defect!(LEASE_READ_SKIPS_APPLY) => return Ok(found),
                 Ok(Ok(found)) => {
+                    // Also under a lease: while this replica seeds its child, the other
+                    // children may already accept writes.
                     self.applied(found.index, deadline).await?;
                     return Ok(found);
                 }

@@ -52,7 +52,7 @@ const BEHIND_PERCENT_COLLECTING: u64 = 35;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renewed {
     /// One for each requested lease, in order. The time it has left is `expires_at_ms`
-    /// minus the clock of `point`.
+    /// minus the clock of `point`. One that [is foreign](Renewal::is_foreign) was not renewed.
     pub renewals: Vec<Renewal>,
     /// The read point of the answer.
     pub point: ReadPoint,
@@ -174,7 +174,7 @@ impl Inner {
         self.fresh(leases)?;
         let found = deadline.limit(self.lease_rounds.join()).await.ok()?.ok()?;
         // The index will be applied a little later, but renewing by an entry takes no longer.
-        if *self.progress.applied.borrow() < found.index {
+        if *self.progress.applied.borrow() < found.index && !defect!(LEASE_READ_SKIPS_APPLY) {
             return None;
         }
         let Fresh { renewals, due, point } = self.fresh(leases)?;
@@ -196,7 +196,7 @@ impl Inner {
         let mut due = Vec::new();
         for id in leases {
             // A lease that is not in memory was not renewed a moment ago; a missing one
-            // is reported by an entry.
+            // is reported by an entry. So is one that a split has taken, which the reader refuses.
             let Ok(Cached::Answer(Some(lease))) = self.reader.lease_cached(*id) else {
                 return None;
             };
@@ -234,7 +234,8 @@ impl Age {
         // Range time has gone on since the read point: the time left counts from now.
         let left_ms = if defect!(RENEWAL_BEYOND_LOG) { lease.ttl_ms } else { left_ms };
         let expires_at_ms = applied_ms.min(now_ms).saturating_add(left_ms);
-        let renewal = Renewal { id: lease.id, ttl_ms: lease.ttl_ms, expires_at_ms };
+        let renewal =
+            Renewal { id: lease.id, ttl_ms: lease.ttl_ms, expires_at_ms, is_foreign: false };
         (self.age_ms <= self.fresh_ms).then_some(renewal)
     }
 

@@ -43,6 +43,7 @@ pub(crate) fn shortest_lifetime_ms(command: &Command) -> Option<u64> {
         | Operation::Suspend(_)
         | Operation::Import(_)
         | Operation::Advance(_)
+        | Operation::Split(_)
         | Operation::Noop(()) => None,
     };
     command.items.iter().filter_map(|item| item.operation.as_ref()).filter_map(of_operation).min()

@@ -158,6 +158,20 @@ impl Leadership {
         }
     }
 
+    /// Returns the range time from which the child of a split in `term` continues. `None` if this
+    /// replica knows only that of an earlier leader: later ones may have started far behind it.
+    pub(crate) fn time_for_child(&self, term: Term) -> Option<LeaderTime> {
+        let (own, now) = (self.info().term, self.clock.monotonic());
+        let times = self.times.lock();
+        let led = times.running.as_ref().map(|time| LeaderTime::new(own, time.at_ms(now), now));
+        led.or(times.received).filter(|time| time.term() >= term).map(LeaderTime::handed_down)
+    }
+
+    /// Takes over the result of [`Leadership::time_for_child`], as if a leader had sent it.
+    pub(crate) fn inherit(&self, time: Option<LeaderTime>) {
+        self.times.lock().received = time;
+    }
+
     /// Returns the current range time, milliseconds, as far as this replica knows: its own
     /// clock while it leads, otherwise the time received last plus the time since. Never
     /// before the clock it has applied.

@@ -109,6 +109,7 @@ impl Replica {
             keys_removed: 0,
             lifetime_ms: None,
             gate: Some(Box::new(closed)),
+            split: None,
             claim: claim.clone(),
             // A range that is overloaded or short of disk space must still be backed up.
             answer: Answer { sender, _permits: None },

@@ -121,6 +121,7 @@ pub fn grows(command: &Command) -> bool {
         | Operation::Suspend(_)
         | Operation::Resume(_)
         | Operation::Advance(_)
+        | Operation::Split(_)
         | Operation::Noop(()) => false,
     };
     command.items.iter().filter_map(|item| item.operation.as_ref()).any(operation_grows)

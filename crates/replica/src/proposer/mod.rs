@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_kv::command::Split;
 use holdfast_kv::{Command, Outcome, ReadPoint, Reader};
 use holdfast_model::{RangeEpoch, Term};
 use holdfast_runtime::{Deadline, Pool, sleep};
@@ -27,6 +28,7 @@ use crate::leadership::Leadership;
 use crate::options::PROPOSALS_WAITING_MAX;
 use crate::raft::types::TypeConfig;
 use crate::removals::{IntervalKeys, keys_removed, read_keys_removed};
+use crate::split::holds::Turn;
 use crate::unapplied::{Unapplied, shortest_lifetime_ms};
 
 /// Time that an overloaded client is asked to wait.
@@ -65,6 +67,22 @@ impl Claim {
         self.take(WITHDRAWN)
     }
 
+    /// Withdraws the command of a replica that has stopped, and returns the caller's error.
+    fn stopped(&self) -> ProposeError {
+        match self.withdraw() {
+            true => ProposeError::Stopped,
+            false => ProposeError::Unknown("the replica stopped"),
+        }
+    }
+
+    /// Does the same for a command whose deadline has passed.
+    fn expired(&self) -> ProposeError {
+        match self.withdraw() {
+            true => ProposeError::Deadline,
+            false => ProposeError::Unknown("the deadline expired while the request was in flight"),
+        }
+    }
+
     fn take(&self, to: u8) -> bool {
         self.0.compare_exchange(WAITING, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
@@ -80,8 +98,17 @@ pub(crate) struct Proposal {
     lifetime_ms: Option<u64>,
     /// Set for the mark of a cut, until its gate has opened.
     gate: Option<Box<ClosedGate>>,
+    /// Set instead of `command` for a split, which has an entry of its own.
+    split: Option<Box<ProposedSplit>>,
     claim: Arc<Claim>,
     answer: Answer,
+}
+
+/// A split on its way into the log. It keeps its turn until it is applied or discarded, even if its
+/// caller has given up.
+struct ProposedSplit {
+    split: Split,
+    _turn: Turn,
 }
 
 /// The receiver of the outcome, and the command's share of the budgets until then.
@@ -161,6 +188,7 @@ impl Proposer {
             keys_removed,
             lifetime_ms: shortest_lifetime_ms(command),
             gate: None,
+            split: None,
             claim: claimed,
             answer,
         };
@@ -177,12 +205,38 @@ impl Proposer {
                 }
                 outcome
             }
-            Ok(Err(_)) if claim.withdraw() => Err(ProposeError::Stopped),
-            Ok(Err(_)) => Err(ProposeError::Unknown("the replica stopped")),
-            Err(_) if claim.withdraw() => Err(ProposeError::Deadline),
-            Err(_) => {
-                Err(ProposeError::Unknown("the deadline expired while the request was in flight"))
-            }
+            Ok(Err(_)) => Err(claim.stopped()),
+            Err(_) => Err(claim.expired()),
+        }
+    }
+
+    /// Proposes a split after the commands that wait now. It needs no budget, and is not refused
+    /// for lack of disk space: a range that is overloaded has all the more reason to split.
+    pub(crate) async fn submit_split(
+        &self,
+        split: Split,
+        turn: Turn,
+        deadline: Deadline,
+    ) -> Result<Committed, ProposeError> {
+        let claim = Arc::new(Claim::default());
+        let (sender, outcome) = oneshot::channel();
+        let proposal = Proposal {
+            command: Bytes::new(),
+            keys_removed: 0,
+            lifetime_ms: None,
+            gate: None,
+            split: Some(Box::new(ProposedSplit { split, _turn: turn })),
+            claim: claim.clone(),
+            answer: Answer { sender, _permits: None },
+        };
+        let answered = async {
+            self.queue.send(Box::new(proposal)).await.ok()?;
+            outcome.await.ok()
+        };
+        match deadline.limit(answered).await {
+            Ok(Some(outcome)) => outcome,
+            Ok(None) => Err(claim.stopped()),
+            Err(_) => Err(claim.expired()),
         }
     }
 

@@ -20,7 +20,7 @@ use openraft::errors::ClientWriteError;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::{Answer, Committed, Growth, Proposal, Proposer, leader_of};
+use super::{Answer, Committed, Growth, Proposal, ProposedSplit, Proposer, leader_of};
 use crate::admission::room_left;
 use crate::error::ProposeError;
 use crate::gather::gather;
@@ -87,12 +87,14 @@ struct Load {
     bytes: usize,
     /// The shortest lifetime that one of them may start.
     lifetime_ms: Option<u64>,
+    /// Set if the only command is a split.
+    split: Option<Box<ProposedSplit>>,
 }
 
 impl Load {
     fn clear(&mut self) {
         self.commands.clear();
-        (self.count, self.bytes, self.lifetime_ms) = (0, 0, None);
+        (self.count, self.bytes, self.lifetime_ms, self.split) = (0, 0, None, None);
     }
 
     fn add(&mut self, command: Bytes) {
@@ -102,7 +104,10 @@ impl Load {
     }
 
     fn pack(&mut self, stamp_ms: u64, lag_ms: Option<i64>) -> Encoded {
-        let envelope = Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands);
+        let envelope = match &self.split {
+            Some(proposed) => Envelope::pack_split(stamp_ms, lag_ms, &proposed.split),
+            None => Envelope::pack_with_lag(stamp_ms, lag_ms, &self.commands),
+        };
         self.commands.clear();
         Encoded(envelope)
     }
@@ -264,8 +269,10 @@ impl Packer {
             let removed = keys_removed.saturating_add(proposal.keys_removed);
             let is_too_much = self.load.bytes + proposal.command.len() > together_max
                 || proposal.keys_removed > 0 && removed > KEYS_PER_ENTRY_MAX;
-            // A mark has to wait for its gate, and so begins the next entry.
-            if self.load.bytes > 0 && is_too_much || proposal.gate.is_some() {
+            // A mark has to wait for its gate, and so begins the next entry. So does a split.
+            let is_apart =
+                proposal.gate.is_some() || proposal.split.is_some() && self.load.count > 0;
+            if self.load.bytes > 0 && is_too_much || is_apart {
                 self.carried = Some(proposal);
                 break;
             }
@@ -274,9 +281,10 @@ impl Packer {
                 let lifetimes = self.load.lifetime_ms.into_iter().chain(proposal.lifetime_ms);
                 self.load.lifetime_ms = lifetimes.min();
                 self.load.add(proposal.command);
+                self.load.split = proposal.split;
                 answers.push(proposal.answer);
             }
-            if answers.len() >= COMMANDS_PER_ENTRY_MAX {
+            if answers.len() >= COMMANDS_PER_ENTRY_MAX || self.load.split.is_some() {
                 break;
             }
             next = self.proposals.try_recv().ok();
@@ -299,8 +307,9 @@ impl Packer {
         let airborne = self.flight.take_off();
         let pending =
             self.load.lifetime_ms.map(|ms| self.unapplied.add(stamp_ms.saturating_add(ms)));
+        let split = self.load.split.take();
         let callback = Callback::new(move |result: WriteResult| {
-            drop((airborne, pending));
+            drop((airborne, pending, split));
             distribute(answers, result);
         });
         // If openraft has stopped, it drops the callback and the answers with it:

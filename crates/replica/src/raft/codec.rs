@@ -26,6 +26,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use holdfast_kv::Envelope;
 use holdfast_model::{LogIndex, NodeId, ReplicaId, Term};
 
 use crate::error::{Error, Result};
@@ -139,6 +140,16 @@ pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload> {
         }
         Some(_) => Payload::Normal(Encoded(bytes)),
     })
+}
+
+/// Whether an entry is a `Split`.
+pub(crate) fn has_split(entry: &Entry) -> bool {
+    matches!(&entry.payload, Payload::Normal(Encoded(bytes)) if Envelope::is_split(bytes))
+}
+
+/// Whether the encoded payload of an entry is a `Split`.
+pub(crate) fn is_split(payload: &[u8]) -> bool {
+    payload.first().is_some_and(|first| *first != MEMBERSHIP_TAG) && Envelope::is_split(payload)
 }
 
 pub(crate) fn to_journal(log_id: &LogId) -> holdfast_journal::LogPosition {

@@ -12,6 +12,7 @@
 
 use std::time::Duration;
 
+use crate::raft::codec;
 use crate::raft::types::{AppendEntries, Entry, Payload};
 
 /// Age of a held back commit at which the next request takes it along.
@@ -54,9 +55,10 @@ fn commits_last(request: &AppendEntries) -> bool {
     request.entries.last().is_none_or(|last| last.log_id.index <= committed)
 }
 
-/// Returns the bytes of an entry. A change of the members is worth its cost alone.
+/// Returns the bytes of an entry. A change of the members, or a split, is worth its cost alone.
 fn weight(entry: &Entry) -> usize {
     match &entry.payload {
+        _ if codec::has_split(entry) => BYTES_WORTH,
         Payload::Normal(encoded) => encoded.0.len(),
         Payload::Blank | Payload::Membership(_) => BYTES_WORTH,
     }

@@ -367,6 +367,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             payload: codec::encode_payload(&entry.payload),
         };
         let entries: SmallVec<Few> = entries.into_iter().map(entry).collect();
+        if let Some(split) = entries.iter().rfind(|entry| codec::is_split(&entry.payload)) {
+            self.tail.split_at(split.position.index);
+        }
         let last = entries.last().map(|entry| entry.position);
         let mut all_done = Some(self.completion(Some(flushed), last));
         let mut rest = entries.as_slice();

@@ -5,6 +5,8 @@
 //! a disk. A batch that touches many keys is applied on a thread of its own, since the reactor has
 //! heartbeats and writes of other ranges to serve, and entry by entry if it touches very many. If
 //! apply fails with an error that is not the client's, the replica stops.
+//!
+//! The exception is a `Split`: it is a batch of its own, and waits until its child is seeded.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use futures_util::{Stream, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_env::{defect, with_patience};
 use holdfast_journal::Journal;
-use holdfast_kv::{ApplyResult, LogEntry, Prepared, ReadPoint, Reader, StateMachine};
+use holdfast_kv::{ApplyResult, Kind, LogEntry, Prepared, ReadPoint, Reader, StateMachine};
 use holdfast_lsm::Engine;
 use holdfast_runtime::{Pool, PoolError};
 use holdfast_watch::Hub;
@@ -34,6 +36,7 @@ use crate::raft::snapshot::SnapshotPayload;
 use crate::raft::types::{
     Applied, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
 };
+use crate::split::seed::Seeder;
 
 /// Entries applied as one engine batch.
 const BATCH_ENTRIES_MAX: usize = 64;
@@ -102,6 +105,9 @@ pub(crate) struct Progress {
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) epoch: AtomicU64,
+    /// Index of the last applied membership entry; `u64::MAX` if there is none. It is stored after
+    /// the epoch.
+    pub(crate) membership_index: AtomicU64,
     /// The next time at which anything is due.
     due: Due,
     /// The next time at which a lease, a lock or a session is due.
@@ -125,6 +131,7 @@ impl Progress {
         Self {
             applied: watch::Sender::new(0),
             epoch: AtomicU64::new(0),
+            membership_index: AtomicU64::new(u64::MAX),
             due: Due::default(),
             urgent_due: Due::default(),
             due_earlier: Notify::new(),
@@ -142,11 +149,21 @@ impl Progress {
         let point = reader.point();
         // The reader reports an error to the replica's health; without a lag no downtime counts.
         self.leadership.applied_lag(reader.lag_ms().ok().flatten());
+        let epoch = reader.range_config().map_or(0, |config| config.epoch.0);
+        let before = self.epoch.swap(epoch, Ordering::AcqRel);
         self.published(point);
-        self.epoch
-            .store(reader.range_config().map_or(0, |config| config.epoch.0), Ordering::Release);
         self.look_for_due(reader);
-        self.hub.jumped(point);
+        match before != 0 && before < epoch {
+            // The snapshot has skipped a split.
+            true => self.hub.split(point),
+            false => self.hub.jumped(point),
+        }
+    }
+
+    /// Takes over the membership of a state that was opened or installed.
+    pub(crate) fn note_membership(&self, applied: &holdfast_kv::Applied) {
+        let index = applied.membership.as_ref().map_or(u64::MAX, |(at, _)| at.index.0);
+        self.membership_index.store(index, Ordering::Release);
     }
 
     fn published(&self, point: ReadPoint) {
@@ -278,10 +295,12 @@ pub(crate) struct Machine {
     pub(crate) progress: Arc<Progress>,
     pub(crate) engine_work: Arc<dyn Fn() + Send + Sync>,
     pub(crate) health: Arc<Health>,
+    pub(crate) seeder: Seeder,
 }
 
 impl Machine {
-    fn failed(&self, error: holdfast_kv::Error) -> io::Error {
+    /// Reports an error to the replica's health, and converts it for openraft.
+    pub(crate) fn failed(&self, error: holdfast_kv::Error) -> io::Error {
         self.health.judge(&error);
         io::Error::other(error)
     }
@@ -383,10 +402,15 @@ impl Machine {
         if let Some(config) = config {
             self.progress.epoch.store(config.epoch.0, Ordering::Release);
         }
+        let is_membership = |entry: &&LogEntry| matches!(entry.kind, Kind::Membership(_));
+        if let Some(entry) = batch.entries.iter().rfind(is_membership) {
+            self.progress.membership_index.store(entry.position.index.0, Ordering::Release);
+        }
         self.progress.leadership.applied_lag(result.lag_ms);
         self.progress.published(point);
         self.progress.note_due(result.due_ms, result.urgent_due_ms);
         match result.ends_watches {
+            _ if result.has_split => self.note_split(point),
             // Publishing would let watches count the revisions that were skipped as delivered.
             true => self.progress.hub.jumped(point),
             false => self.progress.hub.publish(&events, grants, point),
@@ -414,6 +438,46 @@ impl Machine {
             (self.engine_work)();
         }
         Ok(())
+    }
+
+    /// Applies the collected entries, and then a `Split` as a batch of its own.
+    async fn apply_split(
+        &mut self,
+        batch: &mut ApplyBatch,
+        split: EntryResponder<TypeConfig>,
+    ) -> io::Result<()> {
+        self.apply_batch(batch).await?;
+        let entry = codec::to_kv_entry(&split.0);
+        batch.push(split);
+        if defect!(SEED_AFTER_APPLY) {
+            return self.apply_then_seed(batch, &entry).await;
+        }
+        self.seed_child(&entry).await?;
+        holdfast_runtime::stall_point("parent applies its split").await;
+        self.apply_batch(batch).await
+    }
+
+    /// Takes the steps of a split in the wrong order, for a defect that tests switch on.
+    async fn apply_then_seed(
+        &mut self,
+        batch: &mut ApplyBatch,
+        entry: &LogEntry,
+    ) -> io::Result<()> {
+        self.flush().await?;
+        let seeding = self.seeding(entry).await;
+        self.apply_batch(batch).await?;
+        if let Ok(Some(seeding)) = seeding {
+            let _ = self.seeder.relatives.seed(seeding).await;
+        }
+        Ok(())
+    }
+
+    /// Ends the watches after a split, and starts the rewrite of the tables. That needs a durable
+    /// split, which an idle range would not flush for long.
+    fn note_split(&self, point: ReadPoint) {
+        self.progress.hub.split(point);
+        self.engine.seal();
+        (self.engine_work)();
     }
 
     /// Returns the metadata of the state that would survive a crash.
@@ -513,7 +577,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
         let mut batch = ApplyBatch::default();
         while let Some(entry) = entries.next().await {
-            batch.push(entry?);
+            let entry = entry?;
+            if codec::has_split(&entry.0) {
+                // Behind a pointer: every apply would have space for it.
+                Box::pin(self.apply_split(&mut batch, entry)).await?;
+                continue;
+            }
+            batch.push(entry);
             if batch.is_full() || self.progress.captures.end_batch(batch.last_index()) {
                 self.apply_batch(&mut batch).await?;
                 // A long catch-up shares the reactor with heartbeats.
@@ -557,11 +627,12 @@ impl RaftStateMachine<TypeConfig> for Machine {
             return Err(io::Error::other(error));
         }
         self.state.with(StateMachine::replaced)?.map_err(|e| self.failed(e))?;
-        let installed = meta_of(&self.state.with(|state| state.applied())?)?;
-        if installed.last_log_id != meta.last_log_id {
+        let installed = self.state.with(|state| state.applied())?;
+        if meta_of(&installed)?.last_log_id != meta.last_log_id {
             return Err(io::Error::other("the snapshot's state does not match its header"));
         }
         self.progress.reset(&self.reader);
+        self.progress.note_membership(&installed);
         self.progress.snapshots_installed.fetch_add(1, Ordering::AcqRel);
         holdfast_env::sometimes!(SNAPSHOT_INSTALLED);
         Ok(())

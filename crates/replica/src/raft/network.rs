@@ -17,7 +17,7 @@ use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::Engine;
 use holdfast_model::limits::PEER_MESSAGE_BYTES_MAX;
 use holdfast_model::{ClusterId, NodeId, RangeId, ReplicaId, Term};
-use holdfast_runtime::{sleep, timeout};
+use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1 as peer;
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{
@@ -42,6 +42,8 @@ use crate::raft::types::{
     AppendEntries, AppendResult, RaftNode, RpcError, Snapshot, Transfer, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
+use crate::split::child;
+use crate::split::holds::SplitHolds;
 
 /// Pauses after failed attempts to reach a peer; the last one repeats.
 const BACKOFF_MS: [u64; 6] = [50, 100, 200, 400, 800, 1_000];
@@ -72,6 +74,7 @@ pub(crate) struct NetworkShared {
     pub(crate) probed: Notify,
     /// Log indexes at which snapshots under way end: no entry after them may be purged.
     pub(crate) holds: Holds,
+    pub(crate) split_holds: SplitHolds,
     /// Followers for which the log is kept until they have caught up after a snapshot.
     pub(crate) restored: Restored,
     pub(crate) transfers: Transfers,
@@ -364,7 +367,18 @@ impl Network {
             promises::report(self.shared.group(), promise);
         }
         let request = convert::vote_request_to_wire(&request, pre_vote);
-        let answer = self.shared.peers.vote(&self.address, request, ttl).await;
+        let deadline = Deadline::after(ttl);
+        let answer = loop {
+            let answer = self.shared.peers.vote(&self.address, request, ttl).await;
+            // The voter of a new child may be restarting for its own seed.
+            let asks_again = matches!(answer, Err(PeerError::Refused(_)))
+                && deadline.remaining() > child::ASK_AGAIN
+                && child::is_newborn(&self.shared.journal, self.shared.group());
+            if !asks_again {
+                break answer;
+            }
+            sleep(child::ASK_AGAIN).await;
+        };
         let answer = answer.map_err(|e| self.failed(&e, RPCTypes::Vote, ttl))?;
         self.shared.leadership.note_reported_time(Term(answer.clock_term), answer.clock_ms);
         convert::vote_response_from_wire(&answer).map_err(|e| NetworkError::new(&e).into())
@@ -424,6 +438,11 @@ impl NetSnapshot<TypeConfig> for Network {
         }
         if self.shared.leadership.is_distrusted() {
             let error = PeerError::Refused("this replica has diverged from the others".into());
+            return Err(self.failed(&error, action, ttl).into());
+        }
+        if !self.shared.split_holds.allows_snapshot(&self.shared.tail) {
+            self.turn = None;
+            let error = PeerError::Refused("the last split is not published yet".into());
             return Err(self.failed(&error, action, ttl).into());
         }
         let mut next_turn = self.shared.peers.snapshot_turn();

@@ -247,6 +247,12 @@ impl StagingArea {
         &self.pool
     }
 
+    /// Returns the directory that is named by `number`. It does not exist yet.
+    pub(crate) fn new_dir(&self, number: u64) -> StagingDir {
+        let path = staging_dir(&self.engine_dir, number);
+        StagingDir { path, disk: self.disk.clone(), discarded: self.discarded.clone() }
+    }
+
     fn is_checking(&self) -> bool {
         self.checking.load(Ordering::Acquire) > 0
     }

@@ -36,6 +36,8 @@ use crate::landing::Landing;
 use crate::leadership::{LastStamp, Leadership};
 use crate::options::Timings;
 use crate::peers::PeerAddress;
+use crate::split::Relatives;
+use crate::split::seed::{Seeder, Seeding};
 
 const GROUP: GroupId = GroupId { range: RangeId(1), replica: ReplicaId(1000) };
 
@@ -118,10 +120,12 @@ impl Stores {
         let reader = state.reader();
         let timings = Timings::default();
         let last = Box::new(LastStamp::default);
-        let leadership = Leadership::new(clock, NodeId(1), timings, Box::new(|| None), last);
+        let leadership =
+            Leadership::new(clock.clone(), NodeId(1), timings, Box::new(|| None), last);
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(WATCHES, history, reader.point());
         let machine = Machine {
+            seeder: new_seeder(clock),
             state: SharedMachine::new(state),
             reader,
             engine,
@@ -135,6 +139,32 @@ impl Stores {
         let suited = Suited { machine, disk: self.disk.clone(), engine_dir, last: None };
         (Guard { stop, journal, writer: Some(writer.unwrap()) }, log, suited)
     }
+}
+
+/// A node without splits.
+struct Alone;
+
+impl Relatives for Alone {
+    fn published_epoch(&self, _: RangeId) -> Option<holdfast_model::RangeEpoch> {
+        None
+    }
+
+    fn has_empty_child(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn expects_seed(&self, _: GroupId) -> bool {
+        false
+    }
+
+    fn seed(&self, _: Seeding) -> holdfast_runtime::BoxFuture<'static, crate::Result<()>> {
+        unreachable!("the suite has no splits")
+    }
+}
+
+fn new_seeder(clock: Arc<dyn holdfast_env::Clock>) -> Seeder {
+    let (relatives, stop) = (Arc::new(Alone), holdfast_runtime::Tasks::new().stop_signal());
+    Seeder { relatives, group: GROUP, node: NodeId(1), clock, stop, is_open: Arc::default() }
 }
 
 fn new_log(journal: &Arc<Journal>, health: &Arc<Health>) -> LogStore {

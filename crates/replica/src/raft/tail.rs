@@ -23,6 +23,10 @@ pub(crate) struct Tail {
     committed: AtomicU64,
     /// Index of the last entry that is durable here.
     synced: AtomicU64,
+    /// Index of the last `Split` that was appended; 0 if there was none. It may have been cut off.
+    split: AtomicU64,
+    /// Index of the last entry when the replica was opened.
+    opened: u64,
     /// The value of `synced` that was first seen to lag behind the log, and when.
     lagging: Mutex<Option<(u64, Duration)>>,
     /// Sessions to wake, one for each other replica of the range. The lock is held
@@ -43,7 +47,23 @@ struct Listener {
 impl Tail {
     /// Creates the tail of a log that ends at `appended`.
     pub(crate) fn new(appended: u64) -> Arc<Self> {
-        Arc::new(Self { appended: appended.into(), synced: appended.into(), ..Self::default() })
+        let (opened, synced) = (appended, appended.into());
+        Arc::new(Self { appended: appended.into(), synced, opened, ..Self::default() })
+    }
+
+    /// Notes that the entry at `index` is a `Split`.
+    pub(crate) fn split_at(&self, index: u64) {
+        self.split.store(index, Ordering::Release);
+    }
+
+    /// Whether a `Split` was appended whose commit is not known here.
+    pub(crate) fn has_uncommitted_split(&self) -> bool {
+        self.split.load(Ordering::Acquire) > self.last_committed()
+    }
+
+    /// Returns an index after which the log has no `Split`.
+    pub(crate) fn splits_end(&self) -> u64 {
+        self.split.load(Ordering::Acquire).max(self.opened).min(self.end())
     }
 
     /// Notes that the log ends at `index` now; entries may have been added or truncated.

@@ -4,8 +4,8 @@ mod open;
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use crate::raft::waiting::Waiting;
 use crate::reads::{FollowerReads, Proofs, Rounds};
 use crate::renewals::Renewals;
 use crate::sleep::Sleep;
+use crate::split::child::seed_index;
 use crate::standstill::Standstill;
 
 /// Longest wait for the tasks of a stopping replica, and for its core.
@@ -55,6 +56,7 @@ pub(crate) struct Inner {
     pub(crate) group: GroupId,
     pub(crate) journal: Arc<Journal>,
     pub(crate) engine: Arc<Engine>,
+    pub(crate) engine_work: Arc<dyn Fn() + Send + Sync>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
@@ -90,6 +92,8 @@ pub(crate) struct Inner {
     pub(crate) opened_at: Duration,
     pub(crate) boot_delay_over: AtomicBool,
     pub(crate) may_have_granted_lease: bool,
+    /// The time until which an empty child lets its leader wait for the seed.
+    pub(crate) seed_deadline: OnceLock<Deadline>,
     /// Nodes whose connection is lost. A lock, since other threads report them.
     pub(crate) lost: Mutex<elections::Losses>,
     pub(crate) sleep: Arc<Sleep>,
@@ -99,8 +103,8 @@ pub(crate) struct Inner {
 
 impl Replica {
     /// Founds the group: its first members are `voters`. To be called on one of them only; does
-    /// nothing if the group already has members. The result is not durable when this returns: call
-    /// it again after every start until the group has a leader.
+    /// nothing if the group already has members, or in the child of a split. The result is not
+    /// durable when this returns: call it again after every start until the group has a leader.
     ///
     /// # Errors
     /// [`Error::Membership`] if this replica is not among the voters, [`Error::Stopped`].
@@ -389,10 +393,12 @@ impl Inner {
     /// `retained_from` or later, or catching up after a snapshot) has matched; `u64::MAX`
     /// if no follower holds anything back.
     pub(crate) fn lowest_matched(&self, retained_from: u64) -> u64 {
+        // A follower that has matched nothing may be about to get the same seed.
+        let seed = seed_index(&self.journal, self.group).unwrap_or(0);
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.iter().flatten();
-        let matched = replication.map(|(id, matched)| (*id, matched.map_or(0, |m| m.index)));
+        let matched = replication.map(|(id, matched)| (*id, matched.map_or(seed, |m| m.index)));
         let matched: BTreeMap<ReplicaId, u64> = matched.collect();
         let restored = &self.network.restored;
         restored.look(self.clock.monotonic(), |follower| {

@@ -1,8 +1,8 @@
 //! Opens a replica: recovers its state, builds its parts and starts its tasks.
 
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use holdfast_env::defect;
 use holdfast_env::lock::Mutex;
@@ -37,6 +37,9 @@ use crate::raft::{Group, codec};
 use crate::reads::{Assurance, FollowerReads, RoundTask, Rounds};
 use crate::renewals::{self, Renewals, Renewing};
 use crate::sleep::Sleep;
+use crate::split::child::{self, Heritage};
+use crate::split::holds::SplitHolds;
+use crate::split::seed::{self, Seeder};
 use crate::standstill::Standstill;
 use crate::{elections, keeper};
 
@@ -59,7 +62,22 @@ impl Replica {
     /// [`Error::Option`]; [`Error::Machine`], [`Error::Corrupt`]: the replica must be replaced;
     /// [`Error::Stopped`] if openraft refuses the stored state.
     pub fn open(options: ReplicaOptions, deps: Deps) -> BoxFuture<'static, Result<Self>> {
-        Self::open_with(options, deps, None)
+        Self::open_with(options, deps, None, None)
+    }
+
+    /// Opens a replica like [`Replica::open`] after [`StagedSeed::install`] has stopped it. It
+    /// keeps its vote, and campaigns at once if its parent leads.
+    ///
+    /// # Errors
+    /// Those of [`Replica::open`].
+    ///
+    /// [`StagedSeed::install`]: crate::StagedSeed::install
+    pub fn open_child(
+        options: ReplicaOptions,
+        deps: Deps,
+        heritage: Heritage,
+    ) -> BoxFuture<'static, Result<Self>> {
+        Self::open_with(options, deps, None, Some(heritage))
     }
 
     /// Opens a replica like [`Replica::open`], as the only member of its range. Its whole log and
@@ -74,13 +92,14 @@ impl Replica {
         deps: Deps,
         force: Force,
     ) -> BoxFuture<'static, Result<Self>> {
-        Self::open_with(options, deps, Some(force))
+        Self::open_with(options, deps, Some(force), None)
     }
 
     fn open_with(
         options: ReplicaOptions,
         deps: Deps,
         force: Option<Force>,
+        heritage: Option<Heritage>,
     ) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             options.validate()?;
@@ -91,7 +110,11 @@ impl Replica {
             let within = context.clone();
             let opening = async move {
                 let state = recover(&options, &deps, force).await?;
-                open_here(options, deps, state, within).await
+                let replica = open_here(options, deps, state, within, heritage).await?;
+                if heritage.is_some_and(|heritage| heritage.campaigns) {
+                    replica.inner.spawn(child::lead_first(replica.inner.clone()));
+                }
+                Ok(replica)
             };
             let opened = spawn_on(&reactor, runtime::scope(context, opening)).await;
             opened.map_err(|error| Error::Stopped(format!("while opening: {error}")))?
@@ -112,6 +135,11 @@ async fn recover(
     if let Some(force) = force {
         let applied = (state.applied().position, state.reader());
         force::append(force, (group, options.node), deps, applied, &health).await?;
+    } else if deps.relatives.has_empty_child(group) {
+        let (journal, applied) = (deps.journal.clone(), state.applied().point.index.0);
+        let deferred = deps.pool.run(move || seed::defer_split(&journal, group, applied)).await;
+        let deferred = deferred.map_err(|error| Error::Stopped(error.to_string()))?;
+        deferred.inspect_err(|error| health.judge_journal(error)).map_err(Error::Journal)?;
     }
     Ok((state, health))
 }
@@ -122,19 +150,20 @@ async fn open_here(
     deps: Deps,
     (state, health): (StateMachine, Arc<Health>),
     context: Arc<Context>,
+    heritage: Option<Heritage>,
 ) -> Result<Replica> {
     let (config, reader) = (options.to_raft()?, state.reader());
     let group = GroupId { range: options.range, replica: options.replica };
-    let may_have_granted_lease =
-        deps.journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE);
-    let leadership = new_leadership(&options, &deps, &state, &health);
+    let may_have_granted_lease = may_have_granted_lease(&deps.journal, group, heritage);
+    let leadership = new_leadership(&options, &deps, &state, &health, heritage);
     let progress = new_progress(&options, deps.watch_history.clone(), &reader, &leadership);
-    let network = new_network(&options, &deps, &health, &leadership);
+    let network = new_network(&options, &deps, &health, &leadership, &reader);
     let staging = new_staging(&options, &deps);
     let waiting = Waiting::new(deps.clock.clone());
     let log = new_log(group, &deps, &health, (&network.tail, &waiting));
-    let machine = new_machine(state, &deps, &progress, &health);
-    let state = machine.state.clone();
+    let tasks = Tasks::new();
+    let machine = new_machine(state, (&options, &deps), &progress, &health, &tasks);
+    let (state, is_open) = (machine.state.clone(), machine.seeder.is_open.clone());
     let factory = Factory(network.clone());
     let built = apart(pin!(Group::build(options.replica, config, factory, log, machine))).await;
     let raft = built.map_err(|fatal| Error::Stopped(fatal.to_string()))?;
@@ -147,6 +176,7 @@ async fn open_here(
         sleep: Sleep::new(&raft, &network, &deps.clock, &options.timings),
         journal: deps.journal,
         engine: deps.engine,
+        engine_work: deps.engine_work,
         admission: deps.admission,
         opened_at: deps.clock.monotonic(),
         clock: deps.clock,
@@ -154,7 +184,7 @@ async fn open_here(
         staging,
         pool: deps.pool,
         reactor: deps.reactor,
-        tasks: Tasks::new(),
+        tasks,
         context,
         raft,
         state,
@@ -177,13 +207,20 @@ async fn open_here(
         heard_commit: AtomicU64::new(0),
         boot_delay_over: AtomicBool::new(false),
         may_have_granted_lease,
+        seed_deadline: OnceLock::new(),
         lost: Mutex::default(),
         led: watch::Sender::new(true),
         options,
     });
-    inner.raft.run();
+    is_open.store(true, Ordering::Release);
     inner.start(Queues { proposals, reads, lease_reads, renewing });
     Ok(Replica { inner })
+}
+
+/// Whether a lease that the replica granted before it was opened may still be valid.
+fn may_have_granted_lease(journal: &Journal, group: GroupId, heritage: Option<Heritage>) -> bool {
+    let is_possible = heritage.is_none_or(|heritage| heritage.may_have_granted_lease);
+    is_possible && journal.vote(group).is_some() && !defect!(VOTER_FORGETS_LEASE)
 }
 
 fn new_log(
@@ -208,6 +245,7 @@ fn new_leadership(
     deps: &Deps,
     state: &StateMachine,
     health: &Arc<Health>,
+    heritage: Option<Heritage>,
 ) -> Arc<Leadership> {
     let group = GroupId { range: options.range, replica: options.replica };
     let peers = deps.peers.clone();
@@ -218,6 +256,7 @@ fn new_leadership(
     let health = health.clone();
     let last_stamp = Box::new(move || log_store::last_stamp(&journal, group, &health));
     let leadership = Leadership::new(clock, options.node, timings, wall, last_stamp);
+    leadership.inherit(heritage.and_then(|heritage| heritage.time));
     // If it cannot be decoded, openraft refuses it as well.
     let applied = machine::membership_of(&state.applied()).unwrap_or_default();
     leadership.note_voter(votes(&applied, options.replica) == Some(true));
@@ -234,8 +273,8 @@ fn new_health(group: GroupId, deps: &Deps, reader: &Reader) -> Arc<Health> {
 }
 
 /// Has the log begin behind what is applied, if it ends before that: after a crash between the
-/// installation of a snapshot and the purge of the log that it replaces. openraft does so itself
-/// unless the rest of the log is of a later term than the snapshot.
+/// installation of a snapshot and the purge of the log that it replaces, and after a seed. The
+/// journal writes in order, so the purge is durable before any later vote or entry is.
 fn close_gap(
     journal: &Journal,
     group: GroupId,
@@ -251,7 +290,7 @@ fn close_gap(
 
 /// Returns the position up to which a log that ends at `last` still has to be purged.
 fn missing_purge(last: Option<LogPosition>, applied: Option<LogPosition>) -> Option<LogPosition> {
-    applied.filter(|applied| last.is_some_and(|last| last.index < applied.index))
+    applied.filter(|applied| last.is_none_or(|last| last.index < applied.index))
 }
 
 /// Reads the state machine's state, on a thread that may wait for the disk.
@@ -288,11 +327,22 @@ fn new_staging(options: &ReplicaOptions, deps: &Deps) -> Arc<StagingArea> {
 
 fn new_machine(
     state: StateMachine,
-    deps: &Deps,
+    (options, deps): (&ReplicaOptions, &Deps),
     progress: &Arc<Progress>,
     health: &Arc<Health>,
+    tasks: &Tasks,
 ) -> Machine {
+    progress.note_membership(&state.applied());
+    let seeder = Seeder {
+        relatives: deps.relatives.clone(),
+        group: GroupId { range: options.range, replica: options.replica },
+        node: options.node,
+        clock: deps.clock.clone(),
+        stop: tasks.stop_signal(),
+        is_open: Arc::default(),
+    };
     Machine {
+        seeder,
         reader: state.reader(),
         state: SharedMachine::new(state),
         engine: deps.engine.clone(),
@@ -310,6 +360,7 @@ fn new_network(
     deps: &Deps,
     health: &Arc<Health>,
     leadership: &Arc<Leadership>,
+    reader: &Reader,
 ) -> Arc<NetworkShared> {
     let group = GroupId { range: options.range, replica: options.replica };
     let last = deps.journal.log_state(group).last;
@@ -326,6 +377,7 @@ fn new_network(
         rounds: Default::default(),
         probed: Default::default(),
         holds: Holds::default(),
+        split_holds: SplitHolds::new(deps.relatives.clone(), reader.clone()),
         restored: Restored::default(),
         transfers: Transfers::new(deps.clock.clone()),
         health: health.clone(),
@@ -367,6 +419,7 @@ fn new_proposer(
 
 impl Inner {
     fn start(self: &Arc<Self>, queues: Queues) {
+        self.raft.run();
         self.spawn(elections::follow(self.clone()));
         self.spawn(keeper::end_on_failure(self.clone()));
         self.spawn(elections::begin_campaigning(self.clone()));
@@ -439,7 +492,7 @@ mod tests {
         assert_eq!(missing_purge(at(5, 108), at(4, 109)), at(4, 109));
         assert_eq!(missing_purge(at(3, 108), at(4, 109)), at(4, 109));
         assert_eq!(missing_purge(at(5, 110), at(4, 109)), None, "openraft judges what is there");
-        assert_eq!(missing_purge(None, at(4, 109)), None);
+        assert_eq!(missing_purge(None, at(0, 109)), at(0, 109), "a seed");
         assert_eq!(missing_purge(at(5, 108), None), None);
     }
 }

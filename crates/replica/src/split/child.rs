@@ -1,0 +1,87 @@
+//! The child of a split, from its creation to its first commit.
+//!
+//! An empty child has no membership, so it never campaigns, but it votes. Its seed is at
+//! (term 0, leader 0, index of the `Split`), which precedes every entry of the child's own leaders.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_journal::{GroupId, Journal};
+use holdfast_runtime::{Deadline, sleep};
+
+use crate::range_time::LeaderTime;
+use crate::replica::{Inner, Replica};
+
+/// Time for which an empty child lets its leader wait, because a seed costs less than a snapshot.
+const SEED_AWAITED_MAX: Duration = Duration::from_secs(10);
+/// Pause before a child asks a replica again that may have been restarting for its seed.
+pub(crate) const ASK_AGAIN: Duration = Duration::from_millis(5);
+
+/// The knowledge that a child takes over when it is restarted for its seed.
+#[derive(Clone, Copy, Debug)]
+pub struct Heritage {
+    /// The range time of its parent on this node.
+    pub(crate) time: Option<LeaderTime>,
+    /// Whether that parent leads.
+    pub(crate) campaigns: bool,
+    /// Whether the stopped replica may have granted a lease that is still valid.
+    pub(crate) may_have_granted_lease: bool,
+}
+
+impl Replica {
+    /// Whether this replica has neither data nor a log. It may have voted.
+    pub fn is_empty(&self) -> bool {
+        let inner = &self.inner;
+        inner.engine.read_point().index.0 == 0
+            && inner.journal.log_state(inner.group).last.is_none()
+    }
+}
+
+impl Inner {
+    /// Whether this replica is a child without data. Cost: one comparison for any other replica.
+    pub(crate) fn is_empty_child(&self) -> bool {
+        self.options.is_child && self.network.tail.end() == 0 && self.reader.point().index.0 == 0
+    }
+
+    /// Whether entries and snapshots have to wait, because the seed is likely to come. The time for
+    /// that counts from the first call.
+    ///
+    /// Entries wait as well: a leader that has learned that the log is empty insists on a snapshot,
+    /// even after the seed.
+    pub(crate) fn awaits_seed(&self) -> bool {
+        self.is_empty_child()
+            && self.network.split_holds.relatives.expects_seed(self.group)
+            && !self.seed_deadline.get_or_init(|| Deadline::after(SEED_AWAITED_MAX)).has_passed()
+    }
+}
+
+/// Returns the index of the seed if the log of `group` still begins there.
+pub(crate) fn seed_index(journal: &Journal, group: GroupId) -> Option<u64> {
+    let purged = journal.log_state(group).purged?;
+    (purged.term == 0 && purged.leader == 0).then_some(purged.index)
+}
+
+/// Whether the log of `group` has a seed and no entry.
+pub(crate) fn is_newborn(journal: &Journal, group: GroupId) -> bool {
+    let last = journal.log_state(group).last;
+    last.is_some_and(|last| Some(last.index) == seed_index(journal, group))
+}
+
+/// Campaigns at once, and hurries the first commit. The other replicas restart for their seeds at
+/// about the same time, and openraft would pause after each failure to reach them.
+pub(crate) async fn lead_first(inner: Arc<Inner>) {
+    let seed = *inner.progress.applied.borrow();
+    // The pre-vote spares a leader that was elected while this node was seeding.
+    if inner.may_have_granted_lease || inner.raft.trigger().elect(true).await.is_err() {
+        return;
+    }
+    let deadline = Deadline::after(inner.options.timings.election_max);
+    while !deadline.has_passed() && inner.heard_at_nanos.load(Ordering::Acquire) == 0 {
+        sleep(ASK_AGAIN).await;
+        let has_committed = inner.network.tail.last_committed() > seed;
+        if has_committed || inner.raft.trigger().reset_backoff([]).await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! The order of splits and memberships, and the holds of a parent until its child is published.
+//!
+//! Until the child has committed an entry, a majority has the upper half only because replicas of
+//! the parent can still seed it from their logs. A snapshot or a move would take that away. The
+//! holds end with the map, not with an entry of the parent: that entry could need the very replica
+//! that waits for a snapshot.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_env::defect;
+use holdfast_kv::Reader;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Relatives;
+use crate::error::{Error, Result};
+use crate::membership::refused;
+use crate::raft::tail::Tail;
+use crate::replica::Inner;
+
+/// The right to propose one `Split` or membership; it ends when it is dropped.
+pub(crate) type Turn = OwnedSemaphorePermit;
+
+/// The state that the holds of one replica follow from.
+pub(crate) struct SplitHolds {
+    pub(crate) relatives: Arc<dyn Relatives>,
+    reader: Reader,
+    turns: Arc<Semaphore>,
+    /// The end of the log when a publication was first seen; only a seeded defect uses it.
+    published_at: AtomicU64,
+}
+
+impl SplitHolds {
+    pub(crate) fn new(relatives: Arc<dyn Relatives>, reader: Reader) -> Self {
+        let turns = Arc::new(Semaphore::new(1));
+        Self { relatives, reader, turns, published_at: AtomicU64::new(u64::MAX) }
+    }
+
+    /// Whether this replica has applied a split that the node's map lacks.
+    pub(crate) fn is_unpublished(&self) -> bool {
+        let has_split = self.reader.lineage().child.is_some();
+        self.reader.range_config().filter(|_| has_split).is_some_and(|config| {
+            self.relatives.published_epoch(config.range).is_none_or(|epoch| epoch < config.epoch)
+        })
+    }
+
+    /// Whether a snapshot that was taken before this call may be sent.
+    pub(crate) fn allows_snapshot(&self, tail: &Tail) -> bool {
+        if self.is_unpublished() {
+            return defect!(SNAPSHOT_BEFORE_PUBLISHED);
+        }
+        if defect!(RELEASED_BY_ENTRY) && self.reader.lineage().child.is_some() {
+            return tail.last_committed()
+                > self.published_at.fetch_min(tail.end(), Ordering::AcqRel);
+        }
+        true
+    }
+}
+
+impl Inner {
+    /// Takes the turn, and waits until every `Split` in the log is applied, even one that an
+    /// earlier leader has proposed.
+    pub(crate) async fn take_turn(&self) -> Result<Turn> {
+        let turn = self.network.split_holds.turns.clone().try_acquire_owned();
+        let turn = turn.map_err(|_| refused("a split or a membership change is in progress"))?;
+        let tail = &self.network.tail;
+        let mut applied = self.progress.applied.subscribe();
+        let stop = self.stop_signal();
+        let waited = stop.or(applied.wait_for(|applied| *applied >= tail.splits_end())).await;
+        match waited.is_some_and(|waited| waited.is_ok()) {
+            true => Ok(turn),
+            false => Err(Error::Stopped("it is stopping".into())),
+        }
+    }
+
+    /// Refuses to change the range again until its last split is published.
+    pub(crate) fn check_published(&self) -> Result<()> {
+        match self.network.split_holds.is_unpublished() {
+            true => Err(refused("the last split of the range is not published yet")),
+            false => Ok(()),
+        }
+    }
+}
