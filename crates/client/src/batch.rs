@@ -20,7 +20,7 @@ use crate::map::Range;
 use crate::method;
 use crate::operation::Operation;
 use crate::options::{awaitable, with_deadline, with_read_options};
-use crate::read::prefer;
+use crate::read::{fit_points, prefer};
 use crate::transport::{Connection, Failure};
 use crate::types::{Condition, Entry, Staleness};
 
@@ -94,8 +94,9 @@ impl BatchGet {
     /// # Errors
     /// Fails only if the request as a whole is invalid. Any other error is returned as the result
     /// of the affected key.
-    pub async fn send(self) -> Result<Vec<Result<BatchGetAnswer, Error>>, Error> {
+    pub async fn send(mut self) -> Result<Vec<Result<BatchGetAnswer, Error>>, Error> {
         check_deadline(self.client.deadline)?;
+        fit_points(&mut self.read);
         let limit = self.client.limit();
         let place = |index: usize| self.keys.get(index).map_or(0, |key| position(key));
         let cost = |index: usize| self.keys.get(index).map_or(0, Bytes::len);

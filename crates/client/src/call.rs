@@ -312,6 +312,9 @@ impl Inner {
                     Ok(()) => {
                         if let (Some(range), Some(header)) = (&range, messages.header()) {
                             range.learn(header);
+                            if header.range_epoch > range.descriptor.epoch.0 {
+                                self.notice_split(range, header, path);
+                            }
                         }
                         match messages.refusal() {
                             None => return Ok((asked, range)),

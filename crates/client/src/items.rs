@@ -1,10 +1,14 @@
 //! Items of a batch of writes, each of which runs exactly once.
+//!
+//! Items are numbered in the session of their range. If that has split since the batch was planned,
+//! items without a number are sorted again. Items with a number keep it, and nodes route them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use holdfast_model::position;
+use holdfast_model::{RangeId, position};
 use holdfast_wire::v1;
 use prost::Message;
 
@@ -63,6 +67,14 @@ pub(crate) struct Trial {
     expired: Expired,
 }
 
+/// Items that were provably not executed, and have no number.
+enum Left {
+    /// Their session has expired.
+    Expired(Vec<Open>),
+    /// Their range has split.
+    Divided(Vec<Open>),
+}
+
 impl Client {
     /// Whether the items of a chunk may be sent together with those of other ranges: the range must
     /// know this client already, and its answers must be short and come soon.
@@ -84,49 +96,78 @@ impl Client {
         limit: Limit,
     ) -> (Vec<Written>, Vec<Request<Unwritten>>) {
         match request {
-            Request::Alone(unwritten) => (self.write_range(unwritten, limit).await, Vec::new()),
+            Request::Alone(unwritten) => self.write_range(unwritten, limit).await,
             Request::Shared(node, all) => self.write_shared(&node, all, limit).await,
         }
     }
 
     /// Writes the items of one range. Items that the range refused because it does not know their
     /// session, or no longer does, are sent again in another session.
-    async fn write_range(&self, unwritten: Unwritten, limit: Limit) -> Vec<Written> {
+    async fn write_range(
+        &self,
+        unwritten: Unwritten,
+        limit: Limit,
+    ) -> (Vec<Written>, Vec<Request<Unwritten>>) {
         let mut done = Vec::new();
-        let mut open = match unwritten {
+        let mut left = match unwritten {
+            Unwritten::New(Some(range), open) if !range.is_current() => Left::Divided(open),
             Unwritten::New(_, open) => self.write_in_session(open, limit, &mut done).await,
-            Unwritten::Tried(trial) => self.complete(*trial, limit, &mut done).await,
+            Unwritten::Tried(trial) => Left::Expired(self.complete(*trial, limit, &mut done).await),
         };
-        for _ in 1..SESSIONS_MAX {
-            if open.is_empty() {
-                break;
+        let mut sessions = 1;
+        let open = loop {
+            match left {
+                Left::Divided(open) => return (done, self.by_range(open)),
+                Left::Expired(open) if open.is_empty() || sessions == SESSIONS_MAX => break open,
+                Left::Expired(open) => left = self.write_in_session(open, limit, &mut done).await,
             }
-            open = self.write_in_session(open, limit, &mut done).await;
-        }
+            sessions += 1;
+        };
         done.extend(open.into_iter().map(|mut item| {
             let error = item.last.take().unwrap_or_else(unanswered);
             item.end(error, false)
         }));
-        done
+        (done, Vec::new())
     }
 
-    /// Writes the items of one range, each under one number through all attempts. Returns those
-    /// that were provably not executed because their session has expired.
+    /// Returns a request for each range that has some of the items by now. They keep their order.
+    fn by_range(&self, open: Vec<Open>) -> Vec<Request<Unwritten>> {
+        self.inner.cache.finish_installing();
+        let routes = self.inner.cache.routes();
+        let mut parts: BTreeMap<Option<RangeId>, (Option<Arc<Range>>, Vec<Open>)> = BTreeMap::new();
+        for one in open {
+            let range = routes.range_at(&self.keyspace, place_of(&one.item)).ok();
+            let part = parts.entry(range.map(|range| range.id()));
+            part.or_insert_with(|| (range.cloned(), Vec::new())).1.push(one);
+        }
+        let request = |(range, open)| Request::Alone(Unwritten::New(range, open));
+        parts.into_values().map(request).collect()
+    }
+
+    /// Writes the items of one range, each under one number through all attempts.
     async fn write_in_session(
         &self,
         open: Vec<Open>,
         limit: Limit,
         done: &mut Vec<Written>,
-    ) -> Vec<Open> {
+    ) -> Left {
         let target = self.target_of(&open);
-        match self.number_chunk(target, open.len(), limit).await {
-            Ok(ticket) => {
-                let trial = Trial::new(open, ticket, target, limit);
-                self.complete(trial, limit, done).await
+        let numbered = match self.inner.config.sessions {
+            true => self.inner.number_at(&self.keyspace, target, open.len(), limit).await,
+            false => Ok(None),
+        };
+        match numbered {
+            Ok(Some((range, ticket))) if !has_all(&range, &open) => {
+                ticket.withdraw();
+                Left::Divided(open)
+            }
+            Ok(numbered) => {
+                let trial = Trial::new(open, numbered.map(|(_, ticket)| ticket), target, limit);
+                Left::Expired(self.complete(trial, limit, done).await)
             }
             Err(error) => {
                 done.extend(open.into_iter().map(|item| item.end(error.clone(), false)));
-                Vec::new()
+                Left::Expired(Vec::new())
             }
         }
     }
@@ -218,9 +259,10 @@ impl Client {
         };
         let sessions = &self.inner.sessions;
         let session = sessions.of(&range);
-        let is_open = session.opened.initialized() && range.state.session.unfenced().is_empty();
+        let is_open = session.is_open_in(&range) && range.state.session.unfenced().is_empty();
         let ticket = is_open.then(|| sessions.begin_now(&session, open.len())).flatten();
-        if ticket.is_none() {
+        if ticket.is_none() || !range.is_current() {
+            ticket.into_iter().for_each(Ticket::withdraw);
             return Err(Unwritten::New(Some(range), open));
         }
         let target = self.target_of(&open);
@@ -238,24 +280,6 @@ impl Client {
     ) -> v1::BatchWriteRequest {
         let direct = self.inner.config.direct;
         v1::BatchWriteRequest { keyspace: self.wire_keyspace(), items, session, direct }
-    }
-
-    async fn number_chunk(
-        &self,
-        target: Target<'_>,
-        count: usize,
-        limit: Limit,
-    ) -> Result<Option<Ticket>, Error> {
-        if !self.inner.config.sessions {
-            return Ok(None);
-        }
-        let session = self.inner.session_at(&self.keyspace, target, limit).await?;
-        let Some(session) = session else { return Ok(None) };
-        let begin = self.inner.sessions.begin(&session, count);
-        limit.deadline.limit(begin).await.map(Some).map_err(|_| Error::Deadline {
-            deadline: limit.total,
-            last: "this client has too many requests in flight".to_owned(),
-        })
     }
 }
 
@@ -375,6 +399,11 @@ impl Expired {
         self.undone.push(item);
         None
     }
+}
+
+/// Whether all items are in the span of `range`.
+fn has_all(range: &Range, open: &[Open]) -> bool {
+    open.iter().all(|one| range.descriptor.span.contains(place_of(&one.item)))
 }
 
 /// Whether the answer to an item never contains an entry.

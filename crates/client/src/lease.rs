@@ -27,7 +27,7 @@ impl Client {
     ///
     /// Keys that are attached to a lease are deleted when it expires. `key` determines the range of
     /// the lease. You can attach keys with the same `{tag}`, or any key if the keyspace has only
-    /// one range.
+    /// one range and never splits.
     ///
     /// ```no_run
     /// # async fn f(client: holdfast_client::Client) -> Result<(), holdfast_client::Error> {

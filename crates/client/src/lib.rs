@@ -39,7 +39,8 @@
 //! A *keyspace* is a named set of keys. It is divided into *ranges*, each of which is replicated
 //! with Raft. The hash of a key determines its range. If the key contains a `{tag}`, only the tag
 //! is hashed, so keys with the same tag share a range. Each range numbers its changes with its own
-//! *revisions*. The *cluster map* lists the ranges and the nodes that host them.
+//! *revisions*. The *cluster map* lists the ranges and the nodes that host them. A range may
+//! *split* into two while it is in use; requests, scans, watches, leases and locks continue.
 //!
 //! # Retries and errors
 //!
@@ -90,6 +91,7 @@ mod recovery;
 mod scan;
 mod semaphore;
 mod session;
+mod splits;
 mod streams;
 mod tenure;
 mod transport;

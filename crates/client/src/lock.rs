@@ -16,7 +16,7 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
-use crate::read::prefer;
+use crate::read::{fit_points, prefer};
 use crate::tenure::{Renewed, Tenure};
 use crate::types::millis;
 
@@ -158,7 +158,8 @@ impl Lock {
     /// Returns the same errors as any read.
     pub async fn inspect(self) -> Result<LockState, Error> {
         let limit = self.limit()?;
-        let Self { client, name, read, .. } = self;
+        let Self { client, name, mut read, .. } = self;
+        fit_points(&mut read);
         let plan = Plan {
             target: Target::Position(&client.keyspace, position(&name)),
             prefer: prefer(&read),

@@ -28,6 +28,7 @@ use crate::method;
 use crate::pauses::Pauses;
 use crate::reachability::Urgency;
 use crate::session::RangeSessions;
+use crate::splits::anticipated;
 use crate::transport::{Connection, Token, Traffic};
 
 /// Time limit of one node's answer to a request for the map; then the next node is asked.
@@ -51,6 +52,10 @@ pub(crate) struct RangeState {
     leader: AtomicU64,
     /// The term in which that node led.
     term: AtomicU64,
+    /// The epoch in the newest routes; set before they are published.
+    epoch: AtomicU64,
+    /// The highest epoch that a response has shown, if that was ahead of the routes.
+    pub(crate) seen_epoch: AtomicU64,
     /// This client's sessions in the range.
     pub(crate) session: RangeSessions,
     /// Whether the range used up the time of its last part of a batch.
@@ -88,6 +93,14 @@ impl Range {
         self.descriptor.id
     }
 
+    /// Whether the range has not split since this copy, as far as the client knows.
+    ///
+    /// If this holds after an operation was numbered, all children of the range will know about
+    /// that operation: see [`RangeSessions::inherit`].
+    pub(crate) fn is_current(&self) -> bool {
+        self.state.epoch.load(Ordering::SeqCst) == self.descriptor.epoch.0
+    }
+
     /// The leader's replica, if the leader is known and in the map.
     pub(crate) fn leader(&self) -> Option<&Peer> {
         let leader = self.state.leader.load(Ordering::Relaxed);
@@ -118,6 +131,7 @@ impl Range {
 /// One copy of the map.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
+    /// The published map. The ranges below may be ahead of it by splits: see [`crate::splits`].
     pub(crate) map: ClusterMap,
     /// Ranges by keyspace name, in ring order.
     spaces: BTreeMap<String, Vec<Arc<Range>>>,
@@ -164,6 +178,12 @@ impl Routes {
 
     pub(crate) fn range(&self, id: RangeId) -> Option<&Arc<Range>> {
         self.by_id.get(&id)
+    }
+
+    /// The range of this copy that has the span of `range`, which is from a later one.
+    fn ancestor_of(&self, range: &RangeDescriptor) -> Option<&Arc<Range>> {
+        let keyspace = self.map.keyspace_with_id(range.keyspace)?;
+        self.range_at(&keyspace.name, range.span.start).ok()
     }
 
     pub(crate) fn all_ranges(&self) -> impl Iterator<Item = &Arc<Range>> {
@@ -283,6 +303,8 @@ pub(crate) struct MapCache {
     /// Held while a copy is compared with the current one and replaces it: an older copy must not
     /// win, and each range must have one state only.
     installing: Mutex<()>,
+    /// Whether a task is about to fetch the map because a response has shown a split.
+    pub(crate) is_fetching: AtomicBool,
 }
 
 impl MapCache {
@@ -294,6 +316,7 @@ impl MapCache {
             rounds: AtomicU64::new(0),
             refreshing: tokio::sync::Mutex::new(0),
             installing: Mutex::new(()),
+            is_fetching: AtomicBool::new(false),
         }
     }
 
@@ -353,6 +376,21 @@ impl MapCache {
         self.routes.store(Arc::new(routes));
         self.installed.fetch_add(1, Ordering::Release);
         true
+    }
+
+    /// Routes to both halves of `parent`, whose [`RangeState::seen_epoch`] has risen, if the map
+    /// has its planned child.
+    pub(crate) fn anticipate_split(&self, parent: RangeId) {
+        let _one_at_a_time = self.installing.lock();
+        let old = self.routes.load();
+        if old.range(parent).is_some_and(|range| range.descriptor.child.is_some()) {
+            self.routes.store(Arc::new(build(old.map.clone(), &old, &self.pool)));
+        }
+    }
+
+    /// Returns once the routes that have made a range [outdated](Range::is_current) are in use.
+    pub(crate) fn finish_installing(&self) {
+        drop(self.installing.lock());
     }
 
     /// The number of copies installed so far; see [`MapCache::refresh`].
@@ -641,14 +679,17 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         let hosted = nodes.iter().filter(|peer| has_voter(range, peer.node));
         hosted.cloned().collect::<Vec<_>>()
     };
-    let mut departed = old.all_ranges().filter(|range| !map.ranges.contains_key(&range.id()));
+    let ahead = anticipated(&map, old);
+    let routed = ahead.as_ref().unwrap_or(&map);
+    let mut departed = old.all_ranges().filter(|range| !routed.ranges.contains_key(&range.id()));
     let has_departure = departed.any(|range| range.state.session.may_execute());
     let departures = old.departures + u64::from(has_departure);
     let mut by_id = BTreeMap::new();
-    for descriptor in map.ranges.values() {
+    for descriptor in routed.ranges.values() {
         let known = old.by_id.get(&descriptor.id);
         let state = known.map(|range| &range.state).or_else(|| old.hidden.get(&descriptor.id));
         let state = state.cloned().unwrap_or_default();
+        state.epoch.store(descriptor.epoch.0, Ordering::SeqCst);
         let news = known.is_none_or(|range| range.descriptor.leader != descriptor.leader);
         if let (true, Some(leader)) = (news, descriptor.leader) {
             state.leader.store(leader.0, Ordering::Relaxed);
@@ -663,6 +704,12 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         });
         by_id.insert(descriptor.id, range);
     }
+    // Only now do all parents have their new epochs.
+    for child in by_id.values().filter(|range| !old.by_id.contains_key(&range.id())) {
+        if let Some(parent) = old.ancestor_of(&child.descriptor) {
+            child.state.session.inherit(&parent.state.session, parent.descriptor.epoch);
+        }
+    }
     let mut spaces = BTreeMap::new();
     for keyspace in map.keyspaces.values() {
         let of_it = by_id.values().filter(|range| range.descriptor.keyspace == keyspace.id);
@@ -670,7 +717,7 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         ranges.sort_by_key(|range| range.descriptor.span.start);
         spaces.insert(keyspace.name.clone(), ranges);
     }
-    let hidden = if map.is_partial { hidden_by(&map, old) } else { BTreeMap::new() };
+    let hidden = if map.is_partial { hidden_by(routed, old) } else { BTreeMap::new() };
     Routes { map, spaces, by_id, hidden, departures, nodes }
 }
 
@@ -728,6 +775,9 @@ mod tests {
             quota_bytes: 0,
             limits: Default::default(),
             suspended: false,
+            splits: Default::default(),
+            range_bytes: 0,
+            ranges_requested: 0,
         };
         map.keyspaces.insert(space.name.clone(), space);
         for (index, span) in Span::split_ring(4).into_iter().enumerate() {
@@ -744,6 +794,7 @@ mod tests {
                 membership_log: (1, 1),
                 replicas: vec![replica(1), replica(2)],
                 leader: Some(NodeId(leader)),
+                child: None,
             });
         }
         map

@@ -50,13 +50,8 @@ impl Client {
         plan.kind = Kind::Recognised;
         let mut last = None;
         for _ in 0..SESSIONS_MAX {
-            let session = self.inner.session_at(&self.keyspace, target, limit).await?;
-            let Some(session) = session else { break };
-            let begin = self.inner.sessions.begin(&session, 1);
-            let Ok(mut ticket) = limit.deadline.limit(begin).await else {
-                let last = "this client has too many requests in flight".to_owned();
-                return Err(Error::Deadline { deadline: limit.total, last });
-            };
+            let numbered = self.inner.number_at(&self.keyspace, target, 1, limit).await?;
+            let Some((_, mut ticket)) = numbered else { break };
             request.set_session(ticket.tag());
             match self.inner.call(method, &request, plan).await {
                 Ok(answer) => {

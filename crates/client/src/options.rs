@@ -28,7 +28,7 @@ macro_rules! with_read_options {
         }
 
         /// Requires a state at least as recent as `point`, which comes from an earlier response,
-        /// whichever replica serves the read.
+        /// whichever replica serves the read. A read with more than 1,024 points is linearizable.
         pub fn at_least(mut self, point: $crate::types::ReadPoint) -> Self {
             self.read.min_points.push(point.into());
             self

@@ -11,6 +11,9 @@ use crate::method;
 use crate::options::{awaitable, with_deadline, with_read_options};
 use crate::types::{Entry, Origin, ReadLevel, Staleness};
 
+/// Maximum number of read points that nodes accept in one request.
+const POINTS_MAX: usize = 1_024;
+
 impl Client {
     /// Reads `key`.
     ///
@@ -43,6 +46,14 @@ impl Client {
 /// The replica that should serve a read with these options.
 pub(crate) fn prefer(read: &v1::ReadOptions) -> Prefer {
     if read.level() == ReadLevel::Follower.to_wire() { Prefer::Nearest } else { Prefer::Leader }
+}
+
+/// Makes a read linearizable if it has more read points than nodes accept, as after a scan of many
+/// ranges. It then sees every state that an earlier response has shown.
+pub(crate) fn fit_points(read: &mut v1::ReadOptions) {
+    if read.min_points.len() > POINTS_MAX {
+        *read = v1::ReadOptions::default();
+    }
 }
 
 /// A get request. Created by [`Client::get`].
@@ -86,7 +97,8 @@ impl Get {
     /// * Other errors if the request is rejected.
     pub async fn send(self) -> Result<GetAnswer, Error> {
         check_deadline(self.client.deadline)?;
-        let Self { client, key, read, revision } = self;
+        let Self { client, key, mut read, revision } = self;
+        fit_points(&mut read);
         let plan = Plan {
             target: Target::Position(&client.keyspace, position(&key)),
             prefer: prefer(&read),

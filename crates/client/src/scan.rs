@@ -16,7 +16,7 @@ use crate::client::{Client, check_deadline};
 use crate::error::Error;
 use crate::method;
 use crate::options::{with_deadline, with_read_options};
-use crate::read::prefer;
+use crate::read::{fit_points, prefer};
 use crate::streams::{Break, Way, open, shared_position};
 use crate::transport::Failure;
 use crate::types::{Entry, ReadPoint, Staleness, millis};
@@ -87,6 +87,9 @@ impl ScanBuilder {
     }
 
     /// Reads only keys stored in this range.
+    ///
+    /// The scan keeps the span that the range has when it begins. To read a keyspace that may split
+    /// range by range, check afterwards that the epochs in the cluster map have not changed.
     pub fn range_id(mut self, range: RangeId) -> Self {
         self.request.range_id = range.0;
         self
@@ -104,7 +107,8 @@ impl ScanBuilder {
     /// Returns [`Error::Invalid`] if the deadline is zero or exceeds 60 s.
     pub fn start(self) -> Result<Scan, Error> {
         check_deadline(self.client.deadline)?;
-        let Self { client, mut request, read } = self;
+        let Self { client, mut request, mut read } = self;
+        fit_points(&mut read);
         request.keyspace = client.wire_keyspace();
         request.direct = client.inner.config.direct;
         let prefer = prefer(&read);
@@ -170,8 +174,9 @@ pub struct Scan {
     pages: Option<Pages>,
     buffered: VecDeque<Entry>,
     way: Way,
-    /// The lead of this machine's wall clock over the clock of each range.
-    ahead_ms: BTreeMap<RangeId, i64>,
+    /// The lead of this machine's wall clock over the clock of each range, by the start of its
+    /// span. A child that the read points or the map lack thus gets that of its parent.
+    ahead_ms: BTreeMap<u64, i64>,
     /// Whether the nodes have reported the current time of all these ranges.
     is_timed: bool,
     is_done: bool,
@@ -250,10 +255,8 @@ impl Scan {
     /// wall time, for example after an outage.
     pub fn expires_at_wall_ms(&self, entry: &Entry) -> Option<u64> {
         let end = entry.expires_at_ms?;
-        let routes = self.client.inner.cache.routes();
-        let range = routes.map.lookup(&self.client.keyspace, position(&entry.key));
-        let ahead = range.ok().and_then(|range| self.ahead_ms.get(&range.id));
-        Some(end.saturating_add_signed(ahead.copied().unwrap_or_default()))
+        let ahead = self.ahead_ms.range(..=position(&entry.key)).next_back();
+        Some(end.saturating_add_signed(ahead.map_or(0, |(_, ahead)| *ahead)))
     }
 
     /// Returns whether all nodes so far have reported the current time of their ranges.
@@ -304,10 +307,15 @@ impl Scan {
         let wall_ms = millis(self.client.inner.environment.clock.wall());
         // A node of an earlier release only reports the clocks of the read points.
         let told = page.now_ms.iter().copied().chain(std::iter::repeat(0));
+        let routes = self.client.inner.cache.routes();
         for (point, now_ms) in page.points.iter().zip(told) {
-            let Slot::Vacant(slot) = self.ahead_ms.entry(RangeId(point.range_id)) else { continue };
             let range_ms = now_ms.max(point.clock_ms);
-            slot.insert(wall_ms.cast_signed().saturating_sub(range_ms.cast_signed()));
+            if let Some(range) = routes.range(RangeId(point.range_id)) {
+                let Slot::Vacant(slot) = self.ahead_ms.entry(range.descriptor.span.start) else {
+                    continue;
+                };
+                slot.insert(wall_ms.cast_signed().saturating_sub(range_ms.cast_signed()));
+            }
             // The clock of a range begins with its first write.
             self.is_timed &= now_ms > 0 || range_ms == 0;
         }

@@ -107,7 +107,7 @@ impl WatchBuilder {
         self
     }
 
-    /// Watches only keys stored in this range.
+    /// Watches only keys stored in this range. If it splits later, the watch follows both halves.
     pub fn range_id(mut self, range: RangeId) -> Self {
         self.create.range_id = range.0;
         self

@@ -14,13 +14,14 @@ use holdfast_wire::v1;
 use crate::call::{Kind, Limit, Plan, Prefer, Target};
 use crate::environment::Environment;
 use crate::error::Error;
-use crate::map::MapCache;
+use crate::map::{MapCache, Range};
 use crate::method;
 use crate::pauses::Pauses;
 use crate::session::Sessions;
 use crate::types::{FollowerChoice, ReadLevel};
 
 pub use builder::ClientBuilder;
+pub(crate) use upkeep::{OPENS_AT_ONCE, too_many_in_flight};
 
 /// Time limit of each of the two steps of [`Client::close`].
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
@@ -219,6 +220,11 @@ impl Client {
 
     pub(crate) fn limit(&self) -> Limit {
         Limit::after(self.deadline)
+    }
+
+    /// Returns the ranges of this client's keyspace in the cached map, in ring order.
+    pub(crate) fn ranges(&self) -> Vec<Arc<Range>> {
+        self.inner.cache.routes().ranges(&self.keyspace).unwrap_or_default().to_vec()
     }
 
     pub(crate) fn wire_keyspace(&self) -> String {

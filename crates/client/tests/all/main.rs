@@ -11,4 +11,5 @@ mod mock;
 mod retries;
 mod routing;
 mod sleepers;
+mod splits;
 mod streams;

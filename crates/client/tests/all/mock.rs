@@ -48,6 +48,8 @@ pub enum Call {
     Txn(v1::TxnRequest),
     Scan(v1::ScanRequest),
     Watch(v1::WatchCreate),
+    Create(v1::CreateKeyspaceRequest),
+    Alter(v1::AlterKeyspaceRequest),
 }
 
 /// The answer of a node.
@@ -63,6 +65,10 @@ pub enum Reply {
     /// As `Pages`, after a delay.
     PagesAfter(Duration, Vec<Result<v1::ScanResponse, Status>>),
     Watched(Vec<Result<v1::WatchResponse, Status>>),
+    /// The success of a request that opens or renews a session.
+    Session(Option<v1::Header>),
+    /// The keyspace that was created or altered.
+    Keyspace(v1::Keyspace),
     Refuse(Status),
     /// The usual answer of this kind of call.
     Usual,
@@ -324,6 +330,9 @@ fn whole_map(endpoints: &[String], leader: u64) -> ClusterMap {
         quota_bytes: 0,
         limits: Default::default(),
         suspended: false,
+        splits: Default::default(),
+        range_bytes: 0,
+        ranges_requested: 0,
     };
     map.keyspaces.insert(space.name.clone(), space);
     for (id, span) in (1..).zip(Span::split_ring(RANGES)) {
@@ -340,6 +349,7 @@ fn whole_map(endpoints: &[String], leader: u64) -> ClusterMap {
             membership_log: (1, 1),
             replicas: (1..=3).map(replica).collect(),
             leader: Some(NodeId(leader)),
+            child: None,
         });
     }
     map
@@ -542,6 +552,9 @@ impl session_server::Session for Node {
         match self.take(Call::Open(request.into_inner())) {
             Reply::Refuse(status) => Err(status),
             Reply::Silence => std::future::pending().await,
+            Reply::Session(header) => {
+                Ok(Response::new(v1::SessionOpenResponse { header, idle_max_ms: 900_000 }))
+            }
             _ => Ok(Response::new(v1::SessionOpenResponse { header: None, idle_max_ms: 900_000 })),
         }
     }
@@ -553,6 +566,7 @@ impl session_server::Session for Node {
         match self.take(Call::SessionAlive(request.into_inner())) {
             Reply::Refuse(status) => Err(status),
             Reply::Silence => std::future::pending().await,
+            Reply::Session(header) => Ok(Response::new(v1::SessionKeepAliveResponse { header })),
             _ => Ok(Response::new(v1::SessionKeepAliveResponse::default())),
         }
     }
@@ -692,18 +706,24 @@ impl cluster_server::Cluster for Node {
 
     async fn create_keyspace(
         &self,
-        _: Request<v1::CreateKeyspaceRequest>,
+        request: Request<v1::CreateKeyspaceRequest>,
     ) -> Answer<v1::CreateKeyspaceResponse> {
         self.speak().await;
-        unexpected()
+        let Reply::Keyspace(keyspace) = self.take(Call::Create(request.into_inner())) else {
+            return unexpected();
+        };
+        Ok(Response::new(v1::CreateKeyspaceResponse { keyspace: Some(keyspace) }))
     }
 
     async fn alter_keyspace(
         &self,
-        _: Request<v1::AlterKeyspaceRequest>,
+        request: Request<v1::AlterKeyspaceRequest>,
     ) -> Answer<v1::AlterKeyspaceResponse> {
         self.speak().await;
-        unexpected()
+        let Reply::Keyspace(keyspace) = self.take(Call::Alter(request.into_inner())) else {
+            return unexpected();
+        };
+        Ok(Response::new(v1::AlterKeyspaceResponse { keyspace: Some(keyspace) }))
     }
 
     async fn drop_keyspace(
@@ -743,6 +763,13 @@ impl cluster_server::Cluster for Node {
         &self,
         _: Request<v1::MoveReplicaRequest>,
     ) -> Answer<v1::MoveReplicaResponse> {
+        unexpected()
+    }
+
+    async fn split_range(
+        &self,
+        _: Request<v1::SplitRangeRequest>,
+    ) -> Answer<v1::SplitRangeResponse> {
         unexpected()
     }
 

@@ -1,21 +1,26 @@
 //! Deleting all keys with a prefix.
 
+mod apart;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_model::Splits;
+use holdfast_runtime::Elapsed;
 use holdfast_wire::v1;
 
 use crate::attempts::as_unknown;
 use crate::call::{Ended, Kind, Limit, Plan, Prefer, Target};
-use crate::client::{Client, check_deadline};
+use crate::client::{Client, OPENS_AT_ONCE, check_deadline, too_many_in_flight};
 use crate::error::Error;
 use crate::map::Range;
 use crate::method;
 use crate::mutate::SESSIONS_MAX;
 use crate::options::awaitable;
-use crate::session::Ticket;
+use crate::session::{RangeSession, Ticket};
 use crate::streams::shared_position;
 use crate::types::ReadPoint;
 
@@ -129,7 +134,7 @@ impl DeletePrefix {
     async fn step(&self) -> Result<v1::DeleteResponse, Error> {
         let mut sessions = 1;
         loop {
-            match self.step_in_session().await {
+            match self.step_in_session(sessions > 1).await {
                 Ok(answer) => return Ok(answer),
                 // No range has deleted anything: retry under another identity.
                 Err(Ended { session_expired: true, .. }) if sessions < SESSIONS_MAX => {
@@ -140,16 +145,16 @@ impl DeletePrefix {
         }
     }
 
-    /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity
-    /// or has left the map, and nothing was deleted.
-    async fn step_in_session(&self) -> Result<v1::DeleteResponse, Ended> {
+    /// As [`DeletePrefix::step`]; `session_expired`: a range has forgotten this client's identity,
+    /// has split or has left the map, and nothing was deleted. `is_repeat`: that has just happened.
+    async fn step_in_session(&self, is_repeat: bool) -> Result<v1::DeleteResponse, Ended> {
         let client = &self.client;
         let mut limit = client.limit();
         let place = shared_position(&self.prefix);
         let target = Target::Position(&client.keyspace, place.unwrap_or_default());
         let range = client.inner.resolve(target, limit).await?;
         let mut tickets = if client.inner.config.sessions {
-            self.number(place, limit).await.map_err(|error| {
+            self.number(place, is_repeat, limit).await.map_err(|error| {
                 let session_expired = matches!(error, Error::FailedPrecondition(_));
                 Ended { error, session_expired }
             })?
@@ -198,38 +203,59 @@ impl DeletePrefix {
     }
 
     /// Assigns one number in the session of every range that may store keys with the prefix.
-    async fn number(&self, place: Option<u64>, limit: Limit) -> Result<Vec<Ticket>, Error> {
+    async fn number(
+        &self,
+        place: Option<u64>,
+        is_repeat: bool,
+        limit: Limit,
+    ) -> Result<Vec<Ticket>, Error> {
         let client = &self.client;
-        let ranges: Vec<Arc<Range>> = {
-            let routes = client.inner.cache.routes();
-            match place {
-                Some(place) => {
-                    routes.range_at(&client.keyspace, place).ok().cloned().into_iter().collect()
-                }
-                None => routes.ranges(&client.keyspace).unwrap_or_default().to_vec(),
+        if let Some(place) = place {
+            let target = Target::Position(&client.keyspace, place);
+            let numbered = client.inner.number_at(&client.keyspace, target, 1, limit).await?;
+            return Ok(numbered.into_iter().map(|(_, ticket)| ticket).collect());
+        }
+        let ranges = client.ranges();
+        let Some(keyspace) = ranges.first().map(|range| range.descriptor.keyspace) else {
+            return Ok(Vec::new());
+        };
+        let splits = client.inner.cache.routes().map.keyspace_with_id(keyspace).map(|k| k.splits);
+        let may_split = splits.is_some_and(Splits::may_split);
+        if !(may_split && is_repeat)
+            && let Some(tickets) = client.number_everywhere(&ranges, limit).await?
+        {
+            return Ok(tickets);
+        }
+        Ok(vec![client.number_apart(keyspace, limit).await?])
+    }
+}
+
+impl Client {
+    /// Assigns one number in this client's sessions in `ranges`; `None` if its identity has changed
+    /// or one of the ranges has split meanwhile.
+    async fn number_everywhere(
+        &self,
+        ranges: &[Arc<Range>],
+        limit: Limit,
+    ) -> Result<Option<Vec<Ticket>>, Error> {
+        let opening: Vec<_> =
+            ranges.iter().map(|range| self.inner.session(&self.keyspace, range, limit)).collect();
+        let mut opening = stream::iter(opening).buffered(OPENS_AT_ONCE);
+        let mut sessions: Vec<Arc<RangeSession>> = Vec::with_capacity(ranges.len());
+        while let Some(session) = opening.try_next().await? {
+            let generation = session.identity.generation;
+            if sessions.first().is_some_and(|first| first.identity.generation != generation) {
+                return Ok(None);
             }
-        };
-        let open = |range: Arc<Range>| async move {
-            client.inner.session(&client.keyspace, &range, limit).await
-        };
-        let mut sessions =
-            futures_util::future::try_join_all(ranges.iter().cloned().map(open)).await?;
-        let is_mixed = |s: &[Arc<crate::session::RangeSession>]| {
-            let first = s.first().map(|session| session.identity.generation);
-            s.iter().any(|session| Some(session.identity.generation) != first)
-        };
-        if is_mixed(&sessions) {
-            // The identity changed while the sessions were opened: open them again.
-            sessions = futures_util::future::try_join_all(ranges.into_iter().map(open)).await?;
+            sessions.push(session);
         }
-        if is_mixed(&sessions) {
-            return Err(Error::Unavailable("this client's sessions keep expiring".to_owned()));
+        let begin = limit.deadline.limit(self.inner.sessions.begin_everywhere(&sessions));
+        let tickets = begin.await.map_err(|Elapsed| too_many_in_flight(limit))?;
+        if ranges.iter().all(|range| range.is_current()) {
+            return Ok(Some(tickets));
         }
-        let begin = client.inner.sessions.begin_everywhere(&sessions);
-        limit.deadline.limit(begin).await.map_err(|_| Error::Deadline {
-            deadline: limit.total,
-            last: "this client has too many requests in flight".to_owned(),
-        })
+        tickets.into_iter().for_each(Ticket::withdraw);
+        Ok(None)
     }
 }
 

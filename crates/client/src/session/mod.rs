@@ -12,21 +12,24 @@
 //! * Each keyspace knows the client by another id. Requests find their range by the name of the
 //!   keyspace, so after a replacement a retry reaches a range that must not execute it again.
 //! * An id with an unanswered operation in a dropped keyspace is not opened in its successor.
+//! * A session of a range is fed by one window only, also after a split: see [`inheritance`].
+
+mod inheritance;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use holdfast_env::Entropy;
 use holdfast_model::limits::SESSION_UNANSWERED_MAX;
-use holdfast_model::{ClientId, KeyspaceId, RangeId};
+use holdfast_model::{ClientId, KeyspaceId, RangeEpoch, RangeId};
 use holdfast_wire::v1;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
+use self::inheritance::Inherited;
 use crate::map::Range;
 
 /// The id under which all ranges know a client, until one of them forgets it.
@@ -69,6 +72,18 @@ impl Sessions {
         }
     }
 
+    /// Returns the generation of the identity that new operations use.
+    pub(crate) fn generation(&self) -> u64 {
+        self.identity.load().generation
+    }
+
+    /// Returns a session with an id of its own, which belongs to no range.
+    pub(crate) fn apart(&self, keyspace: KeyspaceId) -> Arc<RangeSession> {
+        // No identity of the client reaches this generation, so none expires with this session.
+        let identity = draw(&*self.entropy, u64::MAX).within(keyspace);
+        Arc::new(RangeSession::new(RangeId::default(), Arc::new(identity)))
+    }
+
     /// Replaces the identity of `generation`, because a range has forgotten it.
     pub(crate) fn expire(&self, generation: u64) {
         let _changing = self.changing.lock();
@@ -80,8 +95,7 @@ impl Sessions {
 
     /// Replaces the identity, so that the next operations run in other sessions.
     pub(crate) fn renew(&self) {
-        let generation = self.identity.load().generation;
-        self.expire(generation);
+        self.expire(self.generation());
     }
 
     /// Replaces the identity if more ranges have left the map with unanswered operations than
@@ -111,13 +125,17 @@ impl Sessions {
         {
             return session.clone();
         }
+        // The newest identity that the range has inherited, if it is still in use.
+        if let Some(inherited) = slot.generation_min.load(Ordering::Relaxed).checked_sub(1) {
+            self.expire(inherited);
+        }
         let _changing = self.changing.lock();
         let identity = self.identity.load_full();
         if let Some(session) = slot.current.load_full() {
             if session.identity.generation == identity.generation {
                 return session;
             }
-            slot.replaced.lock().push(session);
+            slot.earlier.lock().replaced.push(session);
         }
         let session = Arc::new(RangeSession::new(id, Arc::new(identity.within(keyspace))));
         slot.current.store(Some(session.clone()));
@@ -197,9 +215,18 @@ struct Slot {
 #[derive(Debug, Default)]
 pub(crate) struct RangeSessions {
     current: ArcSwapOption<RangeSession>,
+    earlier: Mutex<Earlier>,
+    /// The lowest generation of an identity that the range has not inherited.
+    generation_min: AtomicU64,
+}
+
+/// Sessions in which a range may still execute operations, although it gets no new ones in them.
+#[derive(Debug, Default)]
+struct Earlier {
     /// Sessions of earlier identities that are still in use, or have given up operations that the
     /// range may still execute.
-    replaced: Mutex<Vec<Arc<RangeSession>>>,
+    replaced: Vec<Arc<RangeSession>>,
+    inherited: Vec<Inherited>,
 }
 
 impl RangeSessions {
@@ -212,7 +239,7 @@ impl RangeSessions {
     pub(crate) fn is_shared(&self) -> bool {
         // The slot holds the current one, and so does the copy that is loaded here.
         self.current.load_full().is_some_and(|session| Arc::strong_count(&session) > 2)
-            || self.replaced.lock().iter().any(|session| Arc::strong_count(session) > 1)
+            || self.earlier.lock().replaced.iter().any(|session| Arc::strong_count(session) > 1)
     }
 
     /// Whether the range may still execute an operation that is open, or was given up.
@@ -222,17 +249,40 @@ impl RangeSessions {
             let is_open = !session.window.lock().is_empty();
             is_open || session.fence().is_some()
         };
-        self.current.load().as_ref().is_some_and(may) || self.replaced.lock().iter().any(may)
+        self.current.load().as_ref().is_some_and(may) || {
+            let earlier = self.earlier.lock();
+            earlier.replaced.iter().any(may) || earlier.inherited.iter().any(Inherited::may_execute)
+        }
     }
 
-    /// Returns the replaced sessions in which the range may still execute operations that were
-    /// given up, each with the watermark that prevents it. No request of the current session
-    /// raises their watermarks, so that has to be done before it is used.
+    /// Returns the replaced and inherited sessions in which the range may still execute operations
+    /// that were given up, each with the watermark that prevents it. No request of the current
+    /// session raises their watermarks, so that has to be done before it is used.
     pub(crate) fn unfenced(&self) -> Vec<(Arc<RangeSession>, u64)> {
-        let mut replaced = self.replaced.lock();
+        let mut earlier = self.earlier.lock();
+        let Earlier { replaced, inherited } = &mut *earlier;
+        if replaced.is_empty() && inherited.is_empty() {
+            return Vec::new();
+        }
         // The count is read first: a ticket gives up its operations before it lets go of this.
         replaced.retain_mut(|session| Arc::get_mut(session).is_none() || session.fence().is_some());
-        replaced.iter().filter_map(|session| Some((session.clone(), session.fence()?))).collect()
+        inherited.retain(Inherited::may_execute);
+        let own = replaced.iter().filter_map(|session| Some((session.clone(), session.fence()?)));
+        let others = inherited.iter().filter_map(|one| Some((one.session.clone(), one.fence()?)));
+        own.chain(others).collect()
+    }
+
+    /// Records that this range, whose id is `range`, has taken `watermark` in `session`, or never
+    /// will.
+    pub(crate) fn set_fenced(&self, range: RangeId, session: &Arc<RangeSession>, watermark: u64) {
+        if session.range == range {
+            return session.set_fenced(watermark);
+        }
+        for one in &mut self.earlier.lock().inherited {
+            if Arc::ptr_eq(&one.session, session) {
+                one.fenced = one.fenced.max(watermark);
+            }
+        }
     }
 }
 
@@ -241,8 +291,9 @@ impl RangeSessions {
 pub(crate) struct RangeSession {
     pub(crate) range: RangeId,
     pub(crate) identity: Arc<Identity>,
-    /// The maximum idle time; set once the range has opened the session.
-    pub(crate) opened: OnceCell<Duration>,
+    /// The epoch at which the range has opened the session, once it has. The session exists in the
+    /// whole span of that epoch, and nowhere else.
+    pub(crate) opened: OnceCell<RangeEpoch>,
     /// Whether it was used since the last renewal round.
     is_used: AtomicBool,
     room: Semaphore,
@@ -278,15 +329,25 @@ impl RangeSession {
     /// Returns the watermark with which the range refuses what was given up, as far as no older
     /// operation is still open. `None` if nothing was given up, or the range has that watermark.
     fn fence(&self) -> Option<u64> {
+        let fence = self.fence_up_to(u64::MAX);
+        fence.filter(|watermark| *watermark > self.fenced.load(Ordering::Relaxed))
+    }
+
+    /// Returns that watermark for the numbers up to `last`, whether a range has it or not.
+    fn fence_up_to(&self, last: u64) -> Option<u64> {
         let window = self.window.lock();
-        let given_up = self.given_up.load(Ordering::Relaxed);
+        let given_up = self.given_up.load(Ordering::Relaxed).min(last);
         let open = window.front().map_or(u64::MAX, |slot| slot.first);
-        let watermark = open.min(given_up + 1);
-        (given_up > 0 && watermark > self.fenced.load(Ordering::Relaxed)).then_some(watermark)
+        (given_up > 0).then(|| open.min(given_up + 1))
+    }
+
+    /// Whether the session is open in the whole span that the map gives `range`.
+    pub(crate) fn is_open_in(&self, range: &Range) -> bool {
+        self.opened.get().is_some_and(|epoch| *epoch <= range.descriptor.epoch)
     }
 
     /// Records that the range has taken `watermark`, or never will.
-    pub(crate) fn set_fenced(&self, watermark: u64) {
+    fn set_fenced(&self, watermark: u64) {
         self.fenced.fetch_max(watermark, Ordering::Relaxed);
     }
 
@@ -329,6 +390,11 @@ impl Ticket {
     /// Records the answer to one of the operations.
     pub(crate) fn answer(&mut self) {
         self.answered += 1;
+    }
+
+    /// Returns the numbers of operations that were never sent, and so need no fence.
+    pub(crate) fn withdraw(mut self) {
+        self.answered = self.count;
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -450,7 +516,7 @@ mod tests {
         drop((second, old));
         assert_eq!(fences(), [4]);
         slot.unfenced().into_iter().for_each(|(old, fence)| old.set_fenced(fence));
-        assert!(fences().is_empty() && slot.replaced.lock().is_empty());
+        assert!(fences().is_empty() && slot.earlier.lock().replaced.is_empty());
     }
 
     #[tokio::test]

@@ -1,0 +1,84 @@
+//! A session of its own for one step of a prefix deletion, while ranges split.
+//!
+//! A deletion without a `{tag}` needs one id that all ranges know. The client's id changes with the
+//! first write to a child, so a series of splits may never leave the time to open it everywhere.
+//! An id that nothing else uses has only one window. It may thus be inherited, and stays valid in
+//! a span however often that splits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use holdfast_model::{KeyspaceId, Span};
+
+use crate::attempts::ATTEMPTS_MAX;
+use crate::call::{Ended, Limit};
+use crate::client::{Client, OPENS_AT_ONCE};
+use crate::error::Error;
+use crate::map::Range;
+use crate::session::{RangeSession, Ticket};
+
+/// The spans in which the session is open, by their starts.
+type Covered = BTreeMap<u64, Span>;
+
+impl Client {
+    /// Opens a new session in all ranges of `keyspace`, and numbers one operation in it.
+    ///
+    /// # Errors
+    /// As [`crate::client::Inner::session`].
+    pub(super) async fn number_apart(
+        &self,
+        keyspace: KeyspaceId,
+        limit: Limit,
+    ) -> Result<Ticket, Error> {
+        let session = self.inner.sessions.apart(keyspace);
+        let mut covered = Covered::new();
+        // Each round is left with the ranges that have split during the previous one.
+        for _ in 0..ATTEMPTS_MAX {
+            let ranges = self.ranges();
+            if ranges.first().is_none_or(|range| range.descriptor.keyspace != keyspace) {
+                let text = format!("keyspace {:?} was dropped or replaced", self.keyspace_name());
+                return Err(Error::FailedPrecondition(text));
+            }
+            let missing = ranges.iter().filter(|range| !covers(&covered, range.descriptor.span));
+            let opening: Vec<_> =
+                missing.map(|range| self.open_apart(&session, range.clone(), limit)).collect();
+            if !opening.is_empty() {
+                let opened: Vec<Option<Span>> =
+                    stream::iter(opening).buffer_unordered(OPENS_AT_ONCE).try_collect().await?;
+                covered.extend(opened.into_iter().flatten().map(|span| (span.start, span)));
+                continue;
+            }
+            let Some(ticket) = self.inner.sessions.begin_now(&session, 1) else { break };
+            // If it is given up, each range fences it before the next write.
+            ranges.iter().for_each(|range| range.state.session.adopt(&session));
+            if ranges.iter().all(|range| range.is_current()) {
+                return Ok(ticket);
+            }
+            ticket.withdraw();
+            self.inner.cache.finish_installing();
+        }
+        Err(Error::Unavailable("the ranges of the keyspace keep splitting".to_owned()))
+    }
+
+    /// Opens `session` in `range`, and returns its span; `None` if it has split.
+    async fn open_apart(
+        &self,
+        session: &RangeSession,
+        range: Arc<Range>,
+        limit: Limit,
+    ) -> Result<Option<Span>, Error> {
+        match self.inner.open_in(&self.keyspace, range.id(), session, limit).await {
+            Ok(epoch) if epoch > range.descriptor.epoch => {
+                self.inner.catch_up(range.id(), epoch, limit).await.map(|()| None)
+            }
+            // The session is too new to have ended, so the range has inherited it.
+            Ok(_) | Err(Ended { session_expired: true, .. }) => Ok(Some(range.descriptor.span)),
+            Err(ended) => Err(self.inner.unopened(ended.error, range.id(), limit)),
+        }
+    }
+}
+
+fn covers(covered: &Covered, span: Span) -> bool {
+    covered.range(..=span.start).next_back().is_some_and(|(_, open)| open.covers(span))
+}

@@ -1,0 +1,135 @@
+//! The sessions that a range has inherited from its parent in a split.
+//!
+//! An operation keeps its session and its number when its key passes to the child, and its window
+//! stays with the parent. New operations at the child use another id. If two windows fed one
+//! session there, the watermark of one would erase results that the other still needs.
+//!
+//! Invariants:
+//! * A child opens no id under which this client has numbered operations in an ancestor.
+//! * What was given up in an ancestor is fenced at the child, whatever the ancestor has taken.
+//! * An inherited session is forgotten once the child can execute none of its operations.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use holdfast_model::RangeEpoch;
+
+use super::{RangeSession, RangeSessions};
+
+/// A session whose window belongs to no slot of this range, but whose operations may run here.
+#[derive(Clone, Debug)]
+pub(super) struct Inherited {
+    pub(super) session: Arc<RangeSession>,
+    /// The last number of an operation that may reach this range.
+    last: u64,
+    /// The highest watermark that this range has taken.
+    pub(super) fenced: u64,
+}
+
+impl Inherited {
+    /// Returns the present operations of `session`; `None` if none is open or was given up.
+    fn of(session: &Arc<RangeSession>) -> Option<Self> {
+        let window = session.window.lock();
+        let open = window.back().map_or(0, |slot| slot.first + slot.count as u64 - 1);
+        let last = open.max(session.given_up.load(Ordering::Relaxed));
+        (last > 0).then(|| Self { session: session.clone(), last, fenced: 0 })
+    }
+
+    /// As [`RangeSession::fence`], for this range.
+    pub(super) fn fence(&self) -> Option<u64> {
+        self.session.fence_up_to(self.last).filter(|watermark| *watermark > self.fenced)
+    }
+
+    /// Whether this range may still execute one of the operations.
+    pub(super) fn may_execute(&self) -> bool {
+        // In this order: an operation is given up before it leaves the window.
+        let is_open = self.session.watermark().is_some_and(|lowest| lowest <= self.last);
+        is_open || self.fence().is_some()
+    }
+}
+
+impl RangeSessions {
+    /// Takes over from `parent`, whose span at `epoch` included that of this range. The parent must
+    /// already have its new epoch, so that it numbers no further operation for this span.
+    pub(crate) fn inherit(&self, parent: &Self, epoch: RangeEpoch) {
+        // In this order: a session is in the list before another one becomes the current one.
+        let current = parent.current.load_full();
+        let earlier = parent.earlier.lock();
+        let mut generation_min = parent.generation_min.load(Ordering::Relaxed);
+        let mut inherited = earlier.inherited.clone();
+        for session in earlier.replaced.iter().chain(&current) {
+            // This takes the lock of the window, after which it is known whether it is open.
+            inherited.extend(Inherited::of(session));
+            if session.opened.get().is_some_and(|opened| *opened <= epoch) {
+                generation_min = generation_min.max(session.identity.generation + 1);
+            }
+        }
+        drop(earlier);
+        self.generation_min.fetch_max(generation_min, Ordering::Relaxed);
+        self.earlier.lock().inherited.append(&mut inherited);
+    }
+
+    /// Records that the present operations of `session`, which belongs to no range, may run here.
+    pub(crate) fn adopt(&self, session: &Arc<RangeSession>) {
+        let mut earlier = self.earlier.lock();
+        earlier.inherited.retain(Inherited::may_execute);
+        earlier.inherited.extend(Inherited::of(session));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_env::real::RealEntropy;
+    use holdfast_model::{KeyspaceId, RangeId};
+
+    use super::super::Sessions;
+    use super::*;
+
+    const EPOCH: RangeEpoch = RangeEpoch(1);
+
+    fn opened(sessions: &Sessions, id: u64, slot: &RangeSessions) -> Arc<RangeSession> {
+        let session = sessions.of_range(KeyspaceId(1), RangeId(id), slot);
+        session.opened.set(EPOCH).unwrap();
+        session
+    }
+
+    fn child_of(parent: &RangeSessions) -> RangeSessions {
+        let child = RangeSessions::default();
+        child.inherit(parent, EPOCH);
+        child
+    }
+
+    fn fences(slot: &RangeSessions) -> Vec<u64> {
+        slot.unfenced().into_iter().map(|(_, fence)| fence).collect()
+    }
+
+    #[test]
+    fn all_descendants_of_a_session_share_one_other_id() {
+        let (sessions, parent) = (Sessions::new(Arc::new(RealEntropy)), RangeSessions::default());
+        let old = opened(&sessions, 1, &parent);
+        let child = child_of(&parent);
+        let grandchild = child_of(&child);
+        let new = opened(&sessions, 3, &grandchild);
+        assert_ne!(new.identity.bytes, old.identity.bytes);
+        assert_eq!(opened(&sessions, 2, &child).identity.bytes, new.identity.bytes);
+        assert!(!child.may_execute(), "nothing was in flight");
+    }
+
+    #[test]
+    fn each_descendant_fences_what_was_given_up_but_spares_what_is_open() {
+        let (sessions, parent) = (Sessions::new(Arc::new(RealEntropy)), RangeSessions::default());
+        let old = opened(&sessions, 1, &parent);
+        let [first, second, third] = [(); 3].map(|()| sessions.begin_now(&old, 1).unwrap());
+        let child = child_of(&parent);
+        let grandchild = child_of(&child);
+        assert!(fences(&child).is_empty() && child.may_execute());
+        drop((first, third));
+        assert_eq!(fences(&child), [2], "the second one needs its result");
+        drop(second);
+        drop(sessions.begin_now(&old, 1));
+        assert_eq!(fences(&child), [4], "the fourth one is for the lower half");
+        child.set_fenced(RangeId(2), &old, 4);
+        assert!(fences(&child).is_empty() && child.earlier.lock().inherited.is_empty());
+        assert_eq!((fences(&grandchild), old.fence()), (vec![4], Some(5)));
+    }
+}

@@ -1,0 +1,114 @@
+//! Splits that a response shows before the cluster map does.
+//!
+//! Nodes route by key, so an old map costs a request at most one hop. Sessions need more: one that
+//! is opened in a range after its split does not exist in the upper half.
+//!
+//! Invariants:
+//! * A planned child is used only after a response of its parent, or its own, has shown the split.
+//! * That evidence is kept with the range and applied to every map that still lacks the child.
+//! * Only the routes anticipate a split. The map that callers get is the published one.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_model::{ClusterMap, RangeEpoch, RangeId};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::v1;
+
+use crate::attempts::{ATTEMPTS_MAX, PAUSES};
+use crate::call::Limit;
+use crate::client::Inner;
+use crate::error::Error;
+use crate::map::{Range, Routes};
+use crate::method;
+
+/// Time in which the map stream may deliver a split before a node is asked for the map.
+const STREAM_HEAD_START: Duration = Duration::from_millis(100);
+/// Time limit of a request for the map that no caller waits for.
+const FETCH_PATIENCE: Duration = Duration::from_secs(2);
+
+impl Inner {
+    /// Handles the header of a response to `path` that has a newer epoch than `range`, to which the
+    /// request was routed.
+    #[cold]
+    pub(crate) fn notice_split(&self, range: &Range, header: &v1::Header, path: &str) {
+        if path == method::SESSION_OPEN.path && defect!(SDK_IGNORES_EPOCH) {
+            return;
+        }
+        let child = range.descriptor.child.as_deref();
+        let shown = if header.range_id == range.id().0 {
+            header.range_epoch
+        } else {
+            // The child may have split again, which says nothing about its parent.
+            child.filter(|child| child.id.0 == header.range_id).map_or(0, |child| child.epoch.0)
+        };
+        if range.state.seen_epoch.fetch_max(shown, Ordering::Relaxed) < shown {
+            self.cache.anticipate_split(range.id());
+        }
+        if child.is_none_or(|child| child.epoch.0 != shown || shown != header.range_epoch) {
+            self.fetch_map_soon();
+        }
+    }
+
+    /// Fetches the map in the background, unless that is in progress or another copy arrives first.
+    fn fetch_map_soon(&self) {
+        if self.cache.is_fetching.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (cache, seen) = (self.cache.clone(), self.cache.version());
+        self.spawn(async move {
+            sleep(STREAM_HEAD_START).await;
+            // If this fails, the next response with a newer epoch starts another attempt.
+            let _ = cache.refresh(seen, Deadline::after(FETCH_PATIENCE)).await;
+            cache.is_fetching.store(false, Ordering::Relaxed);
+        });
+    }
+
+    /// Waits until the routes have `range` at `epoch` or later, or no longer have it.
+    ///
+    /// # Errors
+    /// [`Error::Deadline`] if no such map arrives in time; a node's refusal to send the map.
+    pub(crate) async fn catch_up(
+        &self,
+        range: RangeId,
+        epoch: RangeEpoch,
+        limit: Limit,
+    ) -> Result<(), Error> {
+        let mut pauses = PAUSES.at_once();
+        for round in 0..ATTEMPTS_MAX {
+            let seen = self.cache.version();
+            if self.cache.routes().range(range).is_none_or(|now| now.descriptor.epoch >= epoch) {
+                return Ok(());
+            }
+            if round > 0 && !pauses.wait_within(limit.deadline, &self.environment).await {
+                break;
+            }
+            match self.cache.refresh(seen, limit.deadline).await {
+                Err(error) if !error.is_retryable() => return Err(error),
+                _ => {}
+            }
+        }
+        let last = format!("{}, but the cluster map does not show it yet", has_split(range));
+        Err(Error::Deadline { deadline: limit.total, last })
+    }
+}
+
+/// Describes a range that has split since a request was planned.
+pub(crate) fn has_split(range: RangeId) -> String {
+    format!("range {} has split", range.0)
+}
+
+/// Returns `map` with the planned splits that the ranges of `known` have shown to have happened;
+/// `None` if there are none.
+pub(crate) fn anticipated(map: &ClusterMap, known: &Routes) -> Option<ClusterMap> {
+    let mut ahead: Option<ClusterMap> = None;
+    for planned in map.ranges.values().filter(|range| range.child.is_some()) {
+        let Some(range) = known.range(planned.id) else { continue };
+        let seen = RangeEpoch(range.state.seen_epoch.load(Ordering::Relaxed));
+        if seen > planned.epoch {
+            ahead.get_or_insert_with(|| map.clone()).anticipate_split(planned.id, seen);
+        }
+    }
+    ahead
+}
