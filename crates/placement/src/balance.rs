@@ -8,6 +8,9 @@
 //! other node. The first condition is weaker then. Nothing moves for [`WEIGHTS_PAUSE`] after the
 //! change, since those of other nodes may follow, and the last one may make all loads right again.
 //!
+//! Ranges split until a node's share has several of them, so that loads can be more even. Such
+//! halves move on a smaller difference than other ranges do.
+//!
 //! [`WEIGHTS_PAUSE`]: crate::WEIGHTS_PAUSE
 
 use std::collections::BTreeMap;
@@ -40,6 +43,11 @@ const SHORTAGE_MIN: f64 = 2.0;
 /// large ranges grow and shrink, and so would the odd one of three equal replicas on two nodes.
 const APART: f64 = 1.25;
 
+/// The halves of splits also go from a node above the first part of its share to one below the
+/// second, for each of these pairs. They are a quarter of a share apart, which is the size of the
+/// largest half that does not split again: such a half does not go back and forth.
+const HALVES_APART: [(f64, f64); 2] = [(1.2, 0.95), (1.05, 0.8)];
+
 /// The least improvement worth a move. It bounds the number of moves.
 const GAIN_MIN: f64 = 1e-9;
 
@@ -53,6 +61,8 @@ struct Movable<'a> {
     /// Replicas of a node that can go to a zone without costing their range a zone. They are looked
     /// up once, since a zone has many nodes, and each of them is asked again after each move.
     to_zone: BTreeMap<(NodeId, usize), Vec<Held<'a>>>,
+    /// Whether any of them belongs to a half of a split.
+    has_halves: bool,
 }
 
 impl<'a> Movable<'a> {
@@ -89,6 +99,7 @@ impl Planner<'_> {
         }
         let mut movable = Movable::default();
         for (id, range) in calm.iter().filter_map(|id| view.ranges.get_key_value(id)) {
+            movable.has_halves |= range.has_split;
             for replica in range.voters() {
                 if let Some(node) = range.copy.members.get(replica) {
                     movable.by_node.entry(*node).or_default().push((*id, range, *replica));
@@ -123,10 +134,15 @@ fn next_move<'a>(loads: &Loads, movable: &mut Movable<'a>) -> Option<(Held<'a>, 
     for (_, taker) in nodes.iter().filter(|(_, load)| load.is_ready()) {
         for (_, giver) in nodes.iter().rev() {
             let uneven = uneven(loads, giver, taker);
-            if uneven == [false; 2] {
+            let for_halves = match movable.has_halves {
+                true => uneven_for_halves(loads, giver, taker, uneven),
+                false => uneven,
+            };
+            if for_halves == [false; 2] {
                 continue;
             }
             let ranges = movable.for_zone_of(loads, giver, taker);
+            let uneven = |range: &Range| if range.has_split { for_halves } else { uneven };
             if let Some(found) = best(loads, ranges, giver, taker, uneven) {
                 return Some((found, taker.id));
             }
@@ -155,6 +171,17 @@ fn uneven(loads: &Loads, giver: &Load, taker: &Load) -> [bool; 2] {
     })
 }
 
+/// Returns the same for the halves of splits, given whether they are `uneven` for all ranges.
+fn uneven_for_halves(loads: &Loads, giver: &Load, taker: &Load, uneven: [bool; 2]) -> [bool; 2] {
+    let (giver, taker) = (loads.held_and_share(giver), loads.held_and_share(taker));
+    [0, 1].map(|measure| {
+        let [(given, its_share), (taken, own_share)] = [giver[measure], taker[measure]];
+        let is_apart =
+            |(high, low): (f64, f64)| given > high * its_share && taken < low * own_share;
+        uneven[measure] || HALVES_APART.into_iter().any(is_apart)
+    })
+}
+
 /// Returns the one of `giver`'s replicas `ranges` that helps most on `taker`, if any does. It must
 /// help in a measure that is uneven, and in both together.
 fn best<'a>(
@@ -162,11 +189,12 @@ fn best<'a>(
     ranges: &[Held<'a>],
     giver: &Load,
     taker: &Load,
-    uneven: [bool; 2],
+    uneven: impl Fn(&Range) -> [bool; 2],
 ) -> Option<Held<'a>> {
     let change = |range: &Range| {
         let changes = sum(loads.changes(giver, range, -1.0), loads.changes(taker, range, 1.0));
-        let helps = changes.iter().zip(uneven).any(|(change, uneven)| uneven && *change < 0.0);
+        let helps =
+            changes.iter().zip(uneven(range)).any(|(change, uneven)| uneven && *change < 0.0);
         if helps { changes.into_iter().sum() } else { 0.0 }
     };
     let may_move = |(_, range, _): &&Held<'a>| {

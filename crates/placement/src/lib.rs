@@ -11,8 +11,8 @@
 //! ([`plan_moves()`]), the evidence for destroying a replica ([`destroy()`], [`may_create`]), the
 //! first nodes of new ranges ([`homes()`]), moves by hand ([`manual_move()`]), which nodes can
 //! leave ([`can_drain`], [`can_remove`]), the verdict on replicas whose contents differ
-//! ([`judge()`]), the steps after a lost majority ([`recovery`]), and the reasons why something has
-//! to wait ([`Reason`]).
+//! ([`judge()`]), the steps after a lost majority ([`recovery`]), the ranges that split
+//! ([`split`]), and the reasons why something has to wait ([`Reason`]).
 //! Must never know: async, files, sockets, openraft, protobuf; it reads no clock.
 //! Invariants:
 //! * A replica enters memberships once, on the position it was planned on; evidence against it is
@@ -43,6 +43,7 @@ mod review;
 mod rule;
 mod shortage;
 mod silence;
+pub mod split;
 mod step;
 mod view;
 mod vote;

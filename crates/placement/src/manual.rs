@@ -80,6 +80,9 @@ pub fn manual_move(
     if range.records.planned_move.is_some() {
         return Err(CannotMove::Moves(id));
     }
+    if range.is_splitting {
+        return Err(CannotMove::Range(id, Reason::Splitting));
+    }
     if !range.is_tidy() {
         return Err(CannotMove::Range(id, Reason::CleaningUp));
     }

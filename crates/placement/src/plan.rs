@@ -58,6 +58,8 @@ pub fn plan_moves(view: &ClusterView) -> Plan {
             needs.push((*id, range, need));
         } else if let Some(reason) = planner.waits_for_a_node(range) {
             planner.plan.waiting.insert(*id, reason);
+        } else if range.is_splitting || !range.foreign.is_empty() {
+            // A snapshot would carry the other half as well.
         } else if range.is_tidy() && !range.is_doubtful {
             calm.push(*id);
         }
@@ -147,6 +149,9 @@ impl<'a> Planner<'a> {
     fn meet(&mut self, id: RangeId, range: &Range, need: &Need) -> Result<(), Reason> {
         if !range.is_tidy() {
             return Err(Reason::CleaningUp);
+        }
+        if range.is_splitting && need.cause > Cause::Missing {
+            return Err(Reason::Splitting);
         }
         let is_given_up = need.add < need.remove.len() || need.cause == Cause::Zones;
         if is_given_up && self.is_in_doubt(range) {

@@ -65,6 +65,8 @@ pub enum Reason {
     Queued,
     /// Remains of an earlier move are being removed.
     CleaningUp,
+    /// A split of the range is planned, and the move is not urgent enough to overtake it.
+    Splitting,
     /// Its replicas differ, and any of them may be the only right one.
     ReplicasDiffer,
     /// Most nodes are silent, so the fault may be on this side.
@@ -162,6 +164,7 @@ impl fmt::Display for Reason {
             }
             Self::Queued => "queued behind the moves of other ranges",
             Self::CleaningUp => "cleaning up after an earlier move",
+            Self::Splitting => "the range is being split; wait until that has finished",
             Self::ReplicasDiffer => {
                 "its replicas differ, and it is unknown which are correct; run `holdfast check`"
             }

@@ -98,6 +98,12 @@ pub struct Range {
     pub is_doubtful: bool,
     /// Learners that have caught up, as its leader says. The others hold a slot for a snapshot.
     pub caught_up: BTreeSet<ReplicaId>,
+    /// Whether a split is planned. A change of members would make it void.
+    pub is_splitting: bool,
+    /// Whether it is a half of an earlier split.
+    pub has_split: bool,
+    /// Members that still have tables with records of the other half.
+    pub foreign: BTreeSet<ReplicaId>,
 }
 
 impl Range {

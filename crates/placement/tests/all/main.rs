@@ -13,5 +13,6 @@ mod manual;
 mod recovery;
 mod repairing;
 mod shrinking;
+mod splitting;
 
 use cluster::{Cluster, GIB};

@@ -1,0 +1,105 @@
+//! Decisions about ranges that split: which ones do so now, and the steps of their leaders.
+//!
+//! The leader of range 0 plans a split ([`plan_splits`]) and thereby gives the child its IDs. The
+//! leader of the parent has the empty children created and proposes the split, or finds it void
+//! ([`parent_step`]). The leader of the child publishes both halves ([`may_publish`]). As with
+//! moves, no progress is stored, so any leader can continue.
+//!
+//! Invariants:
+//! * A split is proposed only when the node of every voter has an empty child.
+//! * A split is void only on the evidence of an applied membership: then it can never be applied.
+//! * No keyspace gets more than [`RANGES_AFTER_SPLITS_MAX`] ranges.
+//! * Each beginning of a plan is a plan: the caller may carry out as much as fits.
+//!
+//! [`RANGES_AFTER_SPLITS_MAX`]: holdfast_model::limits::RANGES_AFTER_SPLITS_MAX
+
+mod automatic;
+mod plan;
+mod step;
+mod wait;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_model::{NodeId, RangeId, Span, Splits};
+
+pub use automatic::{is_overloaded, size_to_sample};
+pub use plan::{SPLITS_AT_ONCE_MAX, SplitPlan, plan_splits};
+pub use step::{FENCE_AFTER, Parent, ParentStep, may_publish, parent_step};
+pub use wait::SplitWait;
+
+/// The shortest time between two rounds of automatic splits in one keyspace.
+pub const ROUND_PAUSE: Duration = Duration::from_secs(60);
+
+/// Reasons to split a range, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SplitCause {
+    /// An operator has asked for it.
+    Manual,
+    /// Its keyspace has fewer ranges than were requested.
+    Ranges,
+    /// Its files exceed the range size of its keyspace.
+    Size,
+    /// It is too large to spread evenly over the nodes.
+    Nodes,
+    /// It keeps a reactor busy while another one is idle.
+    Load,
+}
+
+impl SplitCause {
+    /// Whether the split happens without a request.
+    pub fn is_automatic(self) -> bool {
+        self >= Self::Size
+    }
+}
+
+/// A keyspace whose ranges may split.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Keyspace {
+    /// Its setting.
+    pub splits: Splits,
+    /// The size above which a range splits automatically; 0 = the default.
+    pub range_bytes: u64,
+    /// The number of ranges that was requested; 0 = none.
+    pub ranges_requested: u32,
+    /// Whether it is being created, or is suspended or being replaced.
+    pub is_unsettled: bool,
+    /// Whether it had a round of automatic splits within [`ROUND_PAUSE`].
+    pub is_resting: bool,
+    /// All of its published ranges.
+    pub ranges: BTreeMap<RangeId, Candidate>,
+}
+
+/// The facts about a range that only splits depend on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// Its published span.
+    pub span: Span,
+    /// Whether an operator has asked for its split.
+    pub is_requested: bool,
+    /// Whether a recovery has created it again, and it has not been filled since.
+    pub is_unfilled: bool,
+    /// Whether a check has found that its replicas differ.
+    pub is_divergent: bool,
+    /// The report of its leader, if that is about the published epoch.
+    pub report: Option<Report>,
+}
+
+/// The report of a range's leader. Shares are in thousandths.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The size of its files.
+    pub stored_bytes: u64,
+    /// The nodes of members that are disconnected or behind.
+    pub behind: Vec<NodeId>,
+    /// The keys and locks that the split could part from their leases.
+    pub loose_attachments: u64,
+    /// The share of a sample of keys that is in the upper half.
+    pub upper_keys_milli: Option<u32>,
+    /// The share of a sample of requests that is in the upper half.
+    pub upper_requests_milli: Option<u32>,
+    /// The busy share of the leader's reactor in the last minute.
+    pub reactor_busy_milli: u32,
+    /// The share of the range in the requests to that reactor.
+    pub reactor_share_milli: u32,
+}

@@ -1,0 +1,205 @@
+//! The splits that begin now, most urgent first, and the reasons why others wait.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+
+use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
+use holdfast_model::{NodeId, RangeId, Splits};
+
+use super::automatic::Surroundings;
+use super::{Candidate, Keyspace, SplitCause, SplitWait};
+use crate::{ClusterView, Range};
+
+/// Maximum number of planned splits in the cluster. Each creates replicas and pauses writes.
+pub const SPLITS_AT_ONCE_MAX: usize = 64;
+
+/// The splits to plan, and the reasons why other ranges that should split have to wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SplitPlan {
+    /// The ranges to split. The caller may plan the first few and ask again.
+    pub splits: Vec<(RangeId, SplitCause)>,
+    /// The ranges that should split and cannot now.
+    pub waiting: BTreeMap<RangeId, SplitWait>,
+}
+
+/// Returns the splits that begin now in `keyspaces`. `idlest_busy_milli` is the busy share of the
+/// least busy reactor of the cluster. Cost: a sort of all ranges.
+pub fn plan_splits(
+    view: &ClusterView,
+    keyspaces: &[Keyspace],
+    idlest_busy_milli: Option<u32>,
+) -> SplitPlan {
+    let surroundings = Surroundings::new(view, idlest_busy_milli);
+    let mut plan = SplitPlan::default();
+    let mut due = Vec::new();
+    for (index, keyspace) in keyspaces.iter().enumerate().filter(|(_, k)| k.splits.may_split()) {
+        let causes = causes(view, &surroundings, keyspace, &mut plan.waiting);
+        due.extend(
+            causes
+                .into_iter()
+                .map(|(id, cause)| (cause, Reverse(keyspace.ranges[&id].span.width()), id, index)),
+        );
+    }
+    due.sort_unstable();
+    let count = |keyspace: &Keyspace| {
+        keyspace.ranges.len() + keyspace.ranges.keys().filter(|id| is_planned(view, id)).count()
+    };
+    let mut counts: Vec<usize> = keyspaces.iter().map(count).collect();
+    let mut space = Space::new(view);
+    // Those without a leader make no progress, and must not hold up the others.
+    let active = view.ranges.values().filter(|range| range.is_splitting && range.leader.is_some());
+    let slots = SPLITS_AT_ONCE_MAX.saturating_sub(active.count());
+    for (cause, _, id, index) in due {
+        let begun = check(view, &keyspaces[index], id).and_then(|range| {
+            if counts[index] >= RANGES_AFTER_SPLITS_MAX as usize {
+                Err(SplitWait::TooManyRanges)
+            } else if plan.splits.len() >= slots {
+                Err(SplitWait::Queued)
+            } else {
+                space.reserve(view, range)
+            }
+        });
+        match begun {
+            Ok(()) => {
+                counts[index] += 1;
+                plan.splits.push((id, cause));
+            }
+            // There may be thousands of them, and nothing is wrong.
+            Err(SplitWait::Queued) if cause != SplitCause::Manual => {}
+            Err(wait) => _ = plan.waiting.insert(id, wait),
+        }
+    }
+    plan
+}
+
+fn is_planned(view: &ClusterView, id: &RangeId) -> bool {
+    view.ranges.get(id).is_some_and(|range| range.is_splitting)
+}
+
+/// Returns the ranges of a keyspace that should split and have no planned split, each with its most
+/// urgent cause. Those for which a split would not help are added to `waiting`.
+fn causes(
+    view: &ClusterView,
+    surroundings: &Surroundings,
+    keyspace: &Keyspace,
+    waiting: &mut BTreeMap<RangeId, SplitWait>,
+) -> BTreeMap<RangeId, SplitCause> {
+    let mut causes: BTreeMap<_, _> =
+        widest(view, keyspace).into_iter().map(|id| (id, SplitCause::Ranges)).collect();
+    let is_automatic = keyspace.splits == Splits::Auto && !keyspace.is_unsettled;
+    for (id, candidate) in keyspace.ranges.iter().filter(|(id, _)| !is_planned(view, id)) {
+        if candidate.is_requested {
+            causes.insert(*id, SplitCause::Manual);
+        }
+        // With foreign tables, each half seems as large as the whole.
+        let range = view.ranges.get(id).filter(|range| range.foreign.is_empty());
+        let (Some(range), Some(report)) = (range, &candidate.report) else { continue };
+        if !is_automatic || causes.contains_key(id) {
+            continue;
+        }
+        match surroundings.cause(keyspace.range_bytes, range, report) {
+            Ok(Some(cause)) if !keyspace.is_resting => _ = causes.insert(*id, cause),
+            Ok(_) => {}
+            Err(wait) => _ = waiting.insert(*id, wait),
+        }
+    }
+    causes
+}
+
+/// Returns the ranges that have to split for the keyspace to get its requested number.
+///
+/// The splits are played through to the end, with the halves that do not exist yet. So a narrow
+/// range that is ready does not take the turn of a wide one that is not.
+fn widest(view: &ClusterView, keyspace: &Keyspace) -> Vec<RangeId> {
+    let requested = keyspace.ranges_requested.min(RANGES_AFTER_SPLITS_MAX) as usize;
+    if requested <= keyspace.ranges.len() {
+        return Vec::new();
+    }
+    // Of equal widths, those that can split now come first, and future halves last.
+    let halves = |width: u128| [(width / 2, None); 2];
+    let mut spans = BinaryHeap::new();
+    for (id, candidate) in &keyspace.ranges {
+        let width = candidate.span.width();
+        match candidate.is_requested || is_planned(view, id) {
+            true => spans.extend(halves(width)),
+            false => spans.push((width, Some((check(view, keyspace, *id).is_ok(), Reverse(*id))))),
+        }
+    }
+    let mut due = Vec::new();
+    for _ in spans.len()..requested {
+        let Some((width, range)) = spans.pop() else { break };
+        due.extend(range.map(|(_, Reverse(id))| id));
+        spans.extend(halves(width));
+    }
+    due
+}
+
+/// Returns the range if nothing about itself or its keyspace keeps it from splitting.
+fn check<'a>(
+    view: &'a ClusterView,
+    keyspace: &Keyspace,
+    id: RangeId,
+) -> Result<&'a Range, SplitWait> {
+    let Candidate { span, is_unfilled, is_divergent, report, .. } = &keyspace.ranges[&id];
+    let unless = |is_in_the_way: bool, wait| if is_in_the_way { Err(wait) } else { Ok(()) };
+    unless(span.halves().is_none(), SplitWait::TooNarrow)?;
+    unless(keyspace.is_unsettled, SplitWait::KeyspaceIsUnsettled)?;
+    unless(*is_unfilled, SplitWait::Unfilled)?;
+    unless(*is_divergent, SplitWait::ReplicasDiffer)?;
+    let range = view.ranges.get(&id).ok_or(SplitWait::NoReport)?;
+    let planned_move = range.records.planned_move.as_ref();
+    let grows_to_two = range.voters().len() == 1
+        && planned_move.is_some_and(|planned| planned.add.len() == 1 && planned.remove.is_empty());
+    unless(grows_to_two, SplitWait::ThirdNodeIsMissing)?;
+    let is_uniform = !range.copy.is_joint() && range.is_tidy() && range.retired.is_empty();
+    unless(planned_move.is_some() || !is_uniform, SplitWait::Moving)?;
+    for host in range.copy.members.values() {
+        let is_there = |node: &crate::Node| node.silent_for.is_zero() && node.stalled_for.is_zero();
+        unless(!view.nodes.get(host).is_some_and(is_there), SplitWait::Behind(*host))?;
+    }
+    let report = report.as_ref().filter(|_| range.leader.is_some()).ok_or(SplitWait::NoReport)?;
+    if let Some(node) = report.behind.first() {
+        return Err(SplitWait::Behind(*node));
+    }
+    unless(report.loose_attachments > 0, SplitWait::LooseAttachments(report.loose_attachments))?;
+    Ok(range)
+}
+
+/// The disk space that each node needs for the splits that it has not finished.
+///
+/// Both halves rewrite their part of the shared tables, which are deleted only afterwards. So a
+/// range needs its own size once from the plan until its last foreign table is gone, however often
+/// it splits meanwhile.
+struct Space(BTreeMap<NodeId, u64>);
+
+impl Space {
+    fn new(view: &ClusterView) -> Self {
+        let mut needed: BTreeMap<NodeId, u64> = BTreeMap::new();
+        for range in view.ranges.values() {
+            let members = range.copy.members.iter();
+            for (_, node) in
+                members.filter(|(id, _)| range.is_splitting || range.foreign.contains(id))
+            {
+                let bytes = needed.entry(*node).or_default();
+                *bytes = bytes.saturating_add(range.bytes.unwrap_or_default());
+            }
+        }
+        Self(needed)
+    }
+
+    /// Reserves the space for a split of `range` on all of its nodes, or on none.
+    fn reserve(&mut self, view: &ClusterView, range: &Range) -> Result<(), SplitWait> {
+        let mut after = Vec::new();
+        for (id, node) in &range.copy.members {
+            let more = range.bytes.filter(|_| !range.foreign.contains(id)).unwrap_or_default();
+            let needed_bytes = self.0.get(node).copied().unwrap_or_default().saturating_add(more);
+            let free_bytes = view.nodes.get(node).map_or(0, |node| node.room_bytes);
+            if free_bytes <= needed_bytes {
+                return Err(SplitWait::NoSpace { node: *node, needed_bytes, free_bytes });
+            }
+            after.push((*node, needed_bytes));
+        }
+        self.0.extend(after);
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! The reasons why a range that should split has to wait, as data with a sentence each.
+
+use std::fmt;
+
+use holdfast_model::NodeId;
+use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
+
+/// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SplitWait {
+    /// The keyspace is being created, or is suspended or being replaced.
+    KeyspaceIsUnsettled,
+    /// The keyspace has as many ranges as it may.
+    TooManyRanges,
+    /// The halves would be narrower than a span may be.
+    TooNarrow,
+    /// One half would get less than a quarter of the keys.
+    Uneven,
+    /// A recovery has created the range again, and it is not filled yet.
+    Unfilled,
+    /// Its replicas differ.
+    ReplicasDiffer,
+    /// It has one voter and one learner.
+    ThirdNodeIsMissing,
+    /// It gets or loses replicas, or is about to.
+    Moving,
+    /// Its leader has not reported on the published epoch.
+    NoReport,
+    /// The replica on this node is disconnected or behind.
+    Behind(NodeId),
+    /// This many keys and locks could be parted from their leases.
+    LooseAttachments(u64),
+    /// The node lacks the disk space to rewrite the halves.
+    NoSpace {
+        /// The node.
+        node: NodeId,
+        /// The bytes that this split and the unfinished ones need there.
+        needed_bytes: u64,
+        /// The bytes that it has.
+        free_bytes: u64,
+    },
+    /// As many splits are in progress as may be.
+    Queued,
+}
+
+impl fmt::Display for SplitWait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sentence: &str = match self {
+            Self::KeyspaceIsUnsettled => "its keyspace is suspended, or being created or replaced",
+            Self::TooManyRanges => &format!(
+                "its keyspace has reached the limit of {RANGES_AFTER_SPLITS_MAX} ranges; raise \
+                 `--range-size`, or use another keyspace"
+            ),
+            Self::TooNarrow => "its span is too narrow to be halved",
+            Self::Uneven => {
+                "one half would get less than a quarter of the data; use more distinct {tag}s, \
+                 raise `--range-size`, or run `holdfast cluster split`"
+            }
+            Self::Unfilled => "it has not been restored since the recovery",
+            Self::ReplicasDiffer => "its replicas differ; run `holdfast check`",
+            Self::ThirdNodeIsMissing => {
+                "its second replica becomes a voter only once there is a third; add a node"
+            }
+            Self::Moving => "its replicas are being moved or repaired",
+            Self::NoReport => "its leader has not reported its state yet",
+            Self::Behind(NodeId(node)) => {
+                &format!("its replica on node {node} is unreachable or still catching up")
+            }
+            Self::LooseAttachments(count) => &format!(
+                "{count} of its keys and locks could be separated from their leases; wait until \
+                 these leases expire, or give each lease and its keys the same {{tag}}"
+            ),
+            Self::NoSpace { node: NodeId(node), needed_bytes, free_bytes } => &format!(
+                "node {node} has {} MB of free disk space, but needs more than {} MB for this \
+                 split and the unfinished ones; free up disk space or add a node",
+                free_bytes / 1_000_000,
+                needed_bytes / 1_000_000
+            ),
+            Self::Queued => "queued behind the splits of other ranges",
+        };
+        f.write_str(sentence)
+    }
+}
