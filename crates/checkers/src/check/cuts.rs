@@ -4,6 +4,7 @@
 //! cut. So the witness compares it with the log of each range, like any other scan. Unlike other
 //! scans, a cut must not have a write without all that was acknowledged or read before it began.
 
+use super::lineage::flatten;
 use super::log::{Log, changes};
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Operation, Output, Point};
@@ -21,6 +22,7 @@ impl Checker for Cuts {
     }
 
     fn check(&self, history: &History) -> Verdict {
+        let history = &*flatten(history);
         let log = Log::of(history)?;
         let acknowledged = log.operations.iter().filter_map(|operation| {
             changes(operation).map(|(point, _)| (point.range, point.revision, *operation))

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
+use super::lineage::Lineage;
 use crate::history::{Change, History, Item, Operation, Output, Point, Request, Step, StepOutput};
 
 /// The state of a key from a revision on.
@@ -33,6 +34,14 @@ impl Floor {
             *revision = highest;
         }
         Self(known)
+    }
+
+    /// Adds what `other` knows of the revisions up to `revision_max`.
+    fn extend(&mut self, other: &Self, revision_max: u64) {
+        let below = other.0.partition_point(|(_, revision)| *revision < revision_max);
+        let shared = other.0.iter().take(below + 1);
+        self.0.extend(shared.map(|(moment, revision)| (*moment, revision_max.min(*revision))));
+        *self = Self::new(std::mem::take(&mut self.0));
     }
 
     /// Returns the highest revision known before `moment`.
@@ -162,7 +171,7 @@ pub(super) fn shown(operation: &Operation) -> Vec<(u64, &str, &Item)> {
 }
 
 impl<'h> Log<'h> {
-    /// Reconstructs the logs from `history`.
+    /// Reconstructs the logs from `history`, which must be [flat](super::lineage::flatten).
     ///
     /// # Errors
     /// Two answers contradict each other, an entry has no writer, or a write ran twice.
@@ -172,6 +181,7 @@ impl<'h> Log<'h> {
         log.note_writers();
         log.set_floors(history);
         log.place_acknowledged()?;
+        log.join_halves(&Lineage::of(history))?;
         log.place_shown(history)?;
         log.note_unresolved();
         Ok(log)
@@ -244,14 +254,43 @@ impl<'h> Log<'h> {
             let range = self.ranges.entry(point.range).or_default();
             range.seen.insert(point.revision);
             if let Some(other) = range.made.insert(point.revision, index) {
-                return Err(Finding::Violation(format!(
-                    "revision {} of range {} was made twice: by {:?} and by {:?}",
-                    point.revision, point.range, self.operations[other], self.operations[index]
-                )));
+                return Err(made_twice(point, self.operations[other], self.operations[index]));
             }
             for (key, item) in changed {
                 let version = Version { revision: point.revision, item, maker: Some(index) };
                 range.keys.entry(key.to_owned()).or_default().insert(point.revision, version);
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells every range what its relatives know of the revisions before they parted.
+    fn join_halves(&mut self, lineage: &Lineage) -> Result<(), Finding> {
+        if !lineage.has_splits() {
+            return Ok(());
+        }
+        let all = self.ranges.iter();
+        let all: Vec<_> = all
+            .map(|(id, log)| (*id, log.made.clone(), log.known.clone(), log.written.clone()))
+            .collect();
+        for (&range, log) in &mut self.ranges {
+            for (other, made, known, written) in all.iter().filter(|other| other.0 != range) {
+                let shared = lineage.shared(range, *other);
+                if shared == 0 {
+                    continue;
+                }
+                log.known.extend(known, shared);
+                log.written.extend(written, shared);
+                for (&revision, &index) in made.range(..=shared) {
+                    if let Some(own) = log.made.insert(revision, index) {
+                        let point = Point { range, revision, clock_ms: 0 };
+                        return Err(made_twice(
+                            point,
+                            self.operations[own],
+                            self.operations[index],
+                        ));
+                    }
+                }
             }
         }
         Ok(())
@@ -385,6 +424,12 @@ impl<'h> Log<'h> {
                 || changing_steps(operation).iter().any(writes)
         })
     }
+}
+
+fn made_twice(Point { range, revision, .. }: Point, one: &Operation, other: &Operation) -> Finding {
+    Finding::Violation(format!(
+        "revision {revision} of range {range} was made twice: by {one:?} and by {other:?}"
+    ))
 }
 
 /// Adds the fields that `item` has and the known version lacks.

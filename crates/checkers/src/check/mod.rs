@@ -5,6 +5,8 @@
 //! in O(n log n). *WGL* (Wing, Gong, Lowe) relies on nothing but values and times, and searches for
 //! a valid order, key by key. *Invariants* each state one thing that must never happen.
 //!
+//! A history in which ranges split must say so ([`Range`](crate::history::Range)).
+//!
 //! Owns: the definition of "correct", as far as clients can see it.
 //! Must never know: how a history came about.
 //! Invariants:
@@ -21,11 +23,13 @@ mod cuts;
 mod evidence;
 mod hashes;
 mod leases;
+mod lineage;
 mod linearizable;
 mod locks;
 mod log;
 mod lost;
 mod once;
+mod ownership;
 mod report;
 mod revisions;
 mod service;

@@ -6,8 +6,9 @@
 //! of unknown outcome, keys that expire, and grants of locks that never reached a client. It
 //! applies only to exclusive histories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::lineage::{Lineage, flatten};
 use super::log::{Log, keys_changed};
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Outcome, Output, Request};
@@ -25,16 +26,15 @@ impl Checker for Revisions {
         if !history.is_exclusive {
             return Ok(0);
         }
+        let history = &*flatten(history);
         let log = Log::of(history)?;
         let (spare, endless) = spare(&log);
         let mut judged = 0;
         let mut missing: BTreeMap<u64, u64> = BTreeMap::new();
-        for (range, of_range) in &log.ranges {
-            let (Some(first), Some(last)) = (of_range.seen.first(), of_range.seen.last()) else {
-                continue;
-            };
-            judged += of_range.seen.len();
-            missing.insert(*range, last - first + 1 - of_range.seen.len() as u64);
+        for (range, seen) in by_maker(&log, &Lineage::of(history)) {
+            let (Some(first), Some(last)) = (seen.first(), seen.last()) else { continue };
+            judged += seen.len();
+            missing.insert(range, last - first + 1 - seen.len() as u64);
         }
         let all: u64 = missing.values().sum();
         if !endless && all > spare {
@@ -44,6 +44,18 @@ impl Checker for Revisions {
         }
         Ok(judged)
     }
+}
+
+/// Returns the revisions that were seen, by the range that made them.
+fn by_maker(log: &Log<'_>, lineage: &Lineage) -> BTreeMap<u64, BTreeSet<u64>> {
+    let is_exact = lineage.is_exact();
+    let mut made: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+    for (range, of_range) in &log.ranges {
+        for &revision in &of_range.seen {
+            made.entry(lineage.maker(*range, revision, is_exact)).or_default().insert(revision);
+        }
+    }
+    made
 }
 
 /// Returns how many revisions may have been used without being seen, and whether that number is

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use super::lineage::flatten;
 use super::log::Log;
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Operation, Outcome, Request};
@@ -107,6 +108,7 @@ impl Service {
     /// Checks that an event arrives in time after its change was answered, or after its watch
     /// began.
     fn check_events(&self, history: &History) -> Verdict {
+        let history = &*flatten(history);
         let log = Log::of(history)?;
         let begun: BTreeMap<u64, u64> = history.watches().map(|w| (w.id, w.at)).collect();
         let mut judged = 0;

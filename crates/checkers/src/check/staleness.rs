@@ -5,6 +5,7 @@
 //! answer shows a single point of the log. Follower reads whose answers carry no bound are no
 //! evidence.
 
+use super::lineage::flatten;
 use super::log::Log;
 use super::{Checker, Finding, Verdict};
 use crate::history::{History, Level, Output, Request};
@@ -21,6 +22,7 @@ impl Checker for Staleness {
     }
 
     fn check(&self, history: &History) -> Verdict {
+        let history = &*flatten(history);
         let log = Log::of(history)?;
         let mut judged = 0;
         for operation in history.operations() {

@@ -11,9 +11,12 @@
 //! | reliable | every event between start and bookmark that is known to have happened |
 //! | previous | the previous entry is the one that the change replaced, if history has it |
 //! | continuous | each version of a key follows its predecessor, whichever range held it |
+//!
+//! After a split, a revision from before it may come in two batches, one from each half.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lineage::{Lineage, flatten};
 use super::log::{Log, Version};
 use super::{Checker, Finding, Verdict};
 use crate::history::{Batch, Change, Event, History, Watch};
@@ -66,15 +69,15 @@ impl Checker for Watches {
     }
 
     fn check(&self, history: &History) -> Verdict {
+        let lineage = Lineage::of(history);
+        // The batches of a range are in order across its keys, even those that it gives up later.
+        if lineage.has_splits() && lineage.is_exact() {
+            validate_without_log(&chains(history)?)?;
+        }
+        let history = &*flatten(history);
         let chains = chains(history)?;
         let mut judged = 0;
-        // The first six run before the log is built, because what they find would also contradict
-        // the log.
-        let early = VALIDATORS.iter().take(6);
-        let empty = Log::of_nothing();
-        for (name, validator) in early {
-            chains.iter().try_for_each(|chain| named(name, validator(chain, &empty)))?;
-        }
+        validate_without_log(&chains)?;
         let log = Log::of(history)?;
         for chain in &chains {
             for (name, validator) in VALIDATORS.iter().skip(6) {
@@ -84,6 +87,16 @@ impl Checker for Watches {
         }
         Ok(judged)
     }
+}
+
+/// Runs the first six validators. They come before the log is built, because what they find would
+/// also contradict the log.
+fn validate_without_log(chains: &[Chain<'_>]) -> Result<(), Finding> {
+    let empty = Log::of_nothing();
+    for (name, validator) in VALIDATORS.iter().take(6) {
+        chains.iter().try_for_each(|chain| named(name, validator(chain, &empty)))?;
+    }
+    Ok(())
 }
 
 fn named(name: &str, verdict: Result<(), String>) -> Result<(), Finding> {

@@ -12,7 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lineage::flatten;
 use super::log::{Log, RangeLog, Version, changes};
+use super::ownership::Ownership;
 use super::{Checker, Finding, Verdict};
 use crate::history::{
     Answer, Compare, History, Item, Operation, Outcome, Output, Request, Step, StepOutput, When,
@@ -57,6 +59,8 @@ impl Checker for Witness {
     }
 
     fn check(&self, history: &History) -> Verdict {
+        Ownership.check(history)?;
+        let history = &*flatten(history);
         let log = Log::of(history)?;
         let mut judge = Judge {
             log: &log,

@@ -1,7 +1,7 @@
 //! The requests that the clients of a run sent, with their times and answers.
 //!
 //! A checker sees nothing but the history. Nothing in it comes from inside a server, except the
-//! hashes by which replicas are compared.
+//! hashes by which replicas are compared, and the ranges that splits have created.
 //!
 //! Owns: the records, the recorder that clients write to, the file that a failing run leaves
 //! behind.
@@ -22,7 +22,7 @@ pub use operation::{
     Answer, Compare, Item, Level, Operation, Outcome, Output, Placed, Point, Request, Step,
     StepOutput, When,
 };
-pub use record::{Access, Bank, Batch, Change, Event, Fault, Record, StateHash, Watch};
+pub use record::{Access, Bank, Batch, Change, Event, Fault, Range, Record, StateHash, Watch};
 pub use recorder::{Recorder, RunClock};
 
 /// The complete record of what some clients did and saw.
@@ -62,6 +62,14 @@ impl History {
     pub fn watches(&self) -> impl Iterator<Item = &Watch> {
         self.records.iter().filter_map(|record| match record {
             Record::Watch(watch) => Some(watch),
+            _ => None,
+        })
+    }
+
+    /// Returns the ranges at the end; none unless some have split.
+    pub fn ranges(&self) -> impl Iterator<Item = &Range> {
+        self.records.iter().filter_map(|record| match record {
+            Record::Range(range) => Some(range),
             _ => None,
         })
     }

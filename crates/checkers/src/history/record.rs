@@ -22,6 +22,23 @@ pub enum Record {
     Fault(Fault),
     /// The hash of a replica's state at a log index.
     StateHash(StateHash),
+    /// A range of a keyspace whose ranges have split.
+    Range(Range),
+}
+
+/// A range at the end of a run. It extends to the start of the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    /// The range.
+    pub range: u64,
+    /// The first position of its span, which no split changes.
+    pub start: u64,
+    /// The range whose split created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<u64>,
+    /// The revision of that range at the split, if it is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
 }
 
 /// A watch that was started.

@@ -1,13 +1,15 @@
 //! The recorder to which the clients of a run write their history.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::Clock;
+use holdfast_model::{ClusterMap, RangeDescriptor, RangeId};
 use holdfast_runtime::Deadline;
 use parking_lot::Mutex;
 
-use super::{History, Operation, Outcome, Record, Request};
+use super::{History, Operation, Outcome, Range, Record, Request};
 
 /// Longest run a [`RunClock`] can measure.
 const RUN_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -96,6 +98,36 @@ impl Recorder {
         outcome: Outcome,
     ) {
         self.push(Record::Operation(Operation { process, call, back, request, outcome }));
+    }
+
+    /// Records the ranges of `keyspace` if any has split; a history with splits needs that.
+    ///
+    /// `map` must have every range that has responded. `born_at` returns the revision of the parent
+    /// at the split that created a range, if that is known, which makes the checks stricter.
+    pub fn note_ranges(
+        &self,
+        map: &ClusterMap,
+        keyspace: &str,
+        born_at: impl Fn(RangeId) -> Option<u64>,
+    ) {
+        let ranges = map.ranges_of(keyspace).unwrap_or_default();
+        let starts: BTreeMap<u64, u64> = ranges.iter().map(|r| (r.span.start, r.id.0)).collect();
+        let parent = |range: &RangeDescriptor| {
+            let start = range.span.start;
+            // Every split halves a span and raises its epoch, which begins at 1.
+            let first_width = range.span.width() << range.epoch.0.saturating_sub(1).min(32);
+            let is_child = !u128::from(start).is_multiple_of(first_width);
+            // The lowest bit of the start is the width that the range had at its birth.
+            is_child.then(|| starts.get(&(start & (start - 1))).copied())?
+        };
+        if ranges.iter().all(|range| parent(range).is_none()) {
+            return;
+        }
+        for range in &ranges {
+            let (start, parent) = (range.span.start, parent(range));
+            let revision = parent.and_then(|_| born_at(range.id));
+            self.push(Record::Range(Range { range: range.id.0, start, parent, revision }));
+        }
     }
 
     /// Returns the number of records.

@@ -13,10 +13,10 @@ use holdfast_kv::command::{
     LockRelease, Put, SessionClose, SessionOpen,
 };
 use holdfast_kv::{Command, LockStanding, Operation, Outcome};
-use holdfast_model::ClientId;
+use holdfast_model::{ClientId, LeaseId, position};
 
 /// The names of the locks.
-pub const LOCKS: [&str; 2] = ["a", "b"];
+const LOCKS: [&str; 2] = ["a", "b"];
 /// Their owners.
 const OWNERS: [&str; 3] = ["x", "y", "z"];
 /// TTLs in milliseconds, from the shortest one to 30 days.
@@ -113,6 +113,8 @@ pub struct Mix {
     pub history: Duration,
     /// Whether clients watch the keys.
     pub has_watches: bool,
+    /// The start of all keys and lock names: empty, or a tag that keeps them together in a split.
+    tag: String,
     /// Maximum number of items in a command.
     items_max: u64,
     value_bytes: usize,
@@ -141,11 +143,6 @@ impl fmt::Display for Mix {
 /// Returns a random element of `all`.
 pub fn pick<T: Copy>(random: &mut Random, all: &[T]) -> T {
     all[random.below(all.len() as u64) as usize]
-}
-
-/// Returns the key with this number.
-pub fn key(number: u64) -> Bytes {
-    format!("k{number}").into()
 }
 
 /// Returns one of the last `span` numbers up to `newest`, but not 0.
@@ -188,6 +185,30 @@ impl Mix {
         }
     }
 
+    /// Returns the same mix with all its keys, locks and leases at one position, which a split of
+    /// the whole ring gives to the child.
+    #[must_use]
+    pub fn in_upper_half(self) -> Self {
+        let mut tags = (0..u8::MAX).map(|number| format!("{{{number}}}"));
+        let tag = tags.find(|tag| position(tag.as_bytes()) > u64::MAX / 2);
+        Self { tag: tag.expect("half of all tags are in the upper half"), ..self }
+    }
+
+    /// Returns the key with this number.
+    pub fn key(&self, number: u64) -> Bytes {
+        format!("{}k{number}", self.tag).into()
+    }
+
+    /// Returns the names of the locks.
+    pub fn locks(&self) -> [Bytes; 2] {
+        LOCKS.map(|name| format!("{}{name}", self.tag).into())
+    }
+
+    /// Returns the name of a random lock.
+    pub fn lock(&self, random: &mut Random) -> Bytes {
+        format!("{}{}", self.tag, pick(random, &LOCKS)).into()
+    }
+
     /// Whether `now` is outside the quiet phases.
     pub fn is_busy(&self, now: Duration) -> bool {
         let now_ms = now.as_millis() as u64;
@@ -196,7 +217,12 @@ impl Mix {
 
     /// Returns the id of a recent lease.
     pub fn lease(&self, random: &mut Random) -> u64 {
-        recent(random, self.leases, RECENT)
+        self.lease_id(recent(random, self.leases, RECENT))
+    }
+
+    fn lease_id(&self, number: u64) -> u64 {
+        let position = if self.tag.is_empty() { 0 } else { position(self.tag.as_bytes()) };
+        LeaseId::new(position, 0).0 + number
     }
 
     /// Returns the next command of a kind.
@@ -234,7 +260,7 @@ impl Mix {
         let value = format!("{:0>1$}", self.values, self.value_bytes.min(18)).into_bytes();
         let padding = if random.chance(50) { self.value_bytes } else { 0 };
         let value = [value, vec![b'.'; padding]].concat().into();
-        Put { key: key(random.below(self.keys)), value, ..Put::default() }
+        Put { key: self.key(random.below(self.keys)), value, ..Put::default() }
     }
 
     /// Returns an operation on a key. Only one that `may_read` depends on the previous entry.
@@ -246,7 +272,7 @@ impl Mix {
         };
         let return_previous = may_read && random.chance(30);
         let ttl_ms = if kind == Write::Ttl { pick(random, &TTLS_MS) } else { 0 };
-        let key = key(random.below(self.keys));
+        let key = self.key(random.below(self.keys));
         match kind {
             Write::Delete => Delete { key, return_previous, condition }.into(),
             Write::Increment => Increment { key, delta: 1, ttl_ms }.into(),
@@ -260,13 +286,13 @@ impl Mix {
             1..5 => Put { lease: self.lease(random), ..self.put(random) }.into(),
             _ => {
                 self.leases += 1;
-                LeaseGrant::new(self.leases, pick(random, &TTLS_MS)).into()
+                LeaseGrant::new(self.lease_id(self.leases), pick(random, &TTLS_MS)).into()
             }
         }
     }
 
     fn about_lock(&self, random: &mut Random) -> Operation {
-        let name = Bytes::from(pick(random, &LOCKS));
+        let name = self.lock(random);
         let owner = Bytes::from(pick(random, &OWNERS));
         let known = recent(random, self.tokens.len() as u64, 2 * RECENT) as usize - 1;
         match (random.below(10), self.tokens.get(known).cloned()) {

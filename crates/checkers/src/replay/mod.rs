@@ -4,6 +4,9 @@
 //! The log removes all uncertainty: it shows which requests of unknown outcome took effect, and in
 //! which order. So every outcome, read, watch event and replica state has exactly one right value.
 //!
+//! If the range splits, the record follows the child, which must get all its keys. The log is then
+//! that of the parent up to the split, and that of the child after it.
+//!
 //! Owns: the record of one range ([`Ledger`]), its random requests, the model, and the promises
 //! about time.
 //! Must never know: how the state machine stores or computes anything; only its commands and
@@ -40,6 +43,9 @@ pub struct Ledger {
     pub history: Duration,
     /// The committed log from its beginning, by index.
     pub log: BTreeMap<u64, Logged>,
+    /// The index of the split after which the log is that of the child. The terms of the child are
+    /// recorded as if they continued those of the parent.
+    pub birth: Option<u64>,
     /// The commands that clients sent.
     pub proposals: Vec<Proposal>,
     /// The successful reads.
@@ -230,6 +236,10 @@ impl Ledger {
     /// [`Finding`]: the first violation, or an observation that the log does not reach.
     pub fn judge(&self, clocks: &Clocks) -> Verdict {
         let replay = self.replay()?;
+        // Like a restarted replica, a child may have only wall clocks to continue its time from.
+        let mut clocks = clocks.clone();
+        clocks.starts.extend(self.birth.and_then(|index| Some(self.log.get(&index)?.seen)));
+        let clocks = &clocks;
         Ok(self.samples.len()
             + outcomes::judge(self, &replay)?
             + reads::judge(self, &replay, clocks)?
@@ -252,6 +262,9 @@ impl Ledger {
                 let execution = Execution { index, clock_ms, outcomes: model.execute(command) };
                 let known = executions.entry(command.to_bytes());
                 known.or_insert_with(|| (command.clone(), Vec::new())).1.push(execution);
+            }
+            if self.birth == Some(index) {
+                model.inherit_sessions();
             }
             clocks_ms.insert(clock_ms);
             holders.entry((model.revision, clock_ms)).or_default().push(model.holders());

@@ -42,6 +42,8 @@ pub(super) struct Model {
     pub(super) lock_expiries: BTreeMap<u64, u64>,
     pub(super) sessions: BTreeMap<Bytes, Session>,
     pub(super) session_idle_ms: u64,
+    /// The range time until which the range is a young child.
+    pub(super) young_until_ms: u64,
     /// The positions of each key's changes in `changes`.
     versions: BTreeMap<Bytes, Vec<usize>>,
     leases: BTreeMap<u64, Lease>,

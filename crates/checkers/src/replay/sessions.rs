@@ -10,11 +10,15 @@ use super::model::{Model, Subject};
 
 /// Range time for which the id of a closed session is refused, in milliseconds.
 const CLOSED_KEPT_MS: u64 = 300_000;
+/// Range time for which the child of a split is young, in milliseconds.
+const YOUNG_MS: u64 = 300_000;
 
 /// A session.
 #[derive(Default)]
 pub(super) struct Session {
     is_closed: bool,
+    /// Whether it was opened before the split that created the range.
+    is_inherited: bool,
     /// The range time at which it is closed unless it is used, in milliseconds.
     idle_at_ms: u64,
     watermark: u64,
@@ -29,10 +33,12 @@ impl Model {
         seq: u64,
         operation: &Operation,
     ) -> Result<Outcome, Refusal> {
+        let is_young = self.is_young();
         let session = self.use_session(&tag.client)?;
         session.watermark = session.watermark.max(tag.watermark);
         if seq < session.watermark {
-            return Err(Refusal::SessionStale { watermark: session.watermark });
+            let stale = Refusal::SessionStale { watermark: session.watermark };
+            return Err(if is_young { Refusal::SessionExpired } else { stale });
         }
         if let Some(known) = session.outcomes.get(&seq) {
             return known.clone();
@@ -43,6 +49,9 @@ impl Model {
     }
 
     pub(super) fn open_session(&mut self, client: &Bytes) -> Result<Outcome, Refusal> {
+        if self.is_young() && self.sessions.get(client).is_some_and(|one| one.is_inherited) {
+            return Err(Refusal::SessionExpired);
+        }
         if !self.sessions.contains_key(client) {
             let idle_at_ms = self.clock_ms.saturating_add(self.session_idle_ms);
             self.sessions.insert(client.clone(), Session { idle_at_ms, ..Session::default() });
@@ -58,6 +67,16 @@ impl Model {
             self.set_timer(Subject::Session(client.clone()), Some(self.clock_ms + CLOSED_KEPT_MS));
         }
         Ok(Outcome::Session { idle_max_ms: 0 })
+    }
+
+    /// Continues as the child of a split.
+    pub(super) fn inherit_sessions(&mut self) {
+        self.young_until_ms = self.clock_ms + YOUNG_MS;
+        self.sessions.values_mut().for_each(|session| session.is_inherited = true);
+    }
+
+    fn is_young(&self) -> bool {
+        self.clock_ms < self.young_until_ms
     }
 
     /// Forgets a closed session, or closes an idle one.

@@ -247,3 +247,20 @@ fn model_executes_a_repeated_request_once_and_keeps_a_session_closed() {
     model.execute(&Command::single(SessionClose { client }));
     assert_eq!(model.execute(&open), [Outcome::Refused(Refusal::SessionExpired)]);
 }
+
+#[test]
+fn young_child_repeats_inherited_results_but_opens_no_inherited_session() {
+    let mut model = Model::new(u64::MAX);
+    let client = Bytes::copy_from_slice(&ClientId(1).to_bytes());
+    let open = Command::single(SessionOpen { client });
+    let increment = || Command::single(Increment { key: KEY, delta: 1, ttl_ms: 0 });
+    model.execute(&open);
+    let first = model.execute(&increment().in_session(ClientId(1), 2, 2));
+    model.inherit_sessions();
+    assert_eq!(model.execute(&increment().in_session(ClientId(1), 2, 2)), first);
+    let expired = [Outcome::Refused(Refusal::SessionExpired)];
+    assert_eq!(model.execute(&open), expired);
+    assert_eq!(model.execute(&increment().in_session(ClientId(1), 0, 1)), expired);
+    model.clock_ms = 300_000;
+    assert_ne!(model.execute(&open), expired);
+}
