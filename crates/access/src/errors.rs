@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use holdfast_kv::{AuthRefusal, Refusal};
-use holdfast_model::NodeId;
 use holdfast_model::limits::REQUEST_BYTES_MAX;
+use holdfast_model::{NodeId, RangeEpoch};
 use holdfast_runtime::request::RequestId;
 use holdfast_wire::ErrorInfoExt;
 use holdfast_wire::v1::{ErrorCode, ErrorInfo};
@@ -158,6 +158,12 @@ pub enum ApiError {
     /// This node does not host the range, or the range is moving.
     #[error("{0}")]
     NotHere(String),
+    /// The request was routed by a map from before a split; nothing was executed.
+    #[error("the range has split and is now at epoch {}; refresh the cluster map", epoch.0)]
+    Split {
+        /// The current epoch of the range.
+        epoch: RangeEpoch,
+    },
     /// A replica cannot prove the freshness that was asked for.
     #[error("no replica can guarantee a staleness below {} ms; {}",
         asked.as_millis(), lowest_bound(*bound))]
@@ -234,6 +240,12 @@ impl ApiError {
         Self::TooLarge { what: what.into(), limit: limit as u64, given: given as u64 }
     }
 
+    /// The error of a range at `epoch` that does not own what a request names. Epoch 0 stands for a
+    /// replica without a configuration, which `text` describes.
+    pub fn wrong_span(epoch: RangeEpoch, text: String) -> Self {
+        if epoch.0 == 0 { Self::NotHere(text) } else { Self::Split { epoch } }
+    }
+
     /// An answer of the wrong kind for its request, which is a defect. The message names only the
     /// kind, since the rest may contain user data.
     pub fn unexpected(what: &str, answer: &impl std::fmt::Debug) -> Self {
@@ -257,6 +269,7 @@ impl ApiError {
                 | Self::NotLeader { .. }
                 | Self::NoQuorum(_)
                 | Self::NotHere(_)
+                | Self::Split { .. }
                 | Self::TooStale { .. }
                 | Self::Behind { .. }
                 | Self::NotReady(_)
@@ -276,6 +289,11 @@ impl ApiError {
                     | ErrorCode::NotHere
                     | ErrorCode::NotReady
             )
+    }
+
+    /// Whether the request was refused because its range has split.
+    pub fn is_split(&self) -> bool {
+        matches!(self, Self::Split { .. })
     }
 
     /// Whether the caller could not be authenticated.
@@ -352,6 +370,9 @@ impl ApiError {
             info.leader_node_id = leader.node.map_or(0, |node| node.0);
             info.leader_address = leader.address.clone();
         }
+        if let Self::Split { epoch } = self {
+            info.range_epoch = epoch.0;
+        }
         if let Self::Overloaded { retry_after, .. } = self {
             info.retry_after_ms = millis(*retry_after).max(1);
         }
@@ -402,7 +423,7 @@ impl ApiError {
             Self::DiskFull | Self::DisksFull(_) | Self::QuotaUsedUp { .. } => ErrorCode::DiskFull,
             Self::NotLeader { .. } => ErrorCode::NotLeader,
             Self::NoQuorum(_) => ErrorCode::NoQuorum,
-            Self::NotHere(_) => ErrorCode::NotHere,
+            Self::NotHere(_) | Self::Split { .. } => ErrorCode::NotHere,
             Self::TooStale { .. } => ErrorCode::TooStale,
             Self::Behind { .. } => ErrorCode::Behind,
             Self::NotReady(_) | Self::Suspended => ErrorCode::NotReady,
@@ -468,6 +489,9 @@ impl ApiError {
             ErrorCode::PermissionDenied => ApiError::PermissionDenied,
             ErrorCode::DiskFull if info.message == Self::DiskFull.to_string() => Self::DiskFull,
             ErrorCode::Corrupt => ApiError::Corrupt,
+            ErrorCode::NotHere if info.range_epoch != 0 => {
+                ApiError::Split { epoch: RangeEpoch(info.range_epoch) }
+            }
             ErrorCode::NotReady if info.suspended => ApiError::Suspended,
             ErrorCode::Behind => ApiError::Behind { revision: info.bound },
             ErrorCode::DuplicateKey => ApiError::DuplicateKey,

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::errors::ApiError;
 use crate::millis;
 
-/// Maximum number of read points a request may carry.
-pub const MIN_POINTS_MAX: usize = 1_024;
+/// Maximum number of read points a request may carry: one for each range of a keyspace.
+pub const MIN_POINTS_MAX: usize = ceiling::RANGES_AFTER_SPLITS_MAX as usize;
 
 /// Section `[limits]` of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

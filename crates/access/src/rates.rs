@@ -113,21 +113,24 @@ impl Budgets {
         let mut next = Self { revision: map.revision, ..Self::default() };
         for keyspace in map.keyspaces.values().filter(|keyspace| keyspace.limits.has_rate()) {
             let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
+            // A child serves requests before it is published.
+            let children = ranges.iter().filter_map(|range| range.child.as_ref());
+            let children: Vec<RangeId> = children.map(|child| child.id).collect();
             let ranges: Vec<RangeId> = ranges.iter().map(|range| range.id).collect();
-            let is_same = |known: &&Arc<Budget>| {
+            let has_same_limits = |known: &&Arc<Budget>| {
                 (&known.keyspace, known.limits) == (&keyspace.name, keyspace.limits)
-                    && known.ranges == ranges
             };
-            let budget = match known.keyspaces.get(&keyspace.id).filter(is_same) {
-                Some(known) => known.clone(),
-                None => Arc::new(Budget {
+            let budget = match known.keyspaces.get(&keyspace.id).filter(has_same_limits) {
+                Some(known) if known.ranges == ranges => known.clone(),
+                known => Arc::new(Budget {
                     keyspace: keyspace.name.clone(),
                     limits: keyspace.limits,
                     ranges: ranges.clone(),
-                    used: Mutex::default(),
+                    used: Mutex::new(known.map(|known| known.debt()).unwrap_or_default()),
                 }),
             };
-            next.ranges.extend(ranges.into_iter().map(|range| (range, budget.clone())));
+            let charged = ranges.into_iter().chain(children);
+            next.ranges.extend(charged.map(|range| (range, budget.clone())));
             next.keyspaces.insert(keyspace.id, budget);
         }
         next
@@ -185,6 +188,12 @@ impl Budget {
         used.under_way =
             [operations_before.saturating_add(operations), bytes_before.saturating_add(bytes)];
         Ok(())
+    }
+
+    /// Returns the usage that the keyspace keeps when it gets more ranges.
+    fn debt(&self) -> Used {
+        let used = self.used.lock();
+        Used { operations: used.operations, bytes: used.bytes, ..Used::default() }
     }
 
     /// Ends an operation that was admitted with these amounts.
@@ -345,6 +354,9 @@ mod tests {
             quota_bytes: 0,
             limits,
             suspended: false,
+            splits: Default::default(),
+            range_bytes: 0,
+            ranges_requested: 0,
         };
         map.keyspaces.insert(keyspace.name.clone(), keyspace);
         map.put_range(RangeDescriptor {
@@ -355,6 +367,7 @@ mod tests {
             membership_log: (1, 1),
             replicas: Vec::new(),
             leader: None,
+            child: None,
         });
         let rates = Rates::default();
         let first = rates.of(&map, RangeId(5)).unwrap();

@@ -127,7 +127,7 @@ pub(crate) fn engine_error(error: kv::Error) -> ApiError {
     match error {
         kv::Error::Compacted { oldest } => ApiError::Compacted { oldest: oldest.0 },
         kv::Error::Future { newest } => ApiError::FutureRevision { newest: newest.0 },
-        kv::Error::WrongSpan { .. } => ApiError::NotHere(error.to_string()),
+        kv::Error::WrongSpan { epoch } => ApiError::wrong_span(epoch, error.to_string()),
         kv::Error::Invalid { .. } => ApiError::Invalid(error.to_string()),
         kv::Error::Unsettled => ApiError::NotReady(error.to_string()),
         kv::Error::GivenUp => ApiError::Deadline(error.to_string()),

@@ -8,6 +8,7 @@
 //! * Limits and permissions are checked before a call is routed or anything is proposed.
 //! * A mutation is sent a second time only after an answer that proves that it was not appended.
 //! * The cluster map only says where to ask: nothing is refused because this node's copy lags.
+//! * A request about more than single keys is served only at the epoch that it was planned for.
 //!
 //! # Structure
 //!
@@ -24,6 +25,7 @@
 //! | `auditing` | `Auditor` | the records of requests |
 //! | `permissions` | `Authorizer` | who a caller is, and what it may do |
 //! | `topology` | `Topology` | lookups in the map and among the replicas of this node |
+//! | `routes` | `Routes` | the map with the splits that are not published yet |
 //! | `validation`, `disk`, `memory`, `timing` | one each | limits, disk reads, memory, latency |
 
 mod admin;
@@ -45,6 +47,7 @@ mod parts;
 mod permissions;
 mod query;
 mod router;
+mod routes;
 #[cfg(test)]
 mod testing;
 mod timing;

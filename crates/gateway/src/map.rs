@@ -12,6 +12,8 @@ use holdfast_model::{ClusterMap, RangeDescriptor, Revision};
 use holdfast_runtime::Deadline;
 use tokio::sync::watch;
 
+use crate::routes::Routes;
+
 /// Shortest time between two maps for a client if the second shows nothing but other replicas. Each
 /// move of a replica changes them twice, a map has all ranges, and it goes to every client.
 const REPLICAS_PAUSE: Duration = Duration::from_secs(1);
@@ -24,6 +26,8 @@ pub struct MapCache {
     revision: AtomicU64,
     changes: watch::Sender<Arc<ClusterMap>>,
     shown: watch::Sender<Shown>,
+    /// The gateway's private copy, which may be ahead by splits.
+    pub(crate) routes: Routes,
 }
 
 /// The number of times that a map has shown something new, besides its revision.
@@ -43,6 +47,7 @@ impl MapCache {
         Self {
             current,
             revision,
+            routes: Routes::new(Arc::clone(&map)),
             changes: watch::Sender::new(map),
             shown: watch::Sender::default(),
         }
@@ -86,6 +91,7 @@ impl MapCache {
             news = is_urgent(newest, &map);
             self.revision.store(map.revision.0, Ordering::Release);
             *newest = Arc::new(map);
+            self.routes.follow(newest);
             self.current.store(Arc::clone(newest));
             true
         });
@@ -101,8 +107,10 @@ impl MapCache {
 /// Whether `new` shows more than other replicas of the ranges in `old`; `None` if it shows nothing
 /// new at all. Cost: a look at all ranges.
 fn is_urgent(old: &ClusterMap, new: &ClusterMap) -> Option<bool> {
-    let place =
-        |range: &RangeDescriptor| (range.id, range.keyspace, range.span, range.epoch, range.leader);
+    let place = |range: &RangeDescriptor| {
+        let child = range.child.as_ref().map(|child| child.id);
+        (range.id, range.keyspace, range.span, range.epoch, range.leader, child)
+    };
     let is_urgent = (old.cluster, old.has_users) != (new.cluster, new.has_users)
         || old.nodes != new.nodes
         || old.keyspaces != new.keyspaces
@@ -169,6 +177,7 @@ mod tests {
             membership_log: (1, replicas),
             replicas: (1..=replicas).map(replica).collect(),
             leader: Some(NodeId(leader)),
+            child: None,
         });
         map
     }

@@ -1,11 +1,12 @@
 //! The reads that a replica serves, and the results of reads and commands, on any node.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_kv as kv;
-use holdfast_model::LeaseId;
+use holdfast_model::{LeaseId, RangeEpoch, RangeId};
 use holdfast_wire::v1::ErrorCode;
 
 use crate::api::{
@@ -60,6 +61,10 @@ pub(crate) struct ReadSpec {
     pub max_staleness: Option<Duration>,
     /// The point that the replica must have reached.
     pub min: Option<Point>,
+    /// The range for which `min` was chosen among the read points of the caller, if it has any.
+    pub routed_to: Option<RangeId>,
+    /// The only epoch at which a replica may respond; 0 = any. The router sets it.
+    pub epoch: RangeEpoch,
     /// The point to read at instead of the newest. With a clock of 0 it is an older revision that a
     /// user named, at which expired keys are not hidden.
     pub at: Option<Point>,
@@ -68,6 +73,23 @@ pub(crate) struct ReadSpec {
     /// Whether this is a part of a call that the keyspace's rate has admitted. It is charged, but
     /// not refused: the call would have to begin again, and would cost as much each time.
     pub is_admitted: bool,
+}
+
+impl ReadSpec {
+    /// Returns the requirements of an attempt at `range` that is planned for `epoch`.
+    pub fn at_range(&self, range: RangeId, epoch: RangeEpoch) -> Cow<'_, Self> {
+        let mut spec = Cow::Borrowed(self);
+        if epoch != self.epoch {
+            spec.to_mut().epoch = epoch;
+        }
+        if self.routed_to.is_some_and(|first| first != range) {
+            // The key has moved to a child, which may never reach the point of its parent. A
+            // linearizable read has everything that the caller has seen.
+            let spec = spec.to_mut();
+            (spec.level, spec.max_staleness, spec.min) = (ReadLevel::Linearizable, None, None);
+        }
+        spec
+    }
 }
 
 /// A read operation on a replica.
@@ -219,12 +241,13 @@ pub(crate) fn refused(refusal: &kv::Refusal) -> ApiError {
         | R::SessionTableFull { .. }
         | R::LockQueueFull { .. } => ApiError::Overloaded { what: text, retry_after: FULL_RETRY },
         R::SessionOwner => ApiError::PermissionDenied,
-        R::WrongSpan { .. } => ApiError::NotHere(text),
+        R::WrongSpan { epoch } => ApiError::wrong_span(epoch, text),
         R::NotANumber | R::Overflow => ApiError::NotANumber(text),
         R::LeaseNotFound => ApiError::LeaseNotFound,
         R::LeaseExists => ApiError::AlreadyExists("the lease".into()),
         R::LeaseFull { .. }
         | R::NotSuspended
+        | R::Unsplittable(_)
         | R::StaleConfiguration { .. }
         | R::TooManyAlarms { .. } => ApiError::FailedPrecondition(text),
         R::Auth(refusal) => ApiError::Auth(refusal),

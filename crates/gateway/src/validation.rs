@@ -35,6 +35,7 @@ impl Validator {
             items,
             user: (!name.is_empty())
                 .then(|| User { name: name.to_owned().into(), auth_revision: 0 }),
+            epoch: 0,
         };
         self.validate(&call.identity, &command)?;
         Ok(command)

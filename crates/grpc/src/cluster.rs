@@ -159,6 +159,13 @@ impl v1::cluster_server::Cluster for Service {
         self.administer(request, Gateway::move_replica).await
     }
 
+    async fn split_range(
+        &self,
+        request: Request<v1::SplitRangeRequest>,
+    ) -> Result<Response<v1::SplitRangeResponse>, Status> {
+        self.administer(request, Gateway::split_range).await
+    }
+
     async fn drain_node(
         &self,
         request: Request<v1::DrainNodeRequest>,

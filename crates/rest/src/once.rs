@@ -33,11 +33,7 @@ pub(crate) async fn session(
     keys: &[&Bytes],
 ) -> Result<Option<SessionTag>, Problem> {
     let Some(name) = asked.once()? else { return Ok(None) };
-    let mut ranges = BTreeSet::new();
-    for key in keys {
-        let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
-        ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
-    }
+    let mut ranges = ranges_of(asked, keys).await?;
     let (mut client, mut other) = clients(asked, name);
     // A write is sent only after its session was opened in all its ranges.
     let first = ranges.first().copied();
@@ -47,21 +43,14 @@ pub(crate) async fn session(
         std::mem::swap(&mut client, other);
     }
     check_not_replaced(asked, client, keys)?;
-    let new = asked.names.admit(client, &ranges, asked.gateway.now());
-    let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
-    let opened = ranges.into_iter().map(|range| {
-        let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
-        let is_new = new.contains(&range);
-        async move {
-            let opened = Session::open(&asked.gateway, &asked.call, session).await;
-            // If that is unknown, there may be a session.
-            if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
-                asked.names.forget(client, range);
-            }
-            opened
-        }
-    });
-    try_join_all(opened).await.map_err(not_opened)?;
+    // A range that has split before the session was opened has a child without it. Each round has
+    // narrower spans than the previous one.
+    let mut opened = BTreeSet::new();
+    while !ranges.is_empty() {
+        open(asked, client, &ranges).await?;
+        opened.append(&mut ranges);
+        ranges = &ranges_of(asked, keys).await? - &opened;
+    }
     if has_session(asked, first, other).await.map_err(not_opened)? {
         return Err(Problem::forgotten(
             "two nodes received the Idempotency-Key while the upgrade of the cluster was \
@@ -69,6 +58,43 @@ pub(crate) async fn session(
         ));
     }
     Ok(Some(SessionTag { client, seq: FIRST, watermark: 0 }))
+}
+
+/// Returns the ranges that hold `keys`.
+async fn ranges_of(asked: &ApiRequest, keys: &[&Bytes]) -> Result<BTreeSet<RangeId>, Problem> {
+    let mut ranges = BTreeSet::new();
+    for key in keys {
+        let range = asked.gateway.range_of_key(&asked.call, &asked.keyspace, key).await;
+        ranges.insert(range.map_err(|error| Problem::of(&error, Effect::None))?);
+    }
+    Ok(ranges)
+}
+
+/// Opens the session of `client` in all `ranges`.
+async fn open(
+    asked: &ApiRequest,
+    client: ClientId,
+    ranges: &BTreeSet<RangeId>,
+) -> Result<(), Problem> {
+    let new = asked.names.admit(client, ranges, asked.gateway.now());
+    let new = new.map_err(|error| Problem::of(&error, Effect::None))?;
+    let opened = ranges.iter().copied().map(|range| {
+        let session = SessionOf { keyspace: asked.keyspace.clone(), range, client, watermark: 0 };
+        let is_new = new.contains(&range);
+        async move {
+            let mut opened = Session::open(&asked.gateway, &asked.call, session.clone()).await;
+            if matches!(opened, Err(ApiError::SessionExpired)) {
+                // A young child serves a session that it has inherited, but does not open it again.
+                opened = Session::keep_alive(&asked.gateway, &asked.call, session).await;
+            }
+            // If that is unknown, there may be a session.
+            if is_new && opened.as_ref().is_err_and(|error| !error.is_unknown()) {
+                asked.names.forget(client, range);
+            }
+            opened
+        }
+    });
+    try_join_all(opened).await.map(drop).map_err(not_opened)
 }
 
 /// Refuses a write that this node has sent to a keyspace that was replaced since. The session with

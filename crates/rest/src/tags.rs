@@ -5,6 +5,8 @@
 //! and 32 bits of the id of the cluster. The first keyspace of a name needs them too: its tags are
 //! the ones that must not match later. Representations share a tag; `Vary` tells them apart.
 //!
+//! After a split, a value keeps its revision. A tag of the parent also matches in the child.
+//!
 //! Clients also build tags from revisions. Such a tag matches that revision in any range.
 //!
 //! Proxies that compress a response make its tag weak (`W/"7"`) or append the coding (`"7-gzip"`).
@@ -65,7 +67,9 @@ impl Tags {
     /// Whether they match the value that has `revision` in `range`.
     pub fn include(&self, asked: &ApiRequest, range: RangeId, revision: Revision) -> bool {
         let Self::Listed(tags) = self else { return true };
-        let is_of_range = |tag: &Tag| tag.range(asked).is_none_or(|own| own == range);
+        let is_of_range = |tag: &Tag| {
+            tag.range(asked).is_none_or(|own| asked.gateway.continues_range(range, own))
+        };
         tags.iter().any(|tag| tag.revision == revision && is_of_range(tag))
     }
 }
@@ -115,7 +119,7 @@ impl Tag {
         Some(Self { revision, scope })
     }
 
-    /// Returns the only range in which it can match; `None` if it names none.
+    /// Returns the range in which it can match, with its children; `None` if it names none.
     pub fn range(self, asked: &ApiRequest) -> Option<RangeId> {
         // For a tag of another cluster, this is an id that no range has.
         let nowhere = RangeId(u64::MAX);

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use futures_util::future::select;
 use futures_util::{Stream, StreamExt, TryFutureExt, stream};
 use holdfast_kv::SizePage;
+use holdfast_model::DEFAULT_KEYSPACE;
 use holdfast_model::limits::NAME_BYTES_MAX;
-use holdfast_model::{DEFAULT_KEYSPACE, RangeId};
 use holdfast_runtime::request::contain;
 use holdfast_runtime::{Deadline, spawn};
 use holdfast_wire::v1;
@@ -34,7 +34,7 @@ use crate::limits::at_most;
 use crate::permissions::Authorizer;
 use crate::query::{Query, ReadSpec, Reply, of_later_release};
 use crate::router::Router;
-use crate::topology::{Locator, Topology};
+use crate::topology::{Locator, Part, Topology};
 
 /// Maximum number of counts that a node serves at the same time.
 pub(crate) const COUNTS_MAX: usize = 16;
@@ -58,14 +58,16 @@ pub(crate) struct KeyCounter {
 /// The reads of one count.
 struct Count {
     router: Arc<Router>,
+    topology: Arc<Topology>,
     keyspace: String,
     /// Time limit of each part.
     part_timeout: Duration,
 }
 
 /// The place at which the count of a range continues.
-#[derive(Default)]
+#[derive(Clone)]
 struct Cursor {
+    range: Part,
     start: Bytes,
     at: Option<Point>,
 }
@@ -79,7 +81,8 @@ impl KeyCounter {
     ) -> Items<v1::CountKeysResponse> {
         let keyspace = if keyspace.is_empty() { DEFAULT_KEYSPACE.to_owned() } else { keyspace };
         let part_timeout = call.deadline.remaining();
-        let count = Arc::new(Count { router: self.router.clone(), keyspace, part_timeout });
+        let (router, topology) = (self.router.clone(), self.topology.clone());
+        let count = Arc::new(Count { router, topology, keyspace, part_timeout });
         let counter = self.clone();
         let who = call.identity.clone();
         let begun = async move {
@@ -137,40 +140,58 @@ impl Count {
         Call { identity: Identity::system(), deadline, direct: false }
     }
 
-    fn totals(self: Arc<Self>, ranges: Vec<RangeId>) -> Items<v1::CountKeysResponse> {
+    fn totals(self: Arc<Self>, ranges: Vec<Part>) -> Items<v1::CountKeysResponse> {
         let mut ranges_left = ranges.len();
         let mut totals = v1::CountKeysResponse::default();
         let parts = stream::iter(ranges).map(move |range| self.clone().parts(range).boxed());
-        let add = move |part: Result<SizePage, ApiError>| {
-            let part = part?;
+        let add = move |part: Result<(SizePage, bool), ApiError>| {
+            let (part, is_last) = part?;
             totals.live_keys += part.live.keys;
             totals.live_bytes += part.live.bytes;
             if part.resume.is_none() {
                 totals.data_bytes += part.stored_bytes;
-                ranges_left -= 1;
             }
+            ranges_left -= usize::from(is_last);
             totals.complete = ranges_left == 0;
             Ok(totals)
         };
         parts.flatten_unordered(RANGES_AT_ONCE).map(add).boxed()
     }
 
-    fn parts(self: Arc<Self>, range: RangeId) -> impl Stream<Item = Result<SizePage, ApiError>> {
-        stream::try_unfold(Some(Cursor::default()), move |cursor| {
+    /// Streams the parts of `range`, each with whether it is the last one. If the range splits,
+    /// both halves continue at its cursor.
+    fn parts(
+        self: Arc<Self>,
+        range: Part,
+    ) -> impl Stream<Item = Result<(SizePage, bool), ApiError>> {
+        let first = Cursor { range, start: Bytes::new(), at: None };
+        stream::try_unfold(vec![first], move |mut open| {
             let count = self.clone();
             async move {
-                let Some(cursor) = cursor else { return Ok(None) };
-                let (part, at) = count.part(range, cursor).await?;
-                let next = part.resume.clone().map(|start| Cursor { start, at: Some(at) });
-                Ok(Some((part, next)))
+                while let Some(cursor) = open.pop() {
+                    let range = cursor.range;
+                    match count.part(cursor.clone()).await {
+                        Ok((part, at)) => {
+                            let next = |start| Cursor { range, start, at: Some(at) };
+                            open.extend(part.resume.clone().map(next));
+                            return Ok(Some(((part, open.is_empty()), open)));
+                        }
+                        Err(error) => {
+                            let halves = count.topology.divide(&count.keyspace, range, &error);
+                            let halves = halves.ok_or(error)?.into_iter();
+                            open.extend(halves.map(|range| Cursor { range, ..cursor.clone() }));
+                        }
+                    }
+                }
+                Ok(None)
             }
         })
     }
 
     /// Reads one part, and returns it with the point at which it was read.
-    async fn part(&self, range: RangeId, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
+    async fn part(&self, cursor: Cursor) -> Result<(SizePage, Point), ApiError> {
         let call = self.call();
-        let place = Locator::Range { keyspace: &self.keyspace, range };
+        let place = Locator::Part { keyspace: &self.keyspace, part: cursor.range };
         let query = Query::Size(cursor.start);
         let spec = ReadSpec { at: cursor.at, ..ReadSpec::default() };
         let mut served = self.router.read(&call, place, &spec, &query).await;

@@ -112,6 +112,7 @@ impl AdminService {
         self.authorizer.permit(who, Access::Observe)?;
         let mut moves = self.cluster.moves();
         moves.moves.retain(|one| self.authorizer.sees(who, &one.keyspace));
+        moves.splits.retain(|one| self.authorizer.sees(who, &one.keyspace));
         moves.cancelled.retain(|one| {
             one.planned.as_ref().is_some_and(|one| self.authorizer.sees(who, &one.keyspace))
         });

@@ -20,6 +20,7 @@ const ABOVE_MAX: u64 = 1 << 52;
 /// Checks a request to bootstrap a cluster.
 pub(crate) fn init(request: &v1::InitRequest) -> Result<(), ApiError> {
     at_most("number of initial nodes", FOUNDING_NODES_MAX, request.peer_addresses.len())?;
+    splits_of(request.splits)?;
     replication_factor(request.replication_factor)
 }
 
@@ -29,6 +30,12 @@ pub(crate) fn create_keyspace(request: &v1::CreateKeyspaceRequest) -> Result<(),
     replication_factor(request.replication_factor)?;
     request.history.map_or(Ok(()), history_of)?;
     compaction_of(request.compaction)?;
+    range_bytes(request.range_bytes)?;
+    let may_split = splits_of(request.splits)?;
+    if may_split && !request.splits_optional && request.kind() == v1::KeyspaceKind::Etcd {
+        let text = "an etcd keyspace always has exactly 1 range; set splits to never";
+        return Err(ApiError::Invalid(text.into()));
+    }
     kind_of(request.kind, request.ranges)
 }
 
@@ -38,13 +45,19 @@ pub(crate) fn alter_keyspace(request: &v1::AlterKeyspaceRequest) -> Result<(), A
         Some(history) => history_of(history)?,
         None if request.quota_bytes.is_some()
             || request.replication_factor.is_some()
-            || request.limits.is_some() => {}
+            || request.limits.is_some()
+            || request.splits.is_some()
+            || request.range_bytes.is_some()
+            || request.ranges.is_some() => {}
         None => {
-            let text =
-                "at least one of history, quota_bytes, limits and replication_factor must be set";
+            let text = "at least one of history, quota_bytes, limits, splits, range_bytes, ranges \
+                        and replication_factor must be set";
             return Err(ApiError::Invalid(text.into()));
         }
     }
+    request.splits.map(splits_of).transpose()?;
+    request.range_bytes.map_or(Ok(()), range_bytes)?;
+    request.ranges.map_or(Ok(()), ranges_after_splits)?;
     request.replication_factor.map_or(Ok(()), check_factor)
 }
 
@@ -122,6 +135,32 @@ fn ranges(ranges: u32) -> Result<(), ApiError> {
     Ok(())
 }
 
+fn ranges_after_splits(ranges: u32) -> Result<(), ApiError> {
+    if ranges == 0 {
+        return Err(ApiError::Invalid("number of ranges must be at least 1, got 0".into()));
+    }
+    at_most("number of ranges", limits::RANGES_AFTER_SPLITS_MAX as usize, ranges as usize)
+}
+
+/// Refuses a size at which ranges would split into tiny ones; 0 stands for the default.
+fn range_bytes(bytes: u64) -> Result<(), ApiError> {
+    let least = limits::RANGE_BYTES_MIN;
+    match bytes == 0 || bytes >= least {
+        true => Ok(()),
+        false => Err(ApiError::Invalid(format!(
+            "range size must be at least {least} bytes (1 MiB), or 0 for the default, got {bytes}"
+        ))),
+    }
+}
+
+/// Returns whether a setting lets ranges split, and refuses an unknown one.
+fn splits_of(splits: i32) -> Result<bool, ApiError> {
+    match v1::Splits::try_from(splits) {
+        Ok(splits) => Ok(matches!(splits, v1::Splits::Manual | v1::Splits::Auto)),
+        Err(_) => Err(ApiError::Invalid("splits must be never, manual or auto".into())),
+    }
+}
+
 fn replication_factor(factor: u32) -> Result<(), ApiError> {
     at_most("replication factor", REPLICATION_FACTOR_MAX as usize, factor as usize)
 }
@@ -195,6 +234,27 @@ mod tests {
         let etcd = v1::KeyspaceKind::Etcd.into();
         assert!(kind_of(etcd, 0).is_ok() && kind_of(etcd, 1).is_ok() && kind_of(0, 8).is_ok());
         assert!(kind_of(etcd, 2).is_err() && kind_of(99, 0).is_err());
+    }
+
+    #[test]
+    fn settings_of_splits_are_checked() {
+        let alter = |splits, range_bytes, ranges| {
+            let request =
+                v1::AlterKeyspaceRequest { splits, range_bytes, ranges, ..<_>::default() };
+            alter_keyspace(&request).is_ok()
+        };
+        assert!(alter(Some(3), None, None) && !alter(Some(4), None, None));
+        let sizes = [0, (1 << 20) - 1, 1 << 20].map(|bytes| alter(None, Some(bytes), None));
+        assert_eq!(sizes, [true, false, true]);
+        let counts = [0, 3, 4_096, 4_097].map(|ranges| alter(None, None, Some(ranges)));
+        assert_eq!(counts, [false, true, true, false]);
+        assert!(!alter(None, None, None));
+        let (kind, splits) = (v1::KeyspaceKind::Etcd.into(), v1::Splits::Auto.into());
+        for splits_optional in [false, true] {
+            let etcd =
+                v1::CreateKeyspaceRequest { kind, splits, splits_optional, ..<_>::default() };
+            assert_eq!(create_keyspace(&etcd).is_ok(), splits_optional);
+        }
     }
 
     #[test]

@@ -134,6 +134,13 @@ pub trait ClusterAdmin: Send + Sync + 'static {
         request: v1::MoveReplicaRequest,
     ) -> Reply<'a, v1::MoveReplicaResponse>;
 
+    /// Requests the split of a range; returns when the request is recorded.
+    fn split_range<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::SplitRangeRequest,
+    ) -> Reply<'a, v1::SplitRangeResponse>;
+
     /// Starts or cancels the drain of a node. A drain that can never finish is refused at once.
     fn drain_node<'a>(
         &'a self,

@@ -29,7 +29,8 @@ impl BackupService {
         })?;
         let system = Call { identity: Identity::system(), ..call.clone() };
         let page = if self.topology.hosted(range).is_ok() {
-            self.router.page_here(range, &system.identity, &query, call.deadline).await?
+            let any = holdfast_model::RangeEpoch(0);
+            self.router.page_here(range, any, &system.identity, &query, call.deadline).await?
         } else {
             self.topology.require_backups("a snapshot from a node without a replica")?;
             self.router.read_page(&system, &query).await?

@@ -81,14 +81,20 @@ impl CoordinationService {
             }
             return Ok(at);
         }
-        let map = self.topology.map.peek();
-        let ranges = keyspace_of(&map, &request.keyspace)?.ranges;
+        let map = self.topology.routes();
+        let keyspace = keyspace_of(&map, &request.keyspace)?;
+        let ranges = keyspace.ranges;
         if ranges != 1 {
             let text = format!(
                 "a lease needs a key to select its range, because the keyspace has {ranges} \
                  ranges"
             );
             return Err(ApiError::Invalid(text));
+        }
+        if keyspace.splits.may_split() {
+            let text = "a lease needs a key to select its range, because the ranges of the \
+                        keyspace may split; give the lease and its keys the same {tag}";
+            return Err(ApiError::Invalid(text.into()));
         }
         Ok(match (request.id.0, request.session) {
             // Half of the ids: those that are also positive as signed numbers.

@@ -17,8 +17,8 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::lock_owners::shown;
-use crate::query::{Query, ReadAnswer, ReadSpec, Reply, of_later_release};
-use crate::topology::Locator;
+use crate::query::{Query, ReadAnswer, Reply, of_later_release};
+use crate::router::fan_out;
 
 /// Minimum number of locks that each range is asked for.
 const PART_LOCKS_MIN: usize = 16;
@@ -46,16 +46,15 @@ impl CoordinationService {
         )?;
         let ranges = self.topology.ranges_of_prefix(&keyspace, &prefix)?;
         let part = (2 * limit / ranges.len().max(1)).clamp(PART_LOCKS_MIN, LOCKS_LISTED_MAX);
-        let spec = ReadSpec::default();
+
         let query = Query::Locks { prefix, after, limit: part };
-        let reads = ranges.iter().map(|range| {
-            let place = Locator::Range { keyspace: &keyspace, range: *range };
-            self.router.read(call, place, &spec, &query)
-        });
+        let reads = ranges.iter().map(|range| self.router.read_in(call, &keyspace, *range, &query));
+        let reads: Vec<_> = reads.collect();
         let mut parts = Vec::with_capacity(ranges.len());
-        for served in join_all(reads).await {
-            let served = served.map_err(|error| of_later_release("listing locks", error))?;
-            parts.push(locks_of(served)?);
+        for served in fan_out(reads).await {
+            for served in served.map_err(|error| of_later_release("listing locks", error))? {
+                parts.push(locks_of(served)?);
+            }
         }
         let mut value = merged(parts, part, limit);
         for lock in &mut value.locks {
@@ -76,17 +75,15 @@ impl CoordinationService {
         at_most("number of leases to list", LEASES_LISTED_MAX, limit)?;
         self.authorizer.allow(call, Verb::Read, keyspace, Keys::None)?;
         let ranges = self.topology.ranges_of_prefix(keyspace, &[])?;
-        let spec = ReadSpec::default();
+
         let query = Query::Leases { after, limit };
         let (mut leases, mut more) = (Vec::new(), false);
         // Ids are in the order of the ring, so the first ranges have the first leases.
         for ranges in ranges.chunks(RANGES_AT_ONCE) {
-            let reads = ranges.iter().map(|range| {
-                let place = Locator::Range { keyspace, range: *range };
-                self.router.read(call, place, &spec, &query)
-            });
-            for served in join_all(reads).await {
-                let ReadAnswer { header, reply, .. } = served?;
+            let reads =
+                ranges.iter().map(|range| self.router.read_in(call, keyspace, *range, &query));
+            let served: Result<Vec<_>, _> = join_all(reads).await.into_iter().collect();
+            for ReadAnswer { header, reply, .. } in served?.into_iter().flatten() {
                 let Reply::Leases(part) = reply else {
                     return Err(ApiError::unexpected("leases", &reply));
                 };

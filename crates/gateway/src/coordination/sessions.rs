@@ -40,7 +40,9 @@ impl CoordinationService {
         if let SessionSubject::Key(key) = &subject {
             self.validator.limits.key(key)?;
         }
-        let place = Locator::Position { keyspace: &keyspace, position: subject.position() };
+        // The command does not name the subject, so only its epoch tells that the range owns it.
+        let at = subject.position();
+        let place = Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };
         let client = client.to_bytes().to_vec().into();
         self.session_at(call, place, SessionOpen { client }.into()).await
     }

@@ -49,6 +49,8 @@ changes! {
         |request| Scope::Range(request.range_id), |_| Ok(());
     move_replica(MoveReplicaRequest) -> MoveReplicaResponse:
         |request| Scope::Range(request.range_id), validation::move_replica;
+    split_range(SplitRangeRequest) -> SplitRangeResponse:
+        |request| Scope::Range(request.range_id), |_| Ok(());
     drain_node(DrainNodeRequest) -> DrainNodeResponse:
         |request| Scope::Node(request.node_id), |_| Ok(());
     remove_node(RemoveNodeRequest) -> RemoveNodeResponse:

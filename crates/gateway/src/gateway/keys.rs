@@ -127,7 +127,13 @@ impl Gateway {
             return self.shared.authorizer.refuse(error, refused_from).await;
         }
         let place = Locator::Position { keyspace, position: position(key) };
-        self.shared.topology.resolve(place).map(|target| target.range)
+        self.services.router.current_range(call, place).await
+    }
+
+    /// Whether the revisions of `range` continue those that `earlier` had for the same keys: it is
+    /// that range, or may have been split off from it.
+    pub fn continues_range(&self, range: RangeId, earlier: RangeId) -> bool {
+        self.shared.topology.continues(range, earlier)
     }
 
     /// Returns the ranges that hold `key` in the suspended keyspaces other than `keyspace`, which
@@ -166,7 +172,7 @@ impl Gateway {
     /// Returns [`Gateway::ahead_ms`] as a function of the entries of a scan's first page, each of
     /// which counts by its own range. Every range is looked up once.
     pub fn ahead_of_entries(&self, page: &ScanPage) -> impl Fn(&kv::Entry) -> i64 + use<> {
-        let map = self.shared.parts.map.peek();
+        let map = self.shared.topology.routes();
         let ranges = page.points.iter().zip(&page.now_ms).filter_map(|((range, _), now_ms)| {
             Some((map.ranges.get(range)?.span.start, self.ahead_ms(*now_ms)))
         });

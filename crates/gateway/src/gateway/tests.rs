@@ -233,7 +233,7 @@ async fn no_learner_is_asked_for_what_it_may_lack() {
     let replicas = vec![replica(2, ReplicaRole::Learner), replica(3, ReplicaRole::Voter)];
     map.put_range(range(5, Span::ALL, replicas));
     gateway.shared.parts.map.publish(map);
-    let target = Target { range: RangeId(5), leader: None };
+    let target = Target::anywhere(RangeId(5));
     for _ in 0..32 {
         assert_eq!(gateway.services.router.any_host(&target), Ok(NodeId(3)));
     }

@@ -4,6 +4,7 @@ mod folding;
 mod pinned;
 mod read;
 mod scan;
+mod transactions;
 mod write;
 
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! Writes whose condition refers to a revision of one particular range.
 //!
-//! Revisions start again when a keyspace is dropped and created again. Range ids never do.
+//! Revisions start again when a keyspace is dropped and created again. Range ids never do. The
+//! child of a split continues the revisions of its parent, so a condition of the parent holds there.
 
 use holdfast_kv as kv;
 use holdfast_model::{RangeId, position};
@@ -25,12 +26,14 @@ impl KvService {
         self.topology.fits_kind(keyspace, &operation)?;
         let key = key_of(&operation)?.clone();
         self.validator.limits.key(&key)?;
-        let place = Locator::Position { keyspace, position: position(&key) };
+        let at = position(&key);
+        let place = Locator::Position { keyspace, position: at };
+        let continues = |now: RangeId| self.topology.continues(now, range);
         // This node's map may lag, so only a read proves that the key is in another range.
-        if !self.topology.resolve(place).is_ok_and(|target| target.range == range) {
+        if !self.topology.resolve(place).is_ok_and(|target| continues(target.range)) {
             let read =
                 self.router.read(call, place, &ReadSpec::default(), &Query::Get(key)).await?;
-            if read.header.range != range {
+            if !continues(read.header.range) {
                 let current = match read.reply {
                     Reply::Get(entry) => entry,
                     Reply::GetMany(entries) => entries.into_iter().next().flatten(),
@@ -40,9 +43,14 @@ impl KvService {
                 return Ok(Answer { header: read.header, value });
             }
         }
-        let place = Locator::Range { keyspace, range };
-        let (header, value) =
-            self.router.execute_operation(call, place, session, operation).await?;
+        let parts = self.topology.ranges_at(keyspace, Some(at))?;
+        let Some(part) = parts.into_iter().find(|part| continues(part.range)) else {
+            let text = format!("range {} is not part of keyspace {keyspace:?}", range.0);
+            return Err(ApiError::NotHere(text));
+        };
+        let mut results = self.router.execute_in(call, keyspace, part, session, &operation).await;
+        let missing = || Err(ApiError::BadResult("a command returned no result".into()));
+        let (header, value) = results.pop().unwrap_or_else(missing)?;
         Ok(Answer { header, value })
     }
 }

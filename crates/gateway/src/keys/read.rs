@@ -123,22 +123,32 @@ impl KvService {
         room: &Room,
     ) -> Vec<ItemFound> {
         let BatchGet { keyspace, keys, read } = request;
-        let all: Vec<usize> = (0..keys.len()).collect();
-        let groups = self.topology.group(keyspace, positions, &all);
         let one = |members: Vec<usize>| {
-            let first = members.first().map_or(0, |index| positions[*index]);
-            let place = Locator::Position { keyspace, position: first };
+            let points = || members.iter().map(|index| positions[*index]);
+            let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
+            let place = Locator::Together { keyspace, low, high, is_planned: false };
             let spec = ReadSpec { room: room.clone(), ..self.topology.spec(place, read, None) };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
                 let result = self.router.read(call, place, &spec, &query).await;
-                (members, result)
+                let is_parted = result.as_ref().is_err_and(ApiError::is_split)
+                    && self.topology.resolve(place).is_err_and(|error| error.is_split());
+                (members, result, is_parted)
             }
         };
         let mut results: Vec<_> = (0..keys.len()).map(|_| None).collect();
-        for (members, result) in join_all(groups.into_values().map(one)).await {
-            for (slot, found) in members.iter().zip(found_of(result, members.len())) {
-                results[*slot] = Some(found);
+        let mut open: Vec<usize> = (0..keys.len()).collect();
+        // Only keys that a split has parted are read again, so each round has narrower groups.
+        while !open.is_empty() {
+            let groups = self.topology.group(keyspace, positions, &std::mem::take(&mut open));
+            for (members, result, is_parted) in join_all(groups.into_values().map(one)).await {
+                if is_parted {
+                    open.extend(members);
+                    continue;
+                }
+                for (slot, found) in members.iter().zip(found_of(result, members.len())) {
+                    results[*slot] = Some(found);
+                }
             }
         }
         let lost = || Err(ApiError::Internal("a key in the batch has no result".into()));

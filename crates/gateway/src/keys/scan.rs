@@ -8,6 +8,8 @@
 //! With a delimiter, all keys of a folder count as one, and the scan goes on behind them. Each
 //! folder can take another look at every range, so a page may end before it is full.
 //!
+//! If a range splits, both halves continue at its point and behind its last key.
+//!
 //! Memory: every range buffers one part. The more ranges there are, the smaller the parts, and a
 //! value that is longer than a part is read only when it is the next one of all ranges.
 
@@ -17,11 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{KeyspaceId, RangeId, Span};
+use holdfast_model::KeyspaceId;
 use holdfast_runtime::Deadline;
 
 use super::KvService;
@@ -33,14 +34,17 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::query::{Page, Query, ReadAnswer, ReadSpec, Reply, ScanQuery};
+use crate::router::fan_out;
 use crate::token::{Kind, SpanPosition, Token, fingerprint};
-use crate::topology::{Locator, keyspace_of};
+use crate::topology::{Locator, Part, keyspace_of, position_of_prefix};
 use crate::validation::check_options;
 
 /// Minimum number of keys of a part, so that many ranges do not mean many round trips per key.
 const PART_KEYS_MIN: usize = 16;
 /// Minimum number of bytes of a part.
 const PART_BYTES_MIN: usize = 64 * 1024;
+/// Maximum number of bytes that this minimum adds up to; with more ranges, it is lower.
+const PARTS_BYTES_MAX: usize = 256 * PART_BYTES_MIN;
 /// Maximum number of bytes that an encoded page has besides entries, ranges and the last key: its
 /// header, its staleness, and the head of its token.
 const PAGE_HEAD_BYTES: usize = 192;
@@ -96,9 +100,9 @@ enum Stage {
 }
 
 /// One range of a scan.
+#[derive(Clone)]
 struct Cursor {
-    range: RangeId,
-    span: Span,
+    part: Part,
     /// Set by the first part, or by the token.
     pinned: Option<Point>,
     /// The range's time when its last part was read, and this node's monotonic time then.
@@ -200,6 +204,7 @@ struct Merge {
     /// Whether the last part of a range ended in a folder, or might have.
     was_folded: bool,
     fingerprint: u64,
+    has_compact_tokens: bool,
     cursors: Vec<Cursor>,
     /// Keys that are left until the scan's limit.
     left: u64,
@@ -224,25 +229,22 @@ impl Merge {
             let (keyspace, range) = (&request.keyspace, request.range);
             service.admission.find_range(call, keyspace, range, ApiError::Invalid).await?;
         }
-        let ranges = service.topology.ranges_of_question(
-            &request.keyspace,
-            request.range,
-            &request.prefix,
-            false,
-        )?;
         let (fingerprint, token) = token_of(service, &request, &interval)?;
+        let (keyspace, at) = (&request.keyspace, position_of_prefix(&request.prefix));
+        let ranges = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
         let folding = Folding::new(&request.prefix, request.delimiter);
         let (cursors, last_key) = match token {
-            None => (fresh_cursors(service, &ranges, &interval), None),
+            None => (ranges.iter().map(|part| cursor(*part, None, &interval)).collect(), None),
             Some(token) => {
                 let mut rest = after(&interval, token.last_key.as_ref(), request.reverse);
                 if let Some(folder) = token.last_key.as_ref().and_then(|key| folding.folder(key)) {
                     rest = beyond(&rest, &folder, request.reverse);
                 }
-                (resumed_cursors(service, &ranges, &rest, &token), token.last_key)
+                (resumed_cursors(&ranges, &rest, &token), token.last_key)
             }
         };
         Ok(Self {
+            has_compact_tokens: service.topology.has_compact_tokens(&request.keyspace),
             keyspace: request.keyspace,
             read: request.read,
             keys_only: request.keys_only,
@@ -274,7 +276,10 @@ impl Merge {
         let mut is_admitted = false;
         loop {
             let goes_on = is_admitted && (page.len() == 0 || !self.folding.is_on());
-            match self.refill(service, call, goes_on).await {
+            let ranges = self.cursors.len();
+            let refilled = self.refill(service, call, goes_on).await;
+            page.bytes += (self.cursors.len() - ranges) * PAGE_RANGE_BYTES;
+            match refilled {
                 Ok(has_read) => is_admitted |= has_read,
                 Err(error) if page.len() > 0 && error.retry_after().is_some() => break,
                 Err(error) => return Err(error),
@@ -289,7 +294,7 @@ impl Merge {
             self.last_key = Some(last);
         }
         let told: &[Cursor] = if std::mem::take(&mut self.first) { &self.cursors } else { &[] };
-        let points = told.iter().map(|c| (c.range, c.pinned.unwrap_or_default())).collect();
+        let points = told.iter().map(|c| (c.part.range, c.pinned.unwrap_or_default())).collect();
         let now_ms = told.iter().map(|cursor| cursor.now_ms(service.timer.now())).collect();
         let resume_token = self.token();
         let header = self.header;
@@ -352,6 +357,19 @@ impl Merge {
         })
     }
 
+    /// Returns the number of keys and of bytes that are read from a range at a time.
+    fn part_size(&self) -> (usize, usize) {
+        let count = self.cursors.len().max(1);
+        let bytes_min = PART_BYTES_MIN.min(PARTS_BYTES_MAX / count);
+        if self.was_folded {
+            // Most keys of a long part could have the same prefix.
+            return (PART_KEYS_MIN, bytes_min);
+        }
+        let keys_max = self.page_keys.max(PART_KEYS_MIN);
+        let limit = (self.page_keys * 2 / count).clamp(PART_KEYS_MIN, keys_max);
+        (limit, (self.page_bytes / count).max(bytes_min))
+    }
+
     /// Reads the next part of every range whose next entry is unknown, all at the same time.
     /// Returns whether any was read. If so, those that were refused for the keyspace's rate are
     /// left to the next attempt, unless they belong to a page that `is_admitted`.
@@ -362,15 +380,7 @@ impl Merge {
         is_admitted: bool,
     ) -> Result<bool, ApiError> {
         let count = self.cursors.len().max(1);
-        let (limit, bytes_max) = match self.was_folded {
-            // Most keys of a long part could be of one folder.
-            true => (PART_KEYS_MIN, PART_BYTES_MIN),
-            false => {
-                let keys_max = self.page_keys.max(PART_KEYS_MIN);
-                let limit = (self.page_keys * 2 / count).clamp(PART_KEYS_MIN, keys_max);
-                (limit, (self.page_bytes / count).max(PART_BYTES_MIN))
-            }
-        };
+        let (limit, bytes_max) = self.part_size();
         let parts = self.cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_dry());
         let reads = parts.map(|(index, cursor)| {
             let rest = cursor.rest.clone().unwrap_or_default();
@@ -385,7 +395,7 @@ impl Merge {
                 keys_only: self.keys_only,
                 reverse: self.reverse,
             });
-            let place = Locator::Range { keyspace: &self.keyspace, range: cursor.range };
+            let place = Locator::Part { keyspace: &self.keyspace, part: cursor.part };
             let spec = match cursor.pinned {
                 None => ReadSpec { is_admitted, ..service.topology.spec(place, &self.read, None) },
                 // An empty range at revision 0 has no point to read at, nor anything to return.
@@ -403,15 +413,33 @@ impl Merge {
                 (index, served, service.timer.now())
             }
         });
-        let answers = join_all(reads).await;
+        let reads: Vec<_> = reads.collect();
+        let answers = fan_out(reads).await;
         let has_read = answers.iter().any(|(_, served, _)| served.is_ok());
-        for (index, served, at) in answers {
+        // From the last one, because a division moves the cursors behind it.
+        for (index, served, at) in answers.into_iter().rev() {
             match served {
+                Ok(served) => self.accept(index, served, at)?,
                 Err(error) if has_read && !is_admitted && error.retry_after().is_some() => {}
-                served => self.accept(index, served?, at)?,
+                Err(error) => self.divide(service, index, error)?,
             }
         }
         Ok(has_read)
+    }
+
+    /// Replaces a cursor whose range has split by its halves. Returns any other `error`.
+    fn divide(
+        &mut self,
+        service: &KvService,
+        index: usize,
+        error: ApiError,
+    ) -> Result<(), ApiError> {
+        // It was dry, so it has no entries that would have to be shared out.
+        let Some(whole) = self.cursors.get(index).cloned() else { return Err(error) };
+        let halves = service.topology.divide(&self.keyspace, whole.part, &error).ok_or(error)?;
+        let half = |part| Cursor { part, long: Long::No, ..whole.clone() };
+        self.cursors.splice(index..=index, halves.into_iter().map(half));
+        Ok(())
     }
 
     /// Takes in the next part of a range, which was read at the monotonic time `at`.
@@ -421,6 +449,7 @@ impl Merge {
         // A node of an earlier release does not report the time.
         let now_ms = served.now_ms.max(served.header.clock_ms);
         cursor.clock = (served.now_ms > 0).then_some((now_ms, at));
+        cursor.part = cursor.part.begun();
         if cursor.pinned.is_none() {
             cursor.pinned = Some(served.point());
             self.staleness = match (self.staleness, served.staleness) {
@@ -452,7 +481,7 @@ impl Merge {
         let open = self.cursors.iter().filter(|cursor| !cursor.is_done());
         let seen: Vec<SpanPosition> = open
             .map(|cursor| SpanPosition {
-                span: cursor.span,
+                span: cursor.part.span,
                 point: cursor.pinned.unwrap_or_default(),
             })
             .collect();
@@ -461,7 +490,7 @@ impl Merge {
         }
         let fingerprint = self.fingerprint;
         let last_key = self.last_key.clone();
-        Token { kind: Kind::Scan, fingerprint, last_key, seen }.encode()
+        Token { kind: Kind::Scan, fingerprint, last_key, seen }.encode_as(self.has_compact_tokens)
     }
 }
 
@@ -522,32 +551,16 @@ fn after(interval: &Interval, last: Option<&Bytes>, reverse: bool) -> Interval {
     }
 }
 
-fn fresh_cursors(service: &KvService, ranges: &[RangeId], interval: &Interval) -> Vec<Cursor> {
-    let map = service.topology.map.peek();
-    let found = ranges.iter().filter_map(|id| map.ranges.get(id));
-    found.map(|range| cursor(range.id, range.span, None, interval)).collect()
-}
-
 /// A cursor for every range that owns part of a span of the token.
-fn resumed_cursors(
-    service: &KvService,
-    ranges: &[RangeId],
-    rest: &Interval,
-    token: &Token,
-) -> Vec<Cursor> {
-    let map = service.topology.map.peek();
-    let found = ranges.iter().filter_map(|id| map.ranges.get(id));
-    let pinned = found.filter_map(|range| {
-        let seen = token.seen.iter().find(|seen| seen.span.contains(range.span.start))?;
-        Some(cursor(range.id, range.span, Some(seen.point), rest))
-    });
-    pinned.collect()
+fn resumed_cursors(ranges: &[Part], rest: &Interval, token: &Token) -> Vec<Cursor> {
+    let resumed = |part: &Part| Some(cursor(*part, Some(token.point_at(part.span.start)?), rest));
+    ranges.iter().filter_map(resumed).collect()
 }
 
-fn cursor(range: RangeId, span: Span, pinned: Option<Point>, rest: &Interval) -> Cursor {
+fn cursor(part: Part, pinned: Option<Point>, rest: &Interval) -> Cursor {
     let rest = (!rest.is_empty()).then(|| rest.clone());
     let buffer = VecDeque::new();
-    Cursor { range, span, pinned, clock: None, buffer, rest, long: Long::No }
+    Cursor { part, pinned, clock: None, buffer, rest, long: Long::No }
 }
 
 #[cfg(test)]
@@ -555,7 +568,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::atomic::Ordering::Relaxed;
 
-    use holdfast_model::position;
+    use holdfast_model::{Span, position};
 
     use super::*;
     use crate::testing::{Elsewhere, call, gateway_beside};

@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_kv::command::{DeleteRange, Txn, TxnOperation};
+use holdfast_kv::command::DeleteRange;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
-use holdfast_model::{RangeId, position};
+use holdfast_model::position;
 use holdfast_runtime::{Deadline, few_at_once};
 
 use super::KvService;
@@ -18,13 +18,12 @@ use crate::api::{
 use crate::auth::{Keys, Verb};
 use crate::limits::at_most;
 use crate::memory::{Room, too_large};
-use crate::permissions::{access_of, key_of, keys};
+use crate::permissions::key_of;
 use crate::query::{ItemResult, Query, ReadAnswer, ReadSpec, Reply, ScanQuery, with_revision};
-use crate::topology::Locator;
+use crate::router::fan_out;
+use crate::topology::{Locator, Part};
 
-/// Longest part of a key that an error message shows.
-const QUOTED_BYTES_MAX: usize = 64;
-/// Maximum number of attempts at the items of a batch whose range was split meanwhile.
+/// Maximum number of rounds of a batch, besides those in which a split has refused only some items.
 const BATCH_ROUNDS_MAX: usize = 3;
 /// Ranges that write a part of a batch at the same time if they may return entries: each of them
 /// may return as much as the whole answer can hold.
@@ -49,7 +48,10 @@ impl KvService {
         self.authorizer.allow_operation(call, &keyspace, &operation)?;
         self.topology.fits_kind(&keyspace, &operation)?;
         let place = match &operation {
-            kv::Operation::Txn(txn) => self.place_of_txn(&keyspace, txn)?,
+            // In a box, so that the state of a put stays small.
+            kv::Operation::Txn(_) => {
+                return Box::pin(self.transact(call, &keyspace, operation, session)).await;
+            }
             kv::Operation::Etcd(_) | kv::Operation::EtcdAuth(_) | kv::Operation::EtcdAlarm(_) => {
                 self.topology.etcd_range(&keyspace)?
             }
@@ -61,33 +63,6 @@ impl KvService {
         let command = self.validator.command(call, session, items)?;
         let (header, value) = self.router.execute(call, place, command).await?.single()?;
         Ok(Answer { header, value })
-    }
-
-    /// The place of a transaction, which is that of its first key. The other keys must be in the
-    /// same range.
-    fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, ApiError> {
-        let mut named = Named::default();
-        named.collect(txn);
-        // An interval covers only the keys of the transaction's own range; it determines the range
-        // only if there is no single key.
-        let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
-        let Some(&first) = keys.first() else {
-            return Err(ApiError::Invalid("transaction must refer to at least one key".into()));
-        };
-        let at = position(first);
-        let place = Locator::Position { keyspace, position: at };
-        let map = self.topology.map.peek();
-        if let Ok(range) = map.lookup(keyspace, at)
-            && let Some(other) = keys.iter().skip(1).find(|key| !range.span.contains(position(key)))
-        {
-            let text = format!(
-                "transaction keys {} and {} are in different ranges; give them the same {{tag}}",
-                quoted(first),
-                quoted(other)
-            );
-            return Err(ApiError::Invalid(text));
-        }
-        Ok(place)
     }
 
     /// Serves [`crate::api::Gateway::delete_prefix`].
@@ -108,12 +83,10 @@ impl KvService {
             end: interval.end.clone(),
             return_previous: false,
         };
-        let one = |range: RangeId| {
-            let place = Locator::Range { keyspace: &keyspace, range };
-            self.router.execute_operation(call, place, session, delete.clone())
-        };
+        let delete = kv::Operation::from(delete);
+        let one = |range: &Part| self.router.execute_in(call, &keyspace, *range, session, &delete);
         let Some((first, rest)) = ranges.split_first() else { return self.sum_up(0, Vec::new()) };
-        let mut answers = vec![one(*first).await];
+        let mut answers = one(first).await;
         // The first range may be empty because this call continues an earlier one.
         let has_few = removed(&answers) < FEW_KEYS as u64
             && match rest.last() {
@@ -121,8 +94,9 @@ impl KvService {
                 None => true,
             };
         if has_few {
-            answers.extend(join_all(rest.iter().map(|range| one(*range))).await);
-            return self.sum_up(ranges.len(), answers);
+            let deletions: Vec<_> = rest.iter().map(one).collect();
+            answers.extend(fan_out(deletions).await.into_iter().flatten());
+            return self.sum_up(0, answers);
         }
         let mut next = 0;
         if removed(&answers) < FEW_KEYS as u64 {
@@ -137,7 +111,8 @@ impl KvService {
             }
         }
         // A range that answered an earlier attempt gives that answer again, and it counts.
-        answers.extend(join_all(rest[..next].iter().map(|range| one(*range))).await);
+        let deletions: Vec<_> = rest[..next].iter().map(one).collect();
+        answers.extend(fan_out(deletions).await.into_iter().flatten());
         // Keys are spread by hash, so the other ranges hold about as many. Asked all at once, they
         // would keep the whole keyspace busy until the last of them is done.
         for range in &rest[next..] {
@@ -146,9 +121,10 @@ impl KvService {
             {
                 break;
             }
-            answers.push(one(*range).await);
+            answers.extend(one(range).await);
+            next += 1;
         }
-        self.sum_up(ranges.len(), answers)
+        self.sum_up(rest.len() - next, answers)
     }
 
     /// Whether a range has only few keys of an interval; also true if it does not answer soon.
@@ -156,7 +132,7 @@ impl KvService {
         &self,
         call: &Call,
         keyspace: &str,
-        range: RangeId,
+        part: Part,
         interval: &Interval,
     ) -> bool {
         let query = Query::Scan(ScanQuery {
@@ -172,20 +148,20 @@ impl KvService {
         let spec = ReadSpec { level: ReadLevel::Lease, is_admitted: true, ..ReadSpec::default() };
         let deadline = call.deadline.min(Deadline::after(FEW_KEYS_WAIT));
         let soon = Call { deadline, ..call.clone() };
-        let read = self.router.read(&soon, Locator::Range { keyspace, range }, &spec, &query).await;
+        let read = self.router.read(&soon, Locator::Part { keyspace, part }, &spec, &query).await;
         !matches!(read, Ok(ReadAnswer { reply: Reply::Page(page), .. }) if page.resume.is_some())
     }
 
-    /// Combines the answers of `ranges` ranges: their sum, or the most serious error. Ranges
-    /// without an answer were not asked yet.
+    /// Combines the answers of ranges: their sum, or the most serious error. `left` further ranges
+    /// were not asked yet.
     fn sum_up(
         &self,
-        ranges: usize,
+        left: usize,
         answers: Vec<Result<(Header, kv::Outcome), ApiError>>,
     ) -> Result<Answer<Deleted>, ApiError> {
-        let mut deleted = Deleted { more: answers.len() < ranges, ..Deleted::default() };
+        let mut deleted = Deleted { more: left > 0, ..Deleted::default() };
         let mut header = self.topology.plain_header();
-        let several = ranges > 1;
+        let several = answers.len() + left > 1;
         let mut failed: Option<ApiError> = None;
         for answer in answers {
             match answer {
@@ -265,7 +241,8 @@ impl KvService {
         let room = Room::default();
         let may_return = whole.items.iter().any(may_return_entry);
         let mut open: Vec<usize> = (0..positions.len()).collect();
-        for _ in 0..BATCH_ROUNDS_MAX {
+        let mut rounds = 0;
+        while rounds < BATCH_ROUNDS_MAX {
             let groups = self.topology.group(keyspace, positions, &open);
             let sent = groups
                 .into_values()
@@ -283,7 +260,10 @@ impl KvService {
                 }
             }
             let moved = |index: &usize| results[*index].as_ref().is_err_and(ApiError::is_elsewhere);
+            let sent = open.len();
             open.retain(moved);
+            let is_split = |index: &usize| results[*index].as_ref().is_err_and(ApiError::is_split);
+            rounds += usize::from(open.len() == sent || !open.iter().any(is_split));
             if open.is_empty() || call.direct || call.deadline.has_passed() {
                 break;
             }
@@ -304,7 +284,7 @@ impl KvService {
         let items = members.iter().filter_map(|index| whole.items.get(*index)).cloned().collect();
         let session = whole.session.clone();
         let user = whole.user.clone();
-        let command = kv::Command { session, items, user };
+        let command = kv::Command { session, items, user, epoch: 0 };
         let first = members.first().map_or(0, |index| positions[*index]);
         let place = Locator::Position { keyspace, position: first };
         let outcomes = match self.router.execute(call, place, command).await {
@@ -368,44 +348,6 @@ fn removed(answers: &[Result<(Header, kv::Outcome), ApiError>]) -> u64 {
     answers.iter().map(count).fold(0, u64::saturating_add)
 }
 
-/// The keys that a transaction names.
-#[derive(Default)]
-struct Named<'a> {
-    keys: Vec<&'a [u8]>,
-    /// The first keys of intervals.
-    intervals: Vec<&'a [u8]>,
-}
-
-impl<'a> Named<'a> {
-    fn collect(&mut self, txn: &'a Txn) {
-        for compare in &txn.compares {
-            self.add(keys(&compare.key, &compare.end));
-        }
-        for step in txn.success.iter().chain(&txn.failure) {
-            match &step.operation {
-                Some(TxnOperation::Txn(nested)) => self.collect(nested),
-                Some(operation) => self.add(access_of(operation).1),
-                None => {}
-            }
-        }
-    }
-
-    fn add(&mut self, keys: Keys<'a>) {
-        match keys {
-            Keys::One(key) => self.keys.push(key.as_ref()),
-            Keys::Interval { start, .. } => self.intervals.push(start.as_ref()),
-            Keys::None => {}
-        }
-    }
-}
-
-/// Formats a key for an error message, truncated to [`QUOTED_BYTES_MAX`].
-fn quoted(key: &[u8]) -> String {
-    let shown = key.get(..QUOTED_BYTES_MAX).unwrap_or(key);
-    let rest = if shown.len() < key.len() { "…" } else { "" };
-    format!("\"{}{rest}\"", shown.escape_ascii())
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -414,7 +356,7 @@ mod tests {
     use bytes::Bytes;
     use futures_util::stream::BoxStream;
     use holdfast_kv::command::Put;
-    use holdfast_model::NodeId;
+    use holdfast_model::{NodeId, RangeId};
     use holdfast_runtime::sleep;
     use holdfast_wire::peer::v1 as peer;
     use holdfast_wire::peer::v1::forward_request::Work;
@@ -530,6 +472,7 @@ mod tests {
         let elsewhere = Elsewhere { entries, admits: Some(0), ..Elsewhere::default() };
         let gateway = gateway_beside(Arc::new(elsewhere), 1);
         let all = Interval::default();
-        assert!(!gateway.services.kv.has_few_keys(&call(), "default", RangeId(1), &all).await);
+        let part = gateway.shared.topology.ranges_at("default", None).unwrap()[0];
+        assert!(!gateway.services.kv.has_few_keys(&call(), "default", part, &all).await);
     }
 }

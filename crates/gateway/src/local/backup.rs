@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use holdfast_kv as kv;
-use holdfast_model::Revision;
+use holdfast_model::{RangeEpoch, Revision};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
 use holdfast_wire::v1;
 
 use super::Executor;
-use crate::api::{ApiError, ReadLevel};
+use super::epochs::{await_epoch, check_epoch};
+use crate::api::{ApiError, Header, ReadLevel};
 use crate::auth::Identity;
 use crate::backup::messages::{self, PageQuery};
 use crate::disk::{Effort, engine_error};
@@ -20,10 +21,12 @@ use crate::query::{Proposed, ReadSpec};
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 impl Executor {
-    /// Reads the page that `who` has requested from `replica`.
+    /// Reads the page that `who` has requested from `replica`, at the epoch `planned` unless that
+    /// is 0.
     pub(crate) async fn page(
         &self,
         replica: &Replica,
+        planned: RangeEpoch,
         who: &Identity,
         query: &PageQuery,
         deadline: Deadline,
@@ -32,6 +35,8 @@ impl Executor {
         if query.salvaged_from().is_none() && !has_applied(reader, &query.request) {
             self.catch_up(replica, deadline).await?;
         }
+        await_epoch(replica, planned, deadline).await;
+        let epoch = check_epoch(replica, planned)?;
         let access = self.authorizer.allow_page(replica, who, query)?;
         // A reader of history is a client like any other.
         let budget = self.rates.budget(range, who).filter(|_| access == PageAccess::History);
@@ -46,6 +51,8 @@ impl Executor {
         let read = move |reader: &kv::Reader| reader.backup_page(&request);
         let page = self.disk.read_disk(Effort::Walk, deadline, reader, read).await?;
         turn.pay(page.bytes);
+        // After a split, the engine may have dropped keys of the upper half during the read.
+        check_epoch(replica, epoch)?;
         // The users may have changed while the page waited.
         if self.authorizer.allow_page(replica, who, query)? != access {
             return Err(ApiError::NotReady("the permissions changed during the read".into()));
@@ -54,7 +61,7 @@ impl Executor {
         if let Some(budget) = &budget {
             self.rates.charge_page(budget, page.bytes);
         }
-        Ok(messages::page(self.topology.header_of(replica), page))
+        Ok(messages::page(Header { epoch, ..self.topology.header_of(replica) }, page))
     }
 
     /// Authorizes a command that suspends, fills, advances or resumes the range of `replica`, and

@@ -4,6 +4,7 @@
 //! Nothing here can reach another node, so a forwarded operation is never forwarded again.
 
 mod backup;
+mod epochs;
 mod gathering;
 mod hot_keys;
 mod leadership;
@@ -26,6 +27,7 @@ use gathering::{Gatherings, Permission};
 use pace::Pace;
 use rates::RateLimiter;
 
+pub(crate) use epochs::compare_epochs;
 pub(crate) use hot_keys::HotKeyCounter;
 pub(crate) use leadership::{Leadership, leader_lost};
 pub(crate) use lock_wait::step_of;

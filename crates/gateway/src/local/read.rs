@@ -11,6 +11,7 @@ use holdfast_model::{LeaseId, RangeId, Revision};
 use holdfast_replica::{ReadError, ReadRequest, Replica};
 use holdfast_runtime::Deadline;
 
+use super::epochs::{await_epoch, check_epoch};
 use super::{Executor, JUDGED_MAX, no_leader, stopped};
 use crate::api::{ApiError, Header, LeaseState, ListedLease, Point, ReadLevel, Staleness};
 use crate::auth::Identity;
@@ -49,6 +50,10 @@ impl Executor {
         };
         let budget = self.rates.budget(replica.options().range, who);
         let _admitted = self.rates.admit_query(budget.as_ref(), spec, query)?;
+        if spec.epoch.0 != 0 && spec.level == ReadLevel::Follower {
+            // At the other levels, the confirmation waits for every committed split.
+            await_epoch(replica, spec.epoch, deadline).await;
+        }
         await_revision(replica, spec, query, deadline).await;
         let permitted = tokio::select! {
             biased;
@@ -59,18 +64,21 @@ impl Executor {
             Ok(view) => view,
             Err(error) => return Err(self.read_error(replica.options().range, error, spec)),
         };
+        let epoch = check_epoch(replica, spec.epoch)?;
         if view.reader.is_corrupt() && !query.is_about_users() {
             return Err(ApiError::Corrupt);
         }
         check_served(replica, query)?;
-        let header =
-            Header { term: view.term, epoch: view.epoch, ..self.topology.header_of(replica) };
+        let header = Header { term: view.term, epoch, ..self.topology.header_of(replica) };
         let staleness = (spec.level == ReadLevel::Follower)
             .then_some(view.staleness)
             .flatten()
             .map(|bound| Staleness { bound: bound.bound, clock_based: bound.clock_based });
         let range = replica.options().range;
-        let answer = self.judged_answer(range, view.reader, who, spec, query, deadline).await?;
+        let answer = self.judged_answer(range, view.reader, who, spec, query, deadline).await;
+        // After a split, the engine may have dropped keys of the upper half during the read.
+        check_epoch(replica, epoch)?;
+        let answer = answer?;
         // The read may have seen what was imported after a suspension.
         check_served(replica, query)?;
         let (point, mut reply) = answer;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_kv as kv;
-use holdfast_model::{LeaseId, RangeId};
+use holdfast_model::{LeaseId, RangeEpoch, RangeId};
 use holdfast_replica::{ProposeError, Replica};
 use holdfast_runtime::Deadline;
 
@@ -12,6 +12,10 @@ use super::{Executor, JUDGED_MAX, no_leader, stopped};
 use crate::api::{ApiError, Header};
 use crate::auth::Identity;
 use crate::query::{Proposed, sorted};
+use crate::topology::epoch_of;
+
+/// The first cluster version in which ranges split.
+const SPLITS_VERSION: u32 = 5;
 
 impl Executor {
     /// Authorizes `command` of `who`, stamps it with the user, and proposes it on `replica`.
@@ -29,6 +33,13 @@ impl Executor {
         // Apply would refuse it too, but every attempt of every client would grow the log.
         if replica.reader().is_suspended() && replica.is_leader() {
             return Err(ApiError::Suspended);
+        }
+        if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
+            // Earlier nodes would apply the command without comparing its epoch.
+            let planned = RangeEpoch(command.epoch);
+            if epoch_of(replica) == planned {
+                command.epoch = 0;
+            }
         }
         let mut judged = 0;
         let budget = self.rates.budget(replica.options().range, who);
@@ -93,7 +104,12 @@ impl Executor {
                     epoch: renewed.epoch,
                     ..self.topology.header_of(replica)
                 };
-                Ok(Proposed { header, items: vec![Ok(kv::Outcome::Renewed(renewed.renewals))] })
+                // Only the child knows whether a lease of the upper half is alive.
+                let item = match renewed.renewals.iter().any(|renewal| renewal.is_foreign) {
+                    true => Err(ApiError::Split { epoch: epoch_of(replica).max(renewed.epoch) }),
+                    false => Ok(kv::Outcome::Renewed(renewed.renewals)),
+                };
+                Ok(Proposed { header, items: vec![item] })
             }
             Err(error) => Err(self.proposal_error(replica.options().range, error, deadline)),
         }
@@ -163,7 +179,7 @@ impl Executor {
             return None;
         }
         let map = self.topology.map.peek();
-        let usage = self.topology.local.usage(map.ranges.get(&range)?.keyspace)?;
+        let usage = self.topology.local.usage(map.keyspace_of_range(range)?.id)?;
         let (unit, quota, used) = usage.used_up()?;
         let keyspace = self.topology.keyspace_of_range(range)?;
         self.observer.limited(&keyspace, unit);

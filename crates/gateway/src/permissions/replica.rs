@@ -509,7 +509,9 @@ impl Caller<'_> {
             | O::Import(_)
             | O::Advance(_) => Err(ApiError::PermissionDenied),
             // The range proposes these itself; they do not come through a gateway.
-            O::Expire(_) | O::Configure(_) | O::Noop(()) => self.may(&AuthAccess::Admin),
+            O::Expire(_) | O::Configure(_) | O::Split(_) | O::Noop(()) => {
+                self.may(&AuthAccess::Admin)
+            }
         }
     }
 

@@ -105,7 +105,7 @@ impl Router {
         is_queued: &mut bool,
     ) -> Result<Proposed, ApiError> {
         let target = self.topology.resolve(place)?;
-        match self.route_to_leader(call, &target, hint)? {
+        let proposed = match self.route_to_leader(call, &target, hint)? {
             Destination::Local(replica) => {
                 let who = &call.identity;
                 self.executor.acquire_here(&replica, who, command, call.deadline, is_queued).await
@@ -117,7 +117,11 @@ impl Router {
                 *is_queued |= answer.as_ref().is_ok_and(messages::stays_queued);
                 answer.map_err(|error| unsent(error, call)).and_then(messages::proposed)
             }
-        }
+        };
+        // After a split, the place in the queue is in the half that owns the name.
+        let proposed = proposed.map_err(|error| self.note_refusal(target.range, error))?;
+        self.note_outcomes(&target, &proposed);
+        Ok(proposed)
     }
 
     /// Ends the wait if this node's replica has been without a leader for a while. The caller keeps

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_model::limits::{LEASES_LISTED_MAX, LOCKS_LISTED_MAX, VERSIONS_LISTED_MAX};
-use holdfast_model::{LeaseId, Revision};
+use holdfast_model::{LeaseId, RangeEpoch, Revision};
 use holdfast_wire::peer::v1::forward_read::Query as Asked;
 use holdfast_wire::peer::v1::{self as peer, ForwardResponse};
 use prost::Message;
@@ -72,6 +72,7 @@ pub(super) fn read_message(spec: &ReadSpec, query: &Query) -> peer::ForwardRead 
         at_clock_ms: at.clock_ms,
         lease_keys: matches!(query, Query::Lease { keys: true, .. }),
         admitted: spec.is_admitted,
+        epoch: spec.epoch.0,
         query: Some(asked),
     }
 }
@@ -89,6 +90,7 @@ pub(super) fn read_from(message: peer::ForwardRead) -> Result<(ReadSpec, Query),
         min: point(message.min_revision, message.min_clock_ms),
         at: point(message.at_revision, message.at_clock_ms),
         is_admitted: message.admitted,
+        epoch: RangeEpoch(message.epoch),
         ..ReadSpec::default()
     };
     let query = match message.query {
@@ -333,6 +335,7 @@ mod tests {
             min: Some(Point { revision: Revision(4), clock_ms: 9 }),
             at: Some(Point { revision: Revision(3), clock_ms: 0 }),
             is_admitted: true,
+            epoch: RangeEpoch(3),
             ..ReadSpec::default()
         };
         let query = Query::Scan(ScanQuery {

@@ -16,6 +16,7 @@ mod messages;
 mod outcome;
 mod pages;
 mod seen_revisions;
+mod splits;
 mod suspension;
 mod unreachable;
 
@@ -43,7 +44,7 @@ use crate::memory::{Room, too_large};
 use crate::parts::GatewayParts;
 use crate::permissions::Authorizer;
 use crate::query::{Proposed, Query, ReadAnswer, ReadSpec, Reply};
-use crate::topology::{Locator, Target, Topology, not_hosted};
+use crate::topology::{Locator, Target, Topology, not_hosted, with_id};
 use crate::validation::Validator;
 use leaderless::Leaderless;
 use seen_revisions::SeenRevisions;
@@ -53,6 +54,7 @@ use suspension::{MapRefresher, SUSPENDED_WAIT};
 pub(crate) use backoff::Backoff;
 #[cfg(test)]
 pub(crate) use outcome::to_message;
+pub(crate) use splits::fan_out;
 
 /// Time reserved for sending the answer, so that the caller learns the reason before its own clock
 /// runs out: a tenth of the remaining time, at most this.
@@ -131,6 +133,9 @@ impl Router {
     ///
     /// All items should belong to the range. If none does, since the range was split meanwhile, the
     /// range is looked up again. If only some were carried out, the caller must check each item.
+    ///
+    /// # Errors
+    /// [`ApiError::Split`] at once if no single range holds `place` any more.
     pub(crate) async fn execute(
         &self,
         call: &Call,
@@ -141,20 +146,28 @@ impl Router {
             self.validator.validate(&call.identity, &command).is_ok(),
             "limits unchecked"
         );
+        let has_session = command.session.is_some();
         let mut backoff = Backoff::new(call.deadline);
         let mut hint = None;
         loop {
             let error = match self.topology.resolve(place) {
                 Ok(target) => {
+                    command.epoch = target.planned.0;
                     let attempt = pin!(self.execute_once(call, &target, hint, &mut command));
                     match apart(attempt).await {
-                        Ok(proposed) => match proposed.elsewhere() {
+                        Ok(mut proposed) => match proposed.elsewhere() {
                             Some(error) if !call.direct => error.clone(),
-                            _ => return Ok(proposed),
+                            _ => {
+                                if has_session {
+                                    self.defer_expiry(target.range, &mut proposed);
+                                }
+                                return Ok(proposed);
+                            }
                         },
-                        Err(error) => error,
+                        Err(error) => self.note_refusal(target.range, error),
                     }
                 }
+                Err(error) if error.is_split() => return Err(error),
                 Err(error) => error,
             };
             hint = self.again(call, &mut backoff, error).await?;
@@ -162,6 +175,9 @@ impl Router {
     }
 
     /// Reads from the range of `place` until a replica has answered or the deadline passes.
+    ///
+    /// # Errors
+    /// [`ApiError::Split`] at once if no single range holds `place` any more.
     pub(crate) async fn read(
         &self,
         call: &Call,
@@ -177,11 +193,16 @@ impl Router {
             let error = match self.topology.resolve(place) {
                 Ok(target) => {
                     let destination = self.route_read(call, &target, hint, at_leader);
-                    match self.read_once(call, target.range, destination, spec, query).await {
-                        Ok(served) => return Ok(served),
-                        Err(error) => error,
+                    let spec = spec.at_range(target.range, target.planned);
+                    match self.read_once(call, &target, destination, &spec, query).await {
+                        Ok(served) => {
+                            self.note_epoch(&target, served.header.epoch);
+                            return Ok(served);
+                        }
+                        Err(error) => self.note_refusal(target.range, error),
                     }
                 }
+                Err(error) if error.is_split() => return Err(error),
                 Err(error) => error,
             };
             let lagging = matches!(error, ApiError::TooStale { .. } | ApiError::Behind { .. });
@@ -224,6 +245,9 @@ impl Router {
             }
             Box::pin(self.refresher.refresh(call)).await;
         }
+        if error.is_split() && self.topology.map.routes.misses_a_split() {
+            Box::pin(self.refresher.refresh(call)).await;
+        }
         let hint = error.leader();
         if backoff.pause(hint.is_some(), &*self.entropy).await { Ok(hint) } else { Err(error) }
     }
@@ -237,13 +261,17 @@ impl Router {
     ) -> Result<Proposed, ApiError> {
         match self.route_to_leader(call, target, hint)? {
             Destination::Local(replica) => {
-                self.executor.propose(&replica, &call.identity, command, call.deadline).await
+                let who = &call.identity;
+                let proposed = self.executor.propose(&replica, who, command, call.deadline).await?;
+                self.note_outcomes(target, &proposed);
+                Ok(proposed)
             }
             Destination::Remote(node) => {
                 let work = Work::Command(command.to_bytes());
                 let answer = self.send(call, target.range, node, work).await;
                 let answer = answer.map_err(|error| unsent(error, call))?;
                 let proposed = messages::proposed(answer)?;
+                self.note_outcomes(target, &proposed);
                 self.note_seen(&proposed.header);
                 Ok(proposed)
             }
@@ -253,7 +281,7 @@ impl Router {
     async fn read_once(
         &self,
         call: &Call,
-        range: RangeId,
+        target: &Target,
         destination: Result<Destination, ApiError>,
         spec: &ReadSpec,
         query: &Query,
@@ -270,9 +298,10 @@ impl Router {
             }
             Destination::Remote(node) => {
                 let work = Work::Read(messages::read_message(spec, query));
-                let answer = self.send(call, range, node, work).await;
+                let answer = self.send(call, target.range, node, work).await;
                 let answer = answer.map_err(|error| ApiError::NotHere(error.to_string()))?;
                 let served = messages::served(answer, query)?;
+                self.note_epoch(target, served.header.epoch);
                 self.note_seen(&served.header);
                 take_room(&spec.room, &served.reply)?;
                 Ok(served)
@@ -361,7 +390,7 @@ impl Router {
                 return self.lead_from(call, target, hint, local);
             }
             // The leader that the replica remembers is the one that it does not hear.
-            let anyone = Target { range: target.range, leader: None };
+            let anyone = Target::anywhere(target.range);
             return self.any_host(&anyone).map(Destination::Remote);
         }
         match local {
@@ -382,8 +411,8 @@ impl Router {
                 return Ok(leader);
             }
         }
-        let map = self.topology.map.peek();
-        let replicas = map.ranges.get(&target.range).map(|range| range.replicas.as_slice());
+        let map = self.topology.routes();
+        let replicas = with_id(&map, target.range).map(|range| range.replicas.as_slice());
         let voters = replicas.unwrap_or_default().iter();
         let voters = voters.filter(|replica| replica.role == ReplicaRole::Voter);
         let nodes = voters.map(|replica| replica.node);

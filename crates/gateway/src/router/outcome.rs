@@ -79,7 +79,10 @@ fn kind_of(outcome: kv::Outcome) -> Kind {
                 compacted,
             })
         }
-        kv::Outcome::Expired { .. } | kv::Outcome::Configured(_) | kv::Outcome::Noop => {
+        kv::Outcome::Expired { .. }
+        | kv::Outcome::Configured(_)
+        | kv::Outcome::Split { .. }
+        | kv::Outcome::Noop => {
             let text = "the result of a range's internal operation was forwarded";
             Kind::Refused(ApiError::BadResult(text.into()).info())
         }
@@ -327,13 +330,14 @@ fn permission_from(message: peer::ForwardPermission) -> Result<AuthPermission, A
 }
 
 fn renewal_message(renewal: kv::Renewal) -> peer::ForwardRenewal {
-    let kv::Renewal { id, ttl_ms, expires_at_ms } = renewal;
+    // A foreign lease has become a refusal before.
+    let kv::Renewal { id, ttl_ms, expires_at_ms, is_foreign: _ } = renewal;
     peer::ForwardRenewal { id: id.0, ttl_ms, expires_at_ms }
 }
 
 fn renewal_from(message: peer::ForwardRenewal) -> kv::Renewal {
     let peer::ForwardRenewal { id, ttl_ms, expires_at_ms } = message;
-    kv::Renewal { id: LeaseId(id), ttl_ms, expires_at_ms }
+    kv::Renewal { id: LeaseId(id), ttl_ms, expires_at_ms, is_foreign: false }
 }
 
 fn lock_message(lock: kv::LockOutcome) -> peer::ForwardLock {
@@ -485,7 +489,12 @@ mod tests {
                 keys_removed: 4,
                 revision: Revision(5),
             }),
-            kv::Outcome::Renewed(vec![kv::Renewal { id: LeaseId(1), ttl_ms: 2, expires_at_ms: 3 }]),
+            kv::Outcome::Renewed(vec![kv::Renewal {
+                id: LeaseId(1),
+                ttl_ms: 2,
+                expires_at_ms: 3,
+                is_foreign: false,
+            }]),
             kv::Outcome::Lock(lock(kv::LockStanding::Held { token: Revision(8) })),
             kv::Outcome::Lock(lock(kv::LockStanding::Waiting { ahead: 2 })),
             kv::Outcome::Lock(lock(kv::LockStanding::Absent)),

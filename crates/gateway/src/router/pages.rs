@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::{NodeId, RangeId};
+use holdfast_model::{NodeId, RangeEpoch, RangeId};
 use holdfast_runtime::Deadline;
 use holdfast_wire::peer::v1::forward_read::Query as Asked;
 use holdfast_wire::peer::v1::forward_request::Work;
@@ -26,11 +26,7 @@ impl Router {
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
         if let Some(node) = query.salvaged_from() {
-            let range = self.topology.resolve(query.place())?.range;
-            return match node == self.topology.local.node() {
-                true => self.page_here(range, &call.identity, query, call.deadline).await,
-                false => self.page_there(call, range, node, query).await,
-            };
+            return self.salvage(call, node, query).await;
         }
         let mut backoff = Backoff::new(call.deadline);
         let mut is_elsewhere = false;
@@ -44,31 +40,55 @@ impl Router {
         }
     }
 
+    /// Reads a page from the replica on `node`, at whatever epoch that has reached.
+    async fn salvage(
+        &self,
+        call: &Call,
+        node: NodeId,
+        query: &PageQuery,
+    ) -> Result<v1::BackupReadResponse, ApiError> {
+        let (any, mut range) = (RangeEpoch(0), self.topology.resolve(query.place())?.range);
+        loop {
+            let page = match node == self.topology.local.node() {
+                true => self.page_here(range, any, &call.identity, query, call.deadline).await,
+                false => self.page_there(call, range, any, node, query).await,
+            };
+            let Err(error @ ApiError::Split { .. }) = page else { return page };
+            let error = self.note_refusal(range, error);
+            let next = self.topology.resolve(query.place())?.range;
+            if std::mem::replace(&mut range, next) == next {
+                return Err(error);
+            }
+        }
+    }
+
     async fn page_once(
         &self,
         call: &Call,
         query: &PageQuery,
         is_elsewhere: bool,
     ) -> Result<v1::BackupReadResponse, ApiError> {
-        let range = self.topology.resolve(query.place())?.range;
+        let Target { range, planned, .. } = self.topology.resolve(query.place())?;
         // Without a preference for the leader, which has the writes to serve.
-        let anyone = Target { range, leader: None };
+        let anyone = Target::anywhere(range);
         let destination = match is_elsewhere.then(|| self.any_host(&anyone)) {
             Some(Ok(node)) => Destination::Remote(node),
             _ => self.route_read(call, &anyone, None, false)?,
         };
-        match destination {
+        let page = match destination {
             Destination::Local(replica) => {
-                self.executor.page(&replica, &call.identity, query, call.deadline).await
+                self.executor.page(&replica, planned, &call.identity, query, call.deadline).await
             }
-            Destination::Remote(node) => self.page_there(call, range, node, query).await,
-        }
+            Destination::Remote(node) => self.page_there(call, range, planned, node, query).await,
+        };
+        page.map_err(|error| self.note_refusal(range, error))
     }
 
     async fn page_there(
         &self,
         call: &Call,
         range: RangeId,
+        planned: RangeEpoch,
         node: NodeId,
         query: &PageQuery,
     ) -> Result<v1::BackupReadResponse, ApiError> {
@@ -76,6 +96,7 @@ impl Router {
             // The replica decides whether it needs its leader.
             level: convert::level(ReadLevel::Follower).into(),
             query: Some(Asked::Backup(query.message.encode_to_vec().into())),
+            epoch: planned.0,
             ..ForwardRead::default()
         };
         let answer = self.send(call, range, node, Work::Read(read)).await;
@@ -94,7 +115,7 @@ impl Router {
     pub(super) async fn serve_page(
         &self,
         request: &ForwardRequest,
-        page: Bytes,
+        (page, planned): (Bytes, RangeEpoch),
     ) -> Result<ForwardResponse, ApiError> {
         let message = v1::BackupReadRequest::decode(page).map_err(|error| {
             ApiError::Malformed(format!("cannot decode the forwarded page request: {error}"))
@@ -103,7 +124,8 @@ impl Router {
         let time = Duration::from_millis(request.deadline_ms);
         let deadline = answer_by(self.validator.limits.deadline(Some(time)));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
-        let page = self.page_here(RangeId(request.range_id), &who, &query, deadline).await?;
+        let page =
+            self.page_here(RangeId(request.range_id), planned, &who, &query, deadline).await?;
         messages::check_sendable(&page)?;
         Ok(ForwardResponse { backup: page.encode_to_vec().into(), ..ForwardResponse::default() })
     }
@@ -112,6 +134,7 @@ impl Router {
     pub(crate) async fn page_here(
         &self,
         range: RangeId,
+        planned: RangeEpoch,
         who: &Identity,
         query: &PageQuery,
         deadline: Deadline,
@@ -124,15 +147,15 @@ impl Router {
                 ApiError::FailedPrecondition(text)
             })?,
         };
-        self.executor.page(&replica, who, query, deadline).await
+        self.executor.page(&replica, planned, who, query, deadline).await
     }
 }
 
-/// Returns the encoded page request that another node has forwarded, if it is one.
-pub(super) fn page_of(request: &ForwardRequest) -> Option<Bytes> {
+/// Returns the encoded page request that another node has forwarded and its epoch, if it is one.
+pub(super) fn page_of(request: &ForwardRequest) -> Option<(Bytes, RangeEpoch)> {
     match &request.work {
-        Some(Work::Read(ForwardRead { query: Some(Asked::Backup(page)), .. })) => {
-            Some(page.clone())
+        Some(Work::Read(ForwardRead { query: Some(Asked::Backup(page)), epoch, .. })) => {
+            Some((page.clone(), RangeEpoch(*epoch)))
         }
         _ => None,
     }

@@ -84,7 +84,7 @@ impl Router {
     }
 
     fn add_seen(&self, points: &mut BTreeMap<RangeId, Point>, range: RangeId, point: Point) {
-        let map = self.topology.map.peek();
+        let map = self.topology.routes();
         add(points, range, point, map.ranges.len(), |range| map.ranges.contains_key(&range));
     }
 

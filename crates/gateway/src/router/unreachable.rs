@@ -84,7 +84,7 @@ impl Router {
     /// Whether `range` needs voters on other nodes, and this node is connected to none of them.
     fn reaches_no_voter(&self, range: RangeId) -> bool {
         let here = self.topology.local.node();
-        let map = self.topology.map.peek();
+        let map = self.topology.routes();
         let replicas = map.ranges.get(&range).into_iter().flat_map(|range| &range.replicas);
         let voters = replicas.filter(|replica| replica.role == ReplicaRole::Voter);
         let mut nodes = voters.map(|replica| replica.node).filter(|node| *node != here).peekable();

@@ -1,6 +1,7 @@
 //! Gateways for tests, on a node that hosts no replica.
 
 mod elsewhere;
+mod splits;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -151,6 +152,7 @@ impl ClusterAdmin for SystemRange {
         drop_keyspace: DropKeyspaceRequest -> DropKeyspaceResponse,
         finalize_upgrade: FinalizeUpgradeRequest -> FinalizeUpgradeResponse,
         move_replica: MoveReplicaRequest -> MoveReplicaResponse,
+        split_range: SplitRangeRequest -> SplitRangeResponse,
         plan_recovery: PlanRecoveryRequest -> RecoveryPlan,
         recover: RecoverRequest -> RecoverResponse,
         drain_node: DrainNodeRequest -> DrainNodeResponse,
@@ -218,6 +220,7 @@ pub(crate) fn range(id: u64, span: Span, replicas: Vec<ReplicaDescriptor>) -> Ra
         membership_log: (1, 1),
         replicas,
         leader: None,
+        child: None,
     }
 }
 
@@ -239,6 +242,9 @@ fn keyspace(name: &str, ranges: u32, kind: KeyspaceKind) -> KeyspaceDescriptor {
         quota_bytes: 0,
         limits: Default::default(),
         suspended: false,
+        splits: Default::default(),
+        range_bytes: 0,
+        ranges_requested: 0,
     }
 }
 

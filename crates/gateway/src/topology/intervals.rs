@@ -1,13 +1,13 @@
 //! The ranges that can hold an interval of keys.
 
-use holdfast_model::{ClusterMap, RangeId, hashed_part, position};
+use holdfast_model::{ClusterMap, hashed_part, position};
 
-use super::{Topology, keyspace_of, no_range, range_of};
+use super::{Part, Subject, Topology, keyspace_of, no_range};
 use crate::api::ApiError;
 
 /// The position that all keys starting with `prefix` share; `None` unless the prefix contains a
 /// whole `{tag}`.
-fn position_of_prefix(prefix: &[u8]) -> Option<u64> {
+pub(crate) fn position_of_prefix(prefix: &[u8]) -> Option<u64> {
     let tagged = hashed_part(prefix).len() < prefix.len();
     tagged.then(|| position(prefix))
 }
@@ -18,38 +18,25 @@ impl Topology {
         &self,
         keyspace: &str,
         prefix: &[u8],
-    ) -> Result<Vec<RangeId>, ApiError> {
-        let map = self.map.peek();
-        if let Some(position) = position_of_prefix(prefix) {
-            let range = map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?;
-            return Ok(vec![range.id]);
-        }
-        all_ranges(&map, keyspace)
+    ) -> Result<Vec<Part>, ApiError> {
+        self.ranges_at(keyspace, position_of_prefix(prefix))
     }
 
-    /// The ranges that a scan or watch covers: the named one, that of a key, or those of a prefix.
-    pub(crate) fn ranges_of_question(
+    /// The range of `position`, or all ranges in ring order if there is none; never empty.
+    pub(crate) fn ranges_at(
         &self,
         keyspace: &str,
-        named: RangeId,
-        prefix: &[u8],
-        one_key: bool,
-    ) -> Result<Vec<RangeId>, ApiError> {
-        let map = self.map.peek();
-        if named.0 != 0 {
-            return range_of(&map, keyspace, named).map(|range| vec![range.id]);
-        }
-        if one_key {
-            let at = position(prefix);
-            let range = map.lookup(keyspace, at).map_err(|error| no_range(&map, error))?;
-            return Ok(vec![range.id]);
-        }
-        self.ranges_of_prefix(keyspace, prefix)
+        position: Option<u64>,
+    ) -> Result<Vec<Part>, ApiError> {
+        let map = self.routes();
+        let Some(position) = position else { return all_ranges(&map, keyspace) };
+        let range = map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?;
+        Ok(vec![Part::of(range, Subject::Position(position))])
     }
 }
 
 /// Every range of a keyspace, which must cover the ring in this copy of the map.
-fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<RangeId>, ApiError> {
+fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<Part>, ApiError> {
     let name = &keyspace_of(map, keyspace)?.name;
     let ranges = map.ranges_of(keyspace).map_err(|error| no_range(map, error))?;
     let mut next = Some(0);
@@ -63,12 +50,14 @@ fn all_ranges(map: &ClusterMap, keyspace: &str) -> Result<Vec<RangeId>, ApiError
         let text = format!("this node does not know all ranges of keyspace {name:?} yet");
         return Err(ApiError::NotHere(text));
     }
-    Ok(ranges.iter().map(|range| range.id).collect())
+    Ok(ranges.iter().map(|range| Part::of(range, Subject::Span)).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use holdfast_model::{KeyspaceDescriptor, KeyspaceId, RangeDescriptor, RangeEpoch, Span};
+    use holdfast_model::{
+        KeyspaceDescriptor, KeyspaceId, RangeDescriptor, RangeEpoch, RangeId, Span,
+    };
 
     use super::*;
 
@@ -97,6 +86,9 @@ mod tests {
             quota_bytes: 0,
             limits: Default::default(),
             suspended: false,
+            splits: Default::default(),
+            range_bytes: 0,
+            ranges_requested: 0,
         };
         map.keyspaces.insert("default".into(), space);
         for (i, span) in Span::split_ring(4).into_iter().enumerate() {
@@ -109,6 +101,7 @@ mod tests {
                 membership_log: (1, 1),
                 replicas: Vec::new(),
                 leader: None,
+                child: None,
             });
         }
         assert_eq!(all_ranges(&map, "").unwrap().len(), 4);

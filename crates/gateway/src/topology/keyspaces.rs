@@ -2,9 +2,10 @@
 
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation};
+use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{DEFAULT_KEYSPACE, ETCD_KEYSPACE, KeyspaceId, KeyspaceKind, RangeId};
 
-use super::{Locator, Topology, keyspace_of, no_range};
+use super::{Locator, Part, Subject, Topology, keyspace_of, no_range};
 use crate::api::ApiError;
 
 impl Topology {
@@ -26,10 +27,16 @@ impl Topology {
 
     /// Returns the range of a keyspace of one range, whose revisions order everything in it.
     pub(crate) fn only_range<'a>(&self, keyspace: &'a str) -> Result<Locator<'a>, ApiError> {
-        let map = self.map.peek();
+        let map = self.routes();
         let ranges = map.ranges_of(keyspace).map_err(|error| no_range(&map, error))?;
         match ranges.as_slice() {
-            [range] => Ok(Locator::Range { keyspace, range: range.id }),
+            [_] if keyspace_of(&map, keyspace)?.splits.may_split() => {
+                Err(ApiError::Invalid(format!(
+                    "this request needs a keyspace with one range, but the ranges of {keyspace:?} may \
+                 split; use a keyspace with `--ranges 1 --splits never`"
+                )))
+            }
+            [range] => Ok(Locator::Part { keyspace, part: Part::of(range, Subject::Span) }),
             several => {
                 let has = several.len();
                 let text = format!(
@@ -49,6 +56,14 @@ impl Topology {
     /// Whether a keyspace is known to be of etcd's kind.
     pub(crate) fn is_etcd(&self, keyspace: &str) -> bool {
         matches!(self.kind_of(keyspace), Ok(KeyspaceKind::Etcd))
+    }
+
+    /// Whether the tokens of a keyspace have the compact layout. Such a keyspace exists only where
+    /// all nodes can read it.
+    pub(crate) fn has_compact_tokens(&self, keyspace: &str) -> bool {
+        let map = self.routes();
+        map.keyspace(keyspace)
+            .is_ok_and(|of| of.splits.may_split() || of.ranges > RANGES_PER_KEYSPACE_MAX)
     }
 
     /// Whether the map shows a keyspace as suspended.

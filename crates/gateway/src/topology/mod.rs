@@ -5,13 +5,16 @@
 
 mod intervals;
 mod keyspaces;
+mod parts;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use arc_swap::Guard;
 use holdfast_env::defect;
 use holdfast_model::{
-    ClusterMap, KeyspaceDescriptor, KeyspaceId, MapError, NodeId, RangeDescriptor, RangeId,
+    ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceKind, MapError, NodeId, RangeDescriptor,
+    RangeEpoch, RangeId,
 };
 use holdfast_replica::{Replica, ReplicationState};
 
@@ -21,6 +24,9 @@ use crate::map::MapCache;
 use crate::memory::Room;
 use crate::parts::LocalNode;
 use crate::query::ReadSpec;
+
+pub(crate) use intervals::position_of_prefix;
+pub(crate) use parts::{Part, Subject};
 
 /// The first cluster version that has backups.
 pub(crate) const BACKUPS_VERSION: u32 = 5;
@@ -48,6 +54,24 @@ pub(crate) enum Locator<'a> {
         /// The range.
         range: RangeId,
     },
+    /// Points of the ring that one range must hold together.
+    Together {
+        /// Keyspace; empty = `default`.
+        keyspace: &'a str,
+        /// The lowest point.
+        low: u64,
+        /// The highest point.
+        high: u64,
+        /// Whether the operation needs the epoch, because it does not name all points as keys.
+        is_planned: bool,
+    },
+    /// A range with the span that a request was planned for.
+    Part {
+        /// Keyspace it must belong to; empty = `default`.
+        keyspace: &'a str,
+        /// The range and its span.
+        part: Part,
+    },
     /// The only range of the etcd keyspace that has this name.
     Etcd(&'a str),
     /// A point of the ring of a keyspace, whatever its name is.
@@ -66,28 +90,38 @@ pub(crate) enum Locator<'a> {
 pub(crate) struct Target {
     pub range: RangeId,
     pub leader: Option<NodeId>,
+    pub epoch: RangeEpoch,
+    /// The only epoch at which a replica may serve the operation; 0 = any.
+    pub planned: RangeEpoch,
+}
+
+impl Target {
+    /// Returns a target that names neither a leader nor an epoch.
+    pub(crate) fn anywhere(range: RangeId) -> Self {
+        Self { range, leader: None, epoch: RangeEpoch(0), planned: RangeEpoch(0) }
+    }
 }
 
 impl Topology {
-    /// Looks up the range of an operation in the current map.
+    /// Returns the map for routing, which includes splits that are not published yet.
+    pub(crate) fn routes(&self) -> Guard<Arc<ClusterMap>> {
+        self.map.routes.peek()
+    }
+
+    /// Looks up the range of an operation in the current routes.
+    ///
+    /// # Errors
+    /// [`ApiError::Split`]: no single range holds `place`, so the caller has to divide its request.
     pub(crate) fn resolve(&self, place: Locator<'_>) -> Result<Target, ApiError> {
-        let map = self.map.peek();
-        let range = match place {
-            Locator::Position { keyspace, position } => {
-                map.lookup(keyspace, position).map_err(|error| no_range(&map, error))?
-            }
-            Locator::Range { keyspace, range } => range_of(&map, keyspace, range)?,
-            Locator::Etcd(keyspace) => {
-                keyspaces::check_etcd(keyspace, keyspace_of(&map, keyspace)?.kind)?;
-                map.lookup(keyspace, 0).map_err(|error| no_range(&map, error))?
-            }
-            Locator::Span { keyspace, position } => {
-                let found = map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
-                map.lookup(&found.name, position).map_err(|error| no_range(&map, error))?
-            }
-            Locator::Id(range) => map.ranges.get(&range).ok_or_else(|| unknown_range(range))?,
+        let map = self.routes();
+        let (range, is_planned) = locate(&map, place)?;
+        let can_split = || {
+            let kind = map.keyspace_with_id(range.keyspace).map(|keyspace| keyspace.kind);
+            range.id != RangeId(0) && kind != Some(KeyspaceKind::Etcd)
         };
-        Ok(Target { range: range.id, leader: range.leader })
+        // The setting of the keyspace does not count, since this map may not know its last change.
+        let planned = if is_planned && can_split() { range.epoch } else { RangeEpoch(0) };
+        Ok(Target { range: range.id, leader: range.leader, epoch: range.epoch, planned })
     }
 
     /// Groups the indexes `open` of `positions` by range. Each position without a range in this
@@ -98,7 +132,7 @@ impl Topology {
         positions: &[u64],
         open: &[usize],
     ) -> BTreeMap<(RangeId, usize), Vec<usize>> {
-        let map = self.map.peek();
+        let map = self.routes();
         let mut groups: BTreeMap<(RangeId, usize), Vec<usize>> = BTreeMap::new();
         for index in open {
             let group = match map.lookup(keyspace, positions[*index]) {
@@ -117,37 +151,20 @@ impl Topology {
         read: &ReadOptions,
         at: Option<Point>,
     ) -> ReadSpec {
-        let min = match read.min_points.is_empty() {
-            true => None,
-            false => self.resolve(place).ok().and_then(|target| read.min_point(target.range)),
-        };
-        let level = match read.level {
-            ReadLevel::Follower if self.may_be_of_successor(place, read) => ReadLevel::Linearizable,
-            level => level,
-        };
+        let (mut level, mut min, mut routed_to) = (read.level, None, None);
+        if !read.min_points.is_empty() {
+            let map = self.routes();
+            routed_to = locate(&map, place).ok().map(|(range, _)| range.id);
+            min = routed_to.and_then(|range| read.min_point(range));
+            if level == ReadLevel::Follower
+                && (has_unknown_point(&map, read) || may_be_of_successor(&map, place, read))
+            {
+                level = ReadLevel::Linearizable;
+            }
+        }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
-        let is_admitted = read.is_admitted;
-        ReadSpec { level, max_staleness, min, at, room: Room::default(), is_admitted }
-    }
-
-    /// Whether a read may be meant for a keyspace that has taken the name of a dropped one, whose
-    /// replicas must not answer: it has a point of a range that is newer than all in this node's
-    /// map, and none of the keyspace that has the name there. The same holds for a point of a
-    /// suspended keyspace, which may have replaced the one in the map.
-    fn may_be_of_successor(&self, place: Locator<'_>, read: &ReadOptions) -> bool {
-        let given = || read.min_points.iter().map(|(range, _)| *range);
-        let Some(newest) = given().max() else { return false };
-        let keyspace = match place {
-            Locator::Position { keyspace, .. }
-            | Locator::Range { keyspace, .. }
-            | Locator::Etcd(keyspace) => keyspace,
-            Locator::Span { .. } | Locator::Id(_) => return false,
-        };
-        let map = self.map.peek();
-        let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
-        let mut known = given().filter_map(|range| map.ranges.get(&range));
-        (map.ranges.range(newest..).next().is_none() || given().any(|id| self.is_of_suspended(id)))
-            && !known.any(|range| Some(range.keyspace) == named)
+        let (room, is_admitted, epoch) = (Room::default(), read.is_admitted, RangeEpoch(0));
+        ReadSpec { level, max_staleness, min, routed_to, at, epoch, room, is_admitted }
     }
 
     /// Returns this node's replica of `range` if it votes. Any other counts as not hosted, since it
@@ -212,7 +229,7 @@ impl Topology {
             cluster: map.cluster,
             node: self.local.node(),
             range,
-            epoch: map.ranges.get(&range).map_or_else(Default::default, |range| range.epoch),
+            epoch: epoch_of(replica),
             leader: known.leader.map(|(_, node)| node),
             term: known.term,
             ..Header::default()
@@ -229,6 +246,72 @@ impl Topology {
     }
 }
 
+/// Returns the range of `place`, and whether an operation there depends on its span.
+fn locate<'a>(
+    map: &'a ClusterMap,
+    place: Locator<'_>,
+) -> Result<(&'a RangeDescriptor, bool), ApiError> {
+    let at = |keyspace: &str, position| {
+        map.lookup(keyspace, position).map_err(|error| no_range(map, error))
+    };
+    Ok(match place {
+        Locator::Position { keyspace, position } => (at(keyspace, position)?, false),
+        Locator::Range { keyspace, range } => (range_of(map, keyspace, range)?, false),
+        Locator::Together { keyspace, low, high, is_planned } => {
+            let range = at(keyspace, low)?;
+            if !range.span.contains(high) {
+                return Err(ApiError::Split { epoch: range.epoch });
+            }
+            (range, is_planned)
+        }
+        Locator::Part { keyspace, part } => (part.range_in(map, keyspace)?, true),
+        Locator::Etcd(keyspace) => {
+            keyspaces::check_etcd(keyspace, keyspace_of(map, keyspace)?.kind)?;
+            (at(keyspace, 0)?, false)
+        }
+        Locator::Span { keyspace, position } => {
+            let found = map.keyspace_with_id(keyspace).ok_or_else(|| no_keyspace(keyspace))?;
+            (at(&found.name, position)?, true)
+        }
+        Locator::Id(range) => (with_id(map, range).ok_or_else(|| unknown_range(range))?, false),
+    })
+}
+
+/// Whether a read has a point of a range that `map` lacks. That may be a child, in which the caller
+/// has written a key that a lagging replica of the parent would still return.
+fn has_unknown_point(map: &ClusterMap, read: &ReadOptions) -> bool {
+    let is_unknown = |range: &RangeId| range.0 != 0 && !map.ranges.contains_key(range);
+    read.min_points.iter().any(|(range, _)| is_unknown(range)) && !defect!(UNKNOWN_POINT_IGNORED)
+}
+
+/// Whether a read may be meant for a keyspace that has taken the name of the one in `map`, whose
+/// replicas must not respond: it has a point of a suspended keyspace, and none of the keyspace that
+/// has the name there.
+fn may_be_of_successor(map: &ClusterMap, place: Locator<'_>, read: &ReadOptions) -> bool {
+    let keyspace = match place {
+        Locator::Position { keyspace, .. }
+        | Locator::Range { keyspace, .. }
+        | Locator::Together { keyspace, .. }
+        | Locator::Part { keyspace, .. }
+        | Locator::Etcd(keyspace) => keyspace,
+        Locator::Span { .. } | Locator::Id(_) => return false,
+    };
+    let named = map.keyspace(keyspace).ok().map(|keyspace| keyspace.id);
+    let known = || read.min_points.iter().filter_map(|(range, _)| map.ranges.get(range));
+    known().any(|range| map.keyspace_with_id(range.keyspace).is_some_and(|of| of.suspended))
+        && !known().any(|range| Some(range.keyspace) == named)
+}
+
+/// Returns the epoch that `replica` has applied; 0 if it is empty.
+pub(crate) fn epoch_of(replica: &Replica) -> RangeEpoch {
+    replica.reader().range_config().map_or(RangeEpoch(0), |config| config.epoch)
+}
+
+/// Returns a range by its ID, even if it is only the child of a planned split.
+pub(crate) fn with_id(map: &ClusterMap, range: RangeId) -> Option<&RangeDescriptor> {
+    map.ranges.get(&range).or_else(|| map.parent_of(range)?.child.as_deref())
+}
+
 /// A named range, if it belongs to the keyspace.
 fn range_of<'a>(
     map: &'a ClusterMap,
@@ -236,11 +319,12 @@ fn range_of<'a>(
     range: RangeId,
 ) -> Result<&'a RangeDescriptor, ApiError> {
     let space = keyspace_of(map, keyspace)?;
-    let found = map.ranges.get(&range).filter(|found| found.keyspace == space.id);
-    found.ok_or_else(|| {
-        let text = format!("range {} is not part of keyspace {:?}", range.0, space.name);
-        ApiError::NotHere(text)
-    })
+    let found = with_id(map, range).filter(|found| found.keyspace == space.id);
+    found.ok_or_else(|| not_part_of(range, space))
+}
+
+fn not_part_of(range: RangeId, keyspace: &KeyspaceDescriptor) -> ApiError {
+    ApiError::NotHere(format!("range {} is not part of keyspace {:?}", range.0, keyspace.name))
 }
 
 pub(crate) fn keyspace_of<'a>(

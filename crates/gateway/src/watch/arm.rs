@@ -1,4 +1,6 @@
 //! One range of a watch: its source is opened, followed, and opened again when it breaks.
+//!
+//! If the range splits, the arm ends and each half gets one that continues at the same revision.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,8 +10,9 @@ use futures_util::StreamExt;
 use futures_util::future::pending;
 use futures_util::stream::{self, BoxStream};
 use holdfast_access::Interval;
+use holdfast_env::defect;
 use holdfast_kv as kv;
-use holdfast_model::{KeyspaceId, NodeId, RangeId, Revision};
+use holdfast_model::{NodeId, RangeEpoch, RangeId, Revision};
 use holdfast_replica::{HubItem, Replica, ReplicationState, WatchError, WatchFilter, WatchStream};
 use holdfast_runtime::{Deadline, Interval as Beat, interval};
 use tokio::sync::watch::Receiver;
@@ -19,10 +22,10 @@ use super::replaced::replaced;
 use super::{WatchService, last_revision};
 use crate::api::{ApiError, Call, Header};
 use crate::auth::{Access, Identity, Keys, Verb};
-use crate::local::{Leadership, leader_lost};
+use crate::local::{Leadership, compare_epochs, leader_lost};
 use crate::permissions::AllowedBy;
 use crate::router::Backoff;
-use crate::topology::{Locator, Target, not_hosted};
+use crate::topology::{Locator, Part, Target, not_hosted};
 
 /// Time limit for opening a broken source again. After that, its range counts as one without a
 /// leader, and further attempts follow.
@@ -86,6 +89,8 @@ pub(super) enum ArmItem {
     Progress { header: Header },
     /// The range has no known leader. Repeated until it has one; then the watch may go on.
     Unled { range: RangeId, error: ApiError },
+    /// The range has split, and these arms continue in its place. Always the last item.
+    Divided { range: RangeId, halves: Vec<Arm> },
     /// The range cannot be followed any further. Always the last item.
     Failed(ApiError),
 }
@@ -96,6 +101,10 @@ enum Source {
     Remote(Remote),
     /// The source broke and could not be opened again yet.
     Broken,
+    /// The range has split, and no source has been opened for this half yet.
+    Divided {
+        is_child: bool,
+    },
 }
 
 /// One range of a watch.
@@ -103,9 +112,8 @@ pub(super) struct Arm {
     service: Arc<WatchService>,
     call: Call,
     keyspace: Arc<str>,
-    /// The keyspace of the range, which had that name when the watch began.
-    keyspace_id: KeyspaceId,
-    range: RangeId,
+    /// The range and its span, in the keyspace that had that name when the watch began.
+    part: Part,
     filter: Filter,
     /// First revision that was not delivered.
     next: Revision,
@@ -126,18 +134,16 @@ pub(super) struct Arm {
 }
 
 impl Arm {
-    /// Opens the watch of `range`, at a replica of this node or through another node.
+    /// Opens the watch of `part`, at a replica of this node or through another node.
     pub async fn open(
         service: &Arc<WatchService>,
         call: &Call,
         keyspace: &Arc<str>,
-        range: RangeId,
+        part: Part,
         from: Option<Revision>,
         filter: Filter,
     ) -> Result<(Self, Header), ApiError> {
-        let keyspace_id = service.topology.map.peek().ranges.get(&range).map(|of| of.keyspace);
-        let keyspace_id = keyspace_id.ok_or_else(|| not_hosted(range))?;
-        let opened = open_source(service, call, keyspace, range, from, &filter).await?;
+        let opened = open_source(service, call, keyspace, part, from, &filter).await?;
         let (source, next, header) = opened;
         let began_under = match &source {
             Source::Local(local) => local.allowed_by,
@@ -154,8 +160,7 @@ impl Arm {
             service: service.clone(),
             call: call.clone(),
             keyspace: keyspace.clone(),
-            keyspace_id,
-            range,
+            part: part.begun(),
             filter,
             next,
             source,
@@ -166,6 +171,11 @@ impl Arm {
             pause: None,
         };
         Ok((arm, header))
+    }
+
+    /// The range that it follows, and its span.
+    pub fn part(&self) -> Part {
+        self.part
     }
 
     /// The revision up to which nothing is left to deliver.
@@ -182,7 +192,7 @@ impl Arm {
             let mut state = state?;
             let (arm, progress, beat) = &mut *state;
             let item = arm.next(progress, beat).await;
-            let over = matches!(item, ArmItem::Failed(_));
+            let over = matches!(item, ArmItem::Failed(_) | ArmItem::Divided { .. });
             Some((item, (!over).then_some(state)))
         })
         .boxed()
@@ -199,7 +209,10 @@ impl Arm {
                 let is_here = matches!(self.source, Source::Local(_));
                 if is_here && self.filter.needs_leader && self.is_stalled() {
                     // This was not reported yet, since another node might have gone on.
-                    return ArmItem::Unled { range: self.range, error: leader_lost(self.range) };
+                    return ArmItem::Unled {
+                        range: self.part.range,
+                        error: leader_lost(self.part.range),
+                    };
                 }
             }
             let found = match &mut self.source {
@@ -207,8 +220,9 @@ impl Arm {
                 Source::Remote(remote) => remote.next().await,
                 Source::Broken => {
                     holdfast_runtime::sleep(BROKEN_PAUSE).await;
-                    Err(not_hosted(self.range))
+                    Err(not_hosted(self.part.range))
                 }
+                Source::Divided { .. } => Err(not_hosted(self.part.range)),
             };
             match found {
                 Ok(item) => {
@@ -228,15 +242,17 @@ impl Arm {
                     // the voter does not get on by itself.
                     let needs_leader = self.filter.needs_leader;
                     let is_stalled = self.is_stalled();
-                    let is_voter = self.service.topology.voter(self.range).is_some();
+                    let is_voter = self.service.topology.voter(self.part.range).is_some();
                     self.is_unled = needs_leader || is_stalled || !is_voter;
                     if needs_leader && !is_stalled {
-                        return ArmItem::Unled { range: self.range, error };
+                        return ArmItem::Unled { range: self.part.range, error };
                     }
                 }
                 Err(error) if error.is_elsewhere() && !self.call.direct => {
-                    // Broken sources have their own pause.
-                    if !matches!(self.source, Source::Broken) {
+                    let error = self.service.router.note_refusal(self.part.range, error);
+                    // Broken sources have their own pause, and a split needs none.
+                    let is_open = matches!(self.source, Source::Local(_) | Source::Remote(_));
+                    if is_open && self.halves(&error).is_none() {
                         self.rest().await;
                     }
                     if let Err(error) = Box::pin(self.reopen()).await {
@@ -250,6 +266,10 @@ impl Arm {
 
     /// Returns the item that reports why no source could be opened again.
     fn not_reopened(&mut self, error: ApiError) -> ArmItem {
+        if let Some(halves) = self.halves(&error) {
+            let halves = halves.into_iter().map(|part| self.half(part)).collect();
+            return ArmItem::Divided { range: self.part.range, halves };
+        }
         match error {
             // The token was valid when the watch began. A client that opens another watch gets
             // another one; this one would lack the events of the range.
@@ -261,9 +281,33 @@ impl Arm {
             // A node that is stopping opens no source any more.
             error if error.is_elsewhere() && self.is_serving() => {
                 self.source = Source::Broken;
-                ArmItem::Unled { range: self.range, error }
+                ArmItem::Unled { range: self.part.range, error }
             }
             error => ArmItem::Failed(error),
+        }
+    }
+
+    /// Returns the parts that replace this one, if `error` reports a split that the routes have.
+    fn halves(&self, error: &ApiError) -> Option<Vec<Part>> {
+        self.service.topology.divide(&self.keyspace, self.part, error)
+    }
+
+    /// Returns an arm that continues in `part` where this one has stopped. The history of a child
+    /// includes that of its parent.
+    fn half(&self, part: Part) -> Self {
+        Self {
+            service: self.service.clone(),
+            call: self.call.clone(),
+            keyspace: self.keyspace.clone(),
+            part,
+            filter: self.filter.clone(),
+            next: self.next,
+            source: Source::Divided { is_child: part.range != self.part.range },
+            began_under: self.began_under,
+            is_reopened: true,
+            is_unled: false,
+            left_behind: None,
+            pause: None,
         }
     }
 
@@ -283,7 +327,7 @@ impl Arm {
 
     /// Whether this node's replica votes and does not get on by itself.
     fn is_stalled(&self) -> bool {
-        self.service.topology.voter(self.range).is_some_and(|replica| is_stalled(&replica))
+        self.service.topology.voter(self.part.range).is_some_and(|replica| is_stalled(&replica))
     }
 
     /// Continues at another node that hosts the range, if one can be reached. If that node knows no
@@ -297,18 +341,13 @@ impl Arm {
             return Ok(());
         }
         self.note_quiet();
-        let place = Locator::Range { keyspace: &self.keyspace, range: self.range };
-        let host = self
-            .service
-            .topology
-            .resolve(place)
-            .and_then(|target| self.service.router.any_host(&target));
-        let Ok(node) = host else { return Ok(()) };
+        let Ok(target) = self.target() else { return Ok(()) };
+        let Ok(node) = self.service.router.any_host(&target) else { return Ok(()) };
         let call = Call { deadline: Deadline::after(ELSEWHERE_MAX), ..self.call.clone() };
         let service = &self.service;
-        let range = self.range;
+        let range = self.part.range;
         let from = Some(self.next);
-        match forwarded::open(service, &call, node, range, from, &self.filter).await {
+        match forwarded::open(service, &call, node, &target, from, &self.filter).await {
             Ok((remote, _)) => self.continue_with(Source::Remote(remote)),
             Err(error @ ApiError::Compacted { .. }) => {
                 let wait = || Deadline::after(HISTORY_WAIT);
@@ -322,6 +361,11 @@ impl Arm {
         Ok(())
     }
 
+    /// Looks up the range, and the epoch at which it has the span of this arm.
+    fn target(&self) -> Result<Target, ApiError> {
+        self.service.topology.resolve(Locator::Part { keyspace: &self.keyspace, part: self.part })
+    }
+
     /// Continues at this node's replica if it votes and hears its leader, and the disk answers.
     /// Checked before each item, so a quiet watch moves only after its next progress report.
     fn come_home(&mut self) {
@@ -329,15 +373,16 @@ impl Arm {
         {
             return;
         }
-        let local = self.service.topology.voter(self.range);
+        let local = self.service.topology.voter(self.part.range);
         let local =
             local.filter(|replica| replica.replication_state() == ReplicationState::Current);
         let Some(replica) = local else { return };
+        let Ok(Target { planned, .. }) = self.target() else { return };
         let who = &self.call.identity;
         let from = Some(self.next);
         // If the watch is refused here, since its token has ended for example, the other node
         // serves it as before.
-        if let Ok(local) = Local::open(&self.service, replica, who, from, &self.filter) {
+        if let Ok(local) = Local::open(&self.service, replica, planned, who, from, &self.filter) {
             self.continue_with(Source::Local(Box::new(local)));
         }
     }
@@ -385,14 +430,15 @@ impl Arm {
     async fn reopen(&mut self) -> Result<(), ApiError> {
         self.note_quiet();
         self.call.deadline = Deadline::after(REOPEN_MAX);
-        let from = Some(self.next);
+        let is_child = matches!(self.source, Source::Divided { is_child: true });
+        let from = (!(is_child && defect!(CHILD_FROM_SPLIT))).then_some(self.next);
         let keyspace = &self.keyspace;
-        let range = self.range;
+        let part = self.part;
         let (service, call) = (&*self.service, &self.call);
         let opened = tokio::select! {
             biased;
-            error = replaced(service, keyspace, self.keyspace_id, call.deadline) => Err(error),
-            opened = open_source(service, call, keyspace, range, from, &self.filter) => opened,
+            error = replaced(service, keyspace, part.keyspace, call.deadline) => Err(error),
+            opened = open_source(service, call, keyspace, part, from, &self.filter) => opened,
         };
         self.continue_with(opened?.0);
         Ok(())
@@ -416,20 +462,31 @@ fn is_stalled(replica: &Replica) -> bool {
 }
 
 /// Opens a source at any node that may host the range, until the call's deadline.
+///
+/// # Errors
+/// [`ApiError::Split`] at once if the routes have the halves of `part`.
 async fn open_source(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
-    range: RangeId,
+    part: Part,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
     let mut backoff = Backoff::new(call.deadline);
     loop {
-        let error = match open_once(service, call, keyspace, range, from, filter).await {
-            Ok(opened) => return Ok(opened),
-            Err(error) => error,
+        let error = match open_once(service, call, keyspace, part, from, filter).await {
+            Ok(opened) if from.is_some() => return Ok(opened),
+            // After a split, "now" may be a revision that only the lower half has reached.
+            Ok(opened) => match service.topology.map.routes.newest_epoch(part.range) {
+                epoch if epoch > opened.2.epoch && epoch.0 > 1 => ApiError::Split { epoch },
+                _ => return Ok(opened),
+            },
+            Err(error) => service.router.note_refusal(part.range, error),
         };
+        if service.topology.divide(keyspace, part, &error).is_some() {
+            return Err(error);
+        }
         service.router.again(call, &mut backoff, error).await?;
     }
 }
@@ -438,35 +495,38 @@ async fn open_once(
     service: &WatchService,
     call: &Call,
     keyspace: &str,
-    range: RangeId,
+    part: Part,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let target = service.topology.resolve(Locator::Range { keyspace, range }).map_err(|error| {
+    let range = part.range;
+    let target = &service.topology.resolve(Locator::Part { keyspace, part }).map_err(|error| {
         // The range had that name when the watch was requested, so it has been replaced since.
-        let is_replaced = service.topology.keyspace_of_range(range).is_some();
+        let map = service.topology.routes();
+        let is_renamed = !map.keyspace(keyspace).is_ok_and(|named| named.id == part.keyspace);
+        let is_replaced = is_renamed && map.keyspace_of_range(range).is_some();
         if is_replaced { ApiError::Suspended } else { error }
     })?;
-    let host = if call.direct { None } else { service.router.any_host(&target).ok() };
+    let host = if call.direct { None } else { service.router.any_host(target).ok() };
     let voter = service.topology.voter(range);
     // The newest revision of a replica that does not get on may be long past for the others.
     if let (None, Some(node), true) = (from, host, voter.as_ref().is_some_and(is_stalled)) {
         let deadline = call.deadline.min(Deadline::after(ELSEWHERE_MAX));
         let call = Call { deadline, ..call.clone() };
-        if let Ok(opened) = open_there(service, &call, node, range, from, filter).await {
+        if let Ok(opened) = open_there(service, &call, node, target, from, filter).await {
             return Ok(opened);
         }
     }
     let refusal = match voter {
-        Some(replica) => match open_here(service, call, replica, from, filter) {
+        Some(replica) => match open_here(service, call, replica, target.planned, from, filter) {
             // It may not know the range's configuration yet, for example, while others do.
-            Err(error) if error.is_elsewhere() => error,
+            Err(error) if error.is_elsewhere() && !error.is_split() => error,
             opened => return opened,
         },
         None => not_hosted(range),
     };
     let Some(node) = host else { return Err(refusal) };
-    open_there(service, call, node, range, from, filter).await
+    open_there(service, call, node, target, from, filter).await
 }
 
 /// Opens a source at another node.
@@ -474,11 +534,12 @@ async fn open_there(
     service: &WatchService,
     call: &Call,
     node: NodeId,
-    range: RangeId,
+    target: &Target,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
-    let opened = forwarded::open(service, call, node, range, from, filter).await?;
+    let range = target.range;
+    let opened = forwarded::open(service, call, node, target, from, filter).await?;
     // "Now" is after everything that this node has shown its clients, which the other may lack.
     // In this order: what this node's replica reaches is no longer among the revisions seen, until
     // the replica leaves.
@@ -488,7 +549,7 @@ async fn open_there(
     let (remote, header) = match from {
         None if opened.1.revision < shown => {
             let from = Some(Revision(shown.0 + 1));
-            forwarded::open(service, call, node, range, from, filter).await?
+            forwarded::open(service, call, node, target, from, filter).await?
         }
         _ => opened,
     };
@@ -500,6 +561,7 @@ fn open_here(
     service: &WatchService,
     call: &Call,
     replica: Replica,
+    planned: RangeEpoch,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Source, Revision, Header), ApiError> {
@@ -507,7 +569,7 @@ fn open_here(
     let seen = service.router.seen_revision(replica.options().range);
     let is_ahead = seen > replica.reader().point().revision;
     let from = from.or_else(|| is_ahead.then_some(Revision(seen.0 + 1)));
-    let local = Local::open(service, replica, &call.identity, from, filter)?;
+    let local = Local::open(service, replica, planned, &call.identity, from, filter)?;
     let next = local.resume();
     let header = local.header(service, Revision(next.0.saturating_sub(1)));
     Ok((Source::Local(Box::new(local)), next, header))
@@ -525,6 +587,7 @@ fn watch_error(range: RangeId, error: WatchError) -> ApiError {
             retry_after: Duration::from_secs(1),
         },
         WatchError::Suspended => ApiError::Suspended,
+        WatchError::Split { epoch } => ApiError::Split { epoch },
         WatchError::Failed { .. } | WatchError::Stopped => {
             ApiError::NotHere(format!("the watch on range {} was interrupted: {error}", range.0))
         }
@@ -550,10 +613,11 @@ pub(super) struct Local {
 }
 
 impl Local {
-    /// Opens a watch on `replica` for `who`.
+    /// Opens a watch on `replica` for `who`, at the epoch `planned` unless that is 0.
     pub fn open(
         service: &WatchService,
         replica: Replica,
+        planned: RangeEpoch,
         who: &Identity,
         from: Option<Revision>,
         filter: &Filter,
@@ -562,6 +626,8 @@ impl Local {
         let allowed_by = service.authorizer.allow_watch(&replica, who, &filter.interval)?;
         let opened = replica.watch(filter.of_replica(from));
         let stream = opened.map_err(|error| watch_error(replica.options().range, error))?;
+        // The stream keeps the epoch at which it was registered, and ends at the next one.
+        compare_epochs(replica.options().range, stream.epoch(), planned)?;
         let (leadership, who, interval) =
             (Leadership::of(&replica), who.clone(), filter.interval.clone());
         let (stays, held) = (None, None);
@@ -586,7 +652,7 @@ impl Local {
 
     /// Whether the replica's content is known to differ, so that neither its events nor its
     /// progress count.
-    fn is_distrusted(&self) -> bool {
+    pub fn is_distrusted(&self) -> bool {
         self.has_dropped || self.replica.is_distrusted()
     }
 
@@ -598,7 +664,8 @@ impl Local {
     /// The header of what has been delivered up to `revision`, with the newest applied clock.
     pub fn header(&self, service: &WatchService, revision: Revision) -> Header {
         let clock_ms = self.replica.reader().point().clock_ms;
-        Header { revision, clock_ms, ..service.topology.header_of(&self.replica) }
+        let epoch = self.stream.epoch();
+        Header { epoch, revision, clock_ms, ..service.topology.header_of(&self.replica) }
     }
 
     /// Returns the next item, with the events that are ready after it. Asks the replica for
@@ -699,7 +766,7 @@ async fn disk_falls_silent(
     if let Some(stays) = stays {
         stays.wait().await;
     }
-    let anyone = Target { range, leader: None };
+    let anyone = Target::anywhere(range);
     while !service.topology.local.is_disk_silent() || service.router.any_host(&anyone).is_err() {
         holdfast_runtime::sleep(DISK_LOOK).await;
     }

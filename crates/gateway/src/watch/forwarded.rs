@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{NodeId, RangeId, Revision};
+use holdfast_model::{NodeId, RangeEpoch, RangeId, Revision};
 use holdfast_runtime::interval;
 use holdfast_wire::peer::v1::{ForwardWatchRequest, ForwardWatchResponse};
 use holdfast_wire::v1;
@@ -18,7 +18,7 @@ use super::arm::{ArmItem, Filter, Local};
 use crate::api::{ApiError, Call, Header};
 use crate::auth::Identity;
 use crate::convert;
-use crate::topology::not_hosted;
+use crate::topology::{Target, not_hosted};
 
 /// Interval at which the serving node reports the progress of a range without events.
 const FORWARDED_PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -38,13 +38,15 @@ pub(super) async fn open(
     service: &WatchService,
     call: &Call,
     node: NodeId,
-    range: RangeId,
+    target: &Target,
     from: Option<Revision>,
     filter: &Filter,
 ) -> Result<(Remote, Header), ApiError> {
     assert!(!call.direct, "a direct watch is forwarded");
+    let range = target.range;
     let request = ForwardWatchRequest {
         range_id: range.0,
+        epoch: target.planned.0,
         user: service.authorizer.vouched(&call.identity).to_owned(),
         token: call.identity.token().map(Bytes::copy_from_slice),
         start: filter.interval.start.clone(),
@@ -118,7 +120,7 @@ pub(crate) fn serve_forwarded(
         let from = (request.from_revision != 0).then_some(Revision(request.from_revision));
         let who = Identity::of_peer(&request.user, request.token.as_deref());
         let who = service.authorizer.caller_for_long(who, request.users_revision)?;
-        Local::open(&service, replica, &who, from, &filter_of(request))
+        Local::open(&service, replica, RangeEpoch(request.epoch), &who, from, &filter_of(request))
     });
     let (first, state) = match opened {
         Ok(mut local) => {
@@ -137,6 +139,14 @@ pub(crate) fn serve_forwarded(
         let answers = match local.next(&service, &mut None, &mut beat).await {
             Ok(ArmItem::Events { header, revisions }) => parts_of(&header, revisions),
             Ok(ArmItem::Progress { header }) => vec![answer(&header, Vec::new(), false)],
+            Err(error) if error.is_split() && !local.is_distrusted() => {
+                // Otherwise the halves of a quiet watch would need history that may be compacted.
+                let delivered = Revision(local.resume().0.saturating_sub(1));
+                let progress = answer(&local.header(&service, delivered), Vec::new(), false);
+                return Some((vec![progress, failed(&error)], None));
+            }
+            // Only an arm is divided, and this is a source.
+            Ok(ArmItem::Divided { .. }) => return None,
             Ok(ArmItem::Unled { error, .. } | ArmItem::Failed(error)) | Err(error) => {
                 return Some((vec![failed(&error)], None));
             }

@@ -5,6 +5,9 @@
 //! nor an event twice. The watch ends only if a gap cannot be avoided (compacted history, a range
 //! that is gone), with a token if that helps. Events are ordered only within a range.
 //!
+//! If a range splits, both halves continue at its revision. A revision from before the split that
+//! was not delivered yet then arrives in two items, one for each half.
+//!
 //! A range without a leader is silent and does not affect the others. The watch ends only if all
 //! ranges on this node are without a leader and no other node has sent anything recently: then this
 //! node itself is cut off.
@@ -18,13 +21,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, Stream, StreamExt};
 use holdfast_access::Interval;
 use holdfast_kv as kv;
-use holdfast_model::{KeyspaceId, RangeId, Revision, Span};
+use holdfast_model::{KeyspaceId, RangeId, Revision, Span, position};
 use holdfast_runtime::Deadline;
+use tokio::sync::watch::Receiver;
 
 use crate::admission::Admission;
 use crate::api::{ApiError, Call, Header, Items, Point, Watch, WatchItem};
@@ -32,9 +35,9 @@ use crate::auth::{Keys, Verb};
 use crate::forward::ForwardSender;
 use crate::limits::Limits;
 use crate::permissions::Authorizer;
-use crate::router::Router;
+use crate::router::{Router, fan_out};
 use crate::token::{Kind, SpanPosition, Token, fingerprint};
-use crate::topology::{Topology, keyspace_of};
+use crate::topology::{Part, Topology, keyspace_of, position_of_prefix};
 use crate::validation::Validator;
 use arm::{Arm, ArmItem, Filter, UNLED_AGAIN_MAX};
 
@@ -68,9 +71,9 @@ impl WatchService {
 }
 
 /// The beginning of a watch in one range.
+#[derive(Clone, Copy)]
 struct Begin {
-    range: RangeId,
-    span: Span,
+    part: Part,
     from: Option<Revision>,
 }
 
@@ -91,31 +94,58 @@ async fn open(
         let (keyspace, range) = (&request.keyspace, request.range);
         service.admission.find_range(&call, keyspace, range, ApiError::Invalid).await?;
     }
-    let question = question(&service, &call, &request)?;
-    let keyspace: Arc<str> = request.keyspace.as_str().into();
-    let arms = question.begins.iter().map(|begin| {
-        Arm::open(&service, &call, &keyspace, begin.range, begin.from, question.filter.clone())
-    });
+    let question = question(&service, &call, &request).await?;
+    let mut header = service.topology.plain_header();
+    let arms = match open_arms(&service, &call, &request.keyspace, &question).await {
+        Ok(arms) => arms,
+        // A caller without permission has no watch that could be cancelled.
+        Err(error) if error.is_about_caller() => return Err(error),
+        Err(error) => return Ok(refused(header, error, &request)),
+    };
+    if let [(_, only)] = arms.as_slice() {
+        header = *only;
+    }
     let mut sources = SelectAll::new();
     let mut delivered = Delivered::new(question.fingerprint, !request.no_tokens);
-    let mut header = service.topology.plain_header();
-    let single = question.begins.len() == 1;
-    for (begin, opened) in question.begins.iter().zip(join_all(arms).await) {
-        let (arm, arm_header) = match opened {
-            Ok(opened) => opened,
-            // A caller without permission has no watch that could be cancelled.
-            Err(error) if error.is_about_caller() => return Err(error),
-            Err(error) => return Ok(refused(header, error, &request)),
-        };
-        delivered.begin(begin.range, begin.span, arm.delivered());
-        if single {
-            header = arm_header;
-        }
+    delivered.is_compact = service.topology.has_compact_tokens(&request.keyspace);
+    for (arm, _) in arms {
+        delivered.begin(arm.part().range, arm.part().span, arm.delivered());
         sources.push(arm.items(request.progress.clone()));
     }
     let created = WatchItem::Created { header, resume_token: delivered.token() };
     let is_here = move |range| service.topology.voter(range).is_some();
-    Ok(stream::iter([created]).chain(merged(sources, delivered, is_here)).boxed())
+    Ok(stream::iter([created]).chain(merged(sources, delivered, request.progress, is_here)).boxed())
+}
+
+/// Opens the arms of a watch. A range that turns out to have split is replaced by its halves.
+async fn open_arms(
+    service: &Arc<WatchService>,
+    call: &Call,
+    keyspace: &str,
+    question: &Question,
+) -> Result<Vec<(Arm, Header)>, ApiError> {
+    let name: Arc<str> = keyspace.into();
+    let (mut begins, mut arms) = (question.begins.clone(), Vec::new());
+    while !begins.is_empty() {
+        let round = std::mem::take(&mut begins);
+        let opening = round.iter().map(|begin| {
+            Arm::open(service, call, &name, begin.part, begin.from, question.filter.clone())
+        });
+        let opening: Vec<_> = opening.collect();
+        let opened = fan_out(opening).await;
+        for (begin, opened) in round.into_iter().zip(opened) {
+            match opened {
+                Ok(opened) => arms.push(opened),
+                Err(error) => {
+                    let halves = service.topology.divide(keyspace, begin.part, &error);
+                    begins.extend(
+                        halves.ok_or(error)?.into_iter().map(|part| Begin { part, ..begin }),
+                    );
+                }
+            }
+        }
+    }
+    Ok(arms)
 }
 
 /// The stream of a watch that cannot begin although its request is valid. It is created and then
@@ -126,17 +156,23 @@ fn refused(header: Header, error: ApiError, request: &Watch) -> BoxStream<'stati
     stream::iter([created, WatchItem::Canceled { error, resume_token }]).boxed()
 }
 
-fn question(service: &WatchService, call: &Call, request: &Watch) -> Result<Question, ApiError> {
+async fn question(
+    service: &WatchService,
+    call: &Call,
+    request: &Watch,
+) -> Result<Question, ApiError> {
     let limits = &service.validator.limits;
     let interval = interval_of(limits, request)?;
     let keys = Keys::Interval { start: &interval.start, end: &interval.end };
     service.authorizer.allow(call, Verb::Watch, &request.keyspace, keys)?;
     let keyspace = &request.keyspace;
-    let one_key = !request.prefix && request.end.is_none();
-    let prefix: &[u8] = if request.end.is_some() { &[] } else { &request.key };
-    let ranges = service.topology.ranges_of_question(keyspace, request.range, prefix, one_key)?;
-    let map = service.topology.map.peek();
-    let fingerprint = fingerprint_of(keyspace_of(&map, keyspace)?.id, request);
+    let at = match (&request.end, request.prefix) {
+        (Some(_), _) => None,
+        (None, true) => position_of_prefix(&request.key),
+        (None, false) => Some(position(&request.key)),
+    };
+    let fingerprint =
+        fingerprint_of(keyspace_of(&service.topology.routes(), keyspace)?.id, request);
     let predecessors = || {
         service.topology.predecessors(keyspace).into_iter().map(|id| fingerprint_of(id, request))
     };
@@ -146,13 +182,10 @@ fn question(service: &WatchService, call: &Call, request: &Watch) -> Result<Ques
             Some(Token::decode_after_replacement(token, Kind::Watch, fingerprint, predecessors)?)
         }
     };
-    let found = ranges.iter().filter_map(|id| map.ranges.get(id));
-    let begins = found.map(|range| Begin {
-        range: range.id,
-        span: range.span,
-        from: first_revision(request.from, token.as_ref(), range.span),
-    });
-    let begins = begins.collect();
+    let parts = service.router.plan(call, keyspace, request.range, at, token.as_ref()).await?;
+    let begin =
+        |part: Part| Begin { part, from: first_revision(request.from, token.as_ref(), part.span) };
+    let begins = parts.into_iter().map(begin).collect();
     let filter = Filter {
         interval,
         previous: request.previous,
@@ -199,8 +232,8 @@ fn first_revision(from: Revision, token: Option<&Token>, span: Span) -> Option<R
         // A span that is not in the token belongs to a range that did not exist then, so that all
         // of its history is still to be delivered.
         Some(token) => {
-            let seen = token.seen.iter().find(|seen| seen.span.contains(span.start));
-            Some(Revision(seen.map_or(1, |seen| seen.point.revision.0 + 1)))
+            let seen = token.point_at(span.start);
+            Some(Revision(seen.map_or(1, |seen| seen.revision.0 + 1)))
         }
         None => (from.0 != 0).then_some(from),
     }
@@ -211,12 +244,14 @@ struct Delivered {
     fingerprint: u64,
     /// Whether the watch has resume tokens.
     has_tokens: bool,
+    /// Whether its tokens have the compact layout.
+    is_compact: bool,
     ranges: BTreeMap<RangeId, SpanPosition>,
 }
 
 impl Delivered {
     fn new(fingerprint: u64, has_tokens: bool) -> Self {
-        Self { fingerprint, has_tokens, ranges: BTreeMap::new() }
+        Self { fingerprint, has_tokens, is_compact: false, ranges: BTreeMap::new() }
     }
 
     fn begin(&mut self, range: RangeId, span: Span, revision: Revision) {
@@ -230,14 +265,24 @@ impl Delivered {
         }
     }
 
+    /// Replaces `range` by its halves, which have been delivered as far as it has.
+    fn divide(&mut self, range: RangeId, halves: &[Arm]) {
+        let Some(whole) = self.ranges.remove(&range) else { return };
+        self.is_compact = true;
+        for half in halves {
+            self.begin(half.part().range, half.part().span, whole.point.revision);
+        }
+    }
+
     /// Returns the resume token; empty if the watch has none.
     fn token(&self) -> Bytes {
         if !self.has_tokens {
             return Bytes::new();
         }
-        let seen = self.ranges.values().copied().collect();
+        let mut seen: Vec<_> = self.ranges.values().copied().collect();
+        seen.sort_unstable_by_key(|seen| seen.span.start);
         let fingerprint = self.fingerprint;
-        Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode()
+        Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode_as(self.is_compact)
     }
 }
 
@@ -286,13 +331,14 @@ impl Unled {
 fn merged(
     sources: SelectAll<BoxStream<'static, ArmItem>>,
     delivered: Delivered,
+    progress: Option<Receiver<u64>>,
     is_here: impl Fn(RangeId) -> bool + Send + Sync,
 ) -> impl Stream<Item = WatchItem> + Send {
     // In a box, because the state is moved several times for each item.
-    let state = Some(Box::new((sources, delivered, Unled::default(), is_here)));
+    let state = Some(Box::new((sources, delivered, Unled::default(), progress, is_here)));
     stream::unfold(state, |state| async move {
         let mut state = state?;
-        let (sources, delivered, unled, is_here) = &mut *state;
+        let (sources, delivered, unled, progress, is_here) = &mut *state;
         loop {
             let item = match sources.next().await? {
                 ArmItem::Events { header, revisions } => {
@@ -311,6 +357,11 @@ fn merged(
                     }
                     let resume_token = delivered.token();
                     return Some((WatchItem::Canceled { error, resume_token }, None));
+                }
+                ArmItem::Divided { range, halves } => {
+                    delivered.divide(range, &halves);
+                    sources.extend(halves.into_iter().map(|half| half.items(progress.clone())));
+                    continue;
                 }
                 ArmItem::Failed(error) => {
                     let resumable = !matches!(error, ApiError::Compacted { .. });
@@ -519,7 +570,7 @@ mod tests {
         });
         let led = events.chain(stream::pending()).boxed();
         let sources = [unled(1), led].into_iter().collect();
-        let mut items = std::pin::pin!(merged(sources, delivered(), |_| true));
+        let mut items = std::pin::pin!(merged(sources, delivered(), None, |_| true));
         let first = items.next().await.unwrap();
         assert!(matches!(first, WatchItem::Events { header, .. } if header.range == RangeId(2)));
         assert!(timeout(Duration::from_secs(30), items.next()).await.is_err());
@@ -535,7 +586,7 @@ mod tests {
         };
         let sources = [stream::unfold(10, told).boxed(), unled(1)].into_iter().collect();
         let hosted_here = |range| range == RangeId(1);
-        let mut items = std::pin::pin!(merged(sources, delivered(), hosted_here));
+        let mut items = std::pin::pin!(merged(sources, delivered(), None, hosted_here));
         for _ in 0..10 {
             assert!(matches!(items.next().await, Some(WatchItem::Events { .. })));
         }
@@ -546,7 +597,7 @@ mod tests {
         let hosted: [fn(RangeId) -> bool; 3] = [|_| true, |range| range == RangeId(1), |_| false];
         for is_here in hosted {
             let sources = [unled(1), unled(2)].into_iter().collect();
-            let mut items = std::pin::pin!(merged(sources, delivered(), is_here));
+            let mut items = std::pin::pin!(merged(sources, delivered(), None, is_here));
             let end = items.next().await.unwrap();
             assert!(matches!(end, WatchItem::Canceled { error: ApiError::NoQuorum(_), .. }));
             assert!(items.next().await.is_none());

@@ -16,18 +16,32 @@
 //!       from 1, and the number of events
 //!    4  the lower half of xxh3-64 of everything before, little-endian
 //! ```
+//!
+//! If the spans may split, a number of events would not say which of them each half has delivered.
+//! The events of a revision are then delivered in ring order, and the id has version 2:
+//! ```text
+//! size  field
+//!    1  version: 2
+//!    …  length of the gateway's token, and that token
+//!    …  for each span with a revision that was delivered in part: its place among the spans,
+//!       counted from 1, the number of events, and that revision. Unless the revision is 0, the
+//!       position of the last event follows in 8 bytes, and only events at that position count
+//!    4  the checksum
+//! ```
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use holdfast_gateway::api::{ApiError, WatchPosition};
 use holdfast_kv::{Event, RevisionEvents};
-use holdfast_model::{Revision, Span};
+use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
+use holdfast_model::{Revision, Span, position};
 use xxhash_rust::xxh3::xxh3_64;
 
 const VERSION: u8 = 1;
+const SPLITS_VERSION: u8 = 2;
 const CHECKSUM_BYTES: usize = 4;
 /// Maximum number of spans of a place, as in the tokens of the gateway.
-const SPANS_MAX: usize = 4_096;
+const SPANS_MAX: usize = RANGES_AFTER_SPLITS_MAX as usize;
 
 /// The changes of one span that were delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +49,16 @@ struct Reached {
     span: Span,
     /// Everything up to it was delivered.
     revision: Revision,
-    /// Events that were delivered of the next revision with any.
+    /// Events that were delivered of the next revision with any; with a `cut`, at its position.
     events: u32,
+    cut: Option<Cut>,
+}
+
+/// The last event that was delivered of a revision whose events are in ring order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Cut {
+    revision: Revision,
+    position: u64,
 }
 
 /// A place in a watch.
@@ -45,6 +67,7 @@ pub(super) struct Place {
     fingerprint: u64,
     /// In the order of the ring.
     reached: Vec<Reached>,
+    may_split: bool,
 }
 
 /// An event, and how far a span has come with it.
@@ -53,15 +76,15 @@ pub(super) struct Step {
     revision: Revision,
     /// Events of the revision so far; 0 = it is complete.
     events: u32,
+    cut: Option<Cut>,
 }
 
 impl Place {
     /// Reads the token of a watch that the gateway serves.
     pub fn of(token: &Bytes) -> Result<Self, ApiError> {
-        let WatchPosition { fingerprint, reached } = WatchPosition::of(token)?;
-        let reached =
-            reached.into_iter().map(|(span, revision)| Reached { span, revision, events: 0 });
-        Ok(Self { fingerprint, reached: reached.collect() })
+        let WatchPosition { fingerprint, reached, may_split } = WatchPosition::of(token)?;
+        let whole = |(span, revision)| Reached { span, revision, events: 0, cut: None };
+        Ok(Self { fingerprint, reached: reached.into_iter().map(whole).collect(), may_split })
     }
 
     /// Returns the number of ranges that the watch covers.
@@ -73,34 +96,59 @@ impl Place {
     /// which a part was delivered already.
     pub fn token(&self) -> Result<Bytes, ApiError> {
         let reached = self.reached.iter().map(|one| (one.span, one.revision)).collect();
-        WatchPosition { fingerprint: self.fingerprint, reached }.token()
+        WatchPosition { fingerprint: self.fingerprint, reached, may_split: self.may_split }.token()
     }
 
     /// Takes over from `earlier` which revisions were delivered in part. A span may have moved on:
     /// that counts for the next revision with events, whichever it is.
+    ///
+    /// Both halves of a span keep its cut. A mere number of events is lost in a split, so that
+    /// revision is delivered again from its beginning.
     pub fn continue_from(&mut self, earlier: &Self) {
         for part in earlier.reached.iter().filter(|part| part.events != 0) {
-            if let Some(one) = self.reached.iter_mut().find(|one| one.span == part.span) {
-                one.events = part.events;
+            let continues = |one: &&mut Reached| match part.cut {
+                Some(cut) => part.span.covers(one.span) && one.revision < cut.revision,
+                None => one.span == part.span,
+            };
+            for one in self.reached.iter_mut().filter(continues) {
+                (one.events, one.cut) = (part.events, part.cut);
             }
         }
     }
 
-    /// Returns the span that has moved between this place and the later one `next`.
-    pub fn moved(&self, next: &Self) -> Option<usize> {
+    /// Returns the span that has moved between this place and the later one `next`. Before that,
+    /// it divides the spans that have split meanwhile.
+    pub fn moved(&mut self, next: &Self) -> Option<usize> {
+        if !self.reached.iter().map(|one| one.span).eq(next.reached.iter().map(|one| one.span)) {
+            let mut divided = next.clone();
+            for one in &mut divided.reached {
+                let after = self.reached.partition_point(|old| old.span.start <= one.span.start);
+                let whole = after.checked_sub(1).and_then(|at| self.reached.get(at));
+                one.revision = whole.map_or(one.revision, |whole| whole.revision);
+            }
+            self.reach(divided);
+        }
         let pairs = self.reached.iter().zip(&next.reached);
         pairs.enumerate().find(|(_, (old, new))| old.revision < new.revision).map(|(at, _)| at)
     }
 
     /// Returns the events of `revisions`, all of span `at`, that were not delivered yet.
     pub fn steps(&self, at: usize, revisions: Vec<RevisionEvents>) -> Vec<Step> {
-        let mut skipped = self.reached.get(at).map_or(0, |one| one.events);
+        let (mut skipped, cut) =
+            self.reached.get(at).map_or((0, None), |one| (one.events, one.cut));
         let mut steps = Vec::new();
-        for RevisionEvents { revision, events } in revisions {
+        for changes in revisions {
+            // A revision that was delivered in part keeps the order in which it began.
+            if cut.is_some() || self.may_split && skipped == 0 {
+                let cut = cut.filter(|cut| cut.revision == changes.revision);
+                steps.extend(in_ring_order(changes, cut.map(|cut| (cut.position, skipped))));
+                continue;
+            }
+            let RevisionEvents { revision, events } = changes;
             let count = u32::try_from(events.len()).unwrap_or(u32::MAX);
             for (number, event) in (1..).zip(events).filter(|(number, _)| *number > skipped) {
                 let events = if number == count { 0 } else { number };
-                steps.push(Step { event, revision, events });
+                steps.push(Step { event, revision, events, cut: None });
             }
             skipped = 0;
         }
@@ -110,7 +158,7 @@ impl Place {
     /// Moves span `at` behind the event of `step`.
     pub fn pass(&mut self, at: usize, step: &Step) {
         if let Some(one) = self.reached.get_mut(at) {
-            one.events = step.events;
+            (one.events, one.cut) = (step.events, step.cut);
             if step.events == 0 {
                 one.revision = step.revision;
             }
@@ -120,7 +168,7 @@ impl Place {
     /// Records that a revision of span `at` was delivered to its end, however many events it had.
     pub fn finish(&mut self, at: usize) {
         if let Some(one) = self.reached.get_mut(at) {
-            one.events = 0;
+            (one.events, one.cut) = (0, None);
         }
     }
 
@@ -133,6 +181,49 @@ impl Place {
 
     /// Returns the id of this place.
     pub fn id(&self) -> String {
+        let mut bytes = self.bytes_for_splits().unwrap_or_else(|| self.bytes());
+        let sum = checksum(&bytes);
+        bytes.extend(sum);
+        BASE64_URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    /// Returns the bytes of version 2; `None` if version 1 serves.
+    fn bytes_for_splits(&self) -> Option<Vec<u8>> {
+        if !self.may_split && self.reached.iter().all(|one| one.cut.is_none()) {
+            return None;
+        }
+        let token = self.token().ok()?;
+        let mut bytes = vec![SPLITS_VERSION];
+        put(&mut bytes, token.len() as u64);
+        bytes.extend_from_slice(&token);
+        for (at, one) in (1..).zip(&self.reached).filter(|(_, one)| one.events != 0) {
+            put(&mut bytes, at);
+            put(&mut bytes, one.events.into());
+            put(&mut bytes, one.cut.map_or(0, |cut| cut.revision.0));
+            bytes.extend(one.cut.iter().flat_map(|cut| cut.position.to_le_bytes()));
+        }
+        Some(bytes)
+    }
+
+    /// Reads what follows the version in [`Place::bytes_for_splits`].
+    fn from_bytes_for_splits(mut rest: &[u8]) -> Option<Self> {
+        let length = usize::try_from(take(&mut rest)?).ok()?;
+        let (token, mut rest) = rest.split_at_checked(length)?;
+        let mut place = Self::of(&Bytes::copy_from_slice(token)).ok()?;
+        while !rest.is_empty() {
+            let at = usize::try_from(take(&mut rest)?).ok()?.checked_sub(1)?;
+            let one = place.reached.get_mut(at)?;
+            one.events = u32::try_from(take(&mut rest)?).ok()?;
+            one.cut = match take(&mut rest)? {
+                0 => None,
+                revision => Some(Cut { revision: Revision(revision), position: word(&mut rest)? }),
+            };
+        }
+        Some(place)
+    }
+
+    /// Returns the bytes of version 1.
+    fn bytes(&self) -> Vec<u8> {
         let spans: Vec<Span> = self.reached.iter().map(|one| one.span).collect();
         let is_even = even_spans(spans.len()).is_some_and(|even| even == spans);
         let mut bytes = Vec::with_capacity(16 + 4 * spans.len());
@@ -148,9 +239,7 @@ impl Place {
             put(&mut bytes, at);
             put(&mut bytes, one.events.into());
         }
-        let sum = checksum(&bytes);
-        bytes.extend(sum);
-        BASE64_URL_SAFE_NO_PAD.encode(bytes)
+        bytes
     }
 
     /// Reads an id; `None` if it was cut or changed.
@@ -161,6 +250,9 @@ impl Place {
             return None;
         }
         let (version, mut rest) = body.split_first()?;
+        if *version == SPLITS_VERSION {
+            return Self::from_bytes_for_splits(rest);
+        }
         let fingerprint = word(&mut rest).filter(|_| *version == VERSION)?;
         let head = take(&mut rest)?;
         let count = usize::try_from(head / 2).ok().filter(|count| *count <= SPANS_MAX)?;
@@ -173,14 +265,40 @@ impl Place {
         };
         let mut reached = Vec::with_capacity(count);
         for span in spans {
-            reached.push(Reached { span, revision: Revision(take(&mut rest)?), events: 0 });
+            reached.push(Reached {
+                span,
+                revision: Revision(take(&mut rest)?),
+                events: 0,
+                cut: None,
+            });
         }
         while !rest.is_empty() {
             let at = usize::try_from(take(&mut rest)?).ok()?.checked_sub(1)?;
             reached.get_mut(at)?.events = u32::try_from(take(&mut rest)?).ok()?;
         }
-        Some(Self { fingerprint, reached })
+        Some(Self { fingerprint, reached, may_split: false })
     }
+}
+
+/// Returns the events of one revision by position; those of one `{tag}` keep their order. Leaves
+/// out what was delivered: everything up to a position and a number of events there.
+fn in_ring_order(changes: RevisionEvents, delivered: Option<(u64, u32)>) -> Vec<Step> {
+    let RevisionEvents { revision, events } = changes;
+    let mut placed: Vec<_> =
+        events.into_iter().map(|one| (position(&one.entry.key), one)).collect();
+    placed.sort_by_key(|(position, _)| *position);
+    let (mut last, mut steps) = ((0, 0), Vec::new());
+    for (position, event) in placed {
+        last = (position, if position == last.0 { last.1 + 1 } else { 1 });
+        if Some(last) > delivered {
+            let cut = Some(Cut { revision, position });
+            steps.push(Step { event, revision, events: last.1, cut });
+        }
+    }
+    if let Some(step) = steps.last_mut() {
+        (step.events, step.cut) = (0, None);
+    }
+    steps
 }
 
 /// Returns `count` equal parts of the ring; `None` if it cannot be split so.
@@ -232,9 +350,9 @@ mod tests {
     fn place(spans: Vec<Span>) -> Place {
         let reached = (1..).zip(spans).map(|(at, span)| {
             let events = if at == 2 { 300 } else { 0 };
-            Reached { span, revision: Revision(at * 1_000_000), events }
+            Reached { span, revision: Revision(at * 1_000_000), events, cut: None }
         });
-        Place { fingerprint: u64::MAX - 7, reached: reached.collect() }
+        Place { may_split: false, fingerprint: u64::MAX - 7, reached: reached.collect() }
     }
 
     #[test]
@@ -283,8 +401,10 @@ mod tests {
     #[test]
     fn a_watch_that_continues_after_any_event_repeats_and_misses_none() {
         let spans = Span::split_ring(2);
-        let begin = |span: &Span| Reached { span: *span, revision: Revision(4), events: 0 };
-        let begin = Place { fingerprint: 1, reached: spans.iter().map(begin).collect() };
+        let begin =
+            |span: &Span| Reached { span: *span, revision: Revision(4), events: 0, cut: None };
+        let begin =
+            Place { may_split: false, fingerprint: 1, reached: spans.iter().map(begin).collect() };
         let all = || vec![revision(5, 1), revision(7, 3), revision(9, 2)];
         let whole: Vec<_> = begin.steps(1, all()).into_iter().map(|step| step.event).collect();
         for broken_after in 0..=whole.len() {
@@ -305,6 +425,40 @@ mod tests {
     }
 
     #[test]
+    fn revision_that_was_delivered_in_part_continues_in_both_halves_of_a_split() {
+        let at = |spans: &[Span], revisions: [u64; 2]| {
+            let reached = spans.iter().copied().zip(revisions.map(Revision)).collect();
+            let position = WatchPosition { fingerprint: 1, reached, may_split: true };
+            Place::of(&position.token().unwrap()).unwrap()
+        };
+        let (begin, halves) = (at(&[Span::ALL], [4, 0]), Span::split_ring(2));
+        let all = || vec![revision(7, 9), revision(9, 4)];
+        let name = |step: &Step| (step.revision, step.event.entry.key.clone());
+        let mut whole: Vec<_> = begin.steps(0, all()).iter().map(name).collect();
+        whole.sort();
+        for broken_after in 0..9 {
+            let (mut place, mut delivered) = (begin.clone(), Vec::new());
+            for step in begin.steps(0, all()).iter().take(broken_after) {
+                place.pass(0, step);
+                delivered.push(name(step));
+            }
+            let mut place = Place::from_id(&place.id()).unwrap();
+            for (half, revisions) in [(1, [4, 9]), (0, [9, 9])] {
+                let (next, mut changes) = (at(&halves, revisions), all());
+                for one in &mut changes {
+                    one.events.retain(|event| halves[half].contains(position(&event.entry.key)));
+                }
+                assert_eq!(place.moved(&next), Some(half));
+                delivered.extend(place.steps(half, changes).iter().map(name));
+                place.finish(half);
+                place.reach(next);
+            }
+            delivered.sort();
+            assert_eq!(delivered, whole, "after {broken_after} events");
+        }
+    }
+
+    #[test]
     fn another_span_that_moves_leaves_a_revision_half_delivered() {
         let mut place = place(Span::split_ring(4));
         let mut next = place.clone();
@@ -319,10 +473,18 @@ mod tests {
     #[test]
     fn a_node_that_catches_up_does_not_repeat_what_was_delivered() {
         let spans = Span::split_ring(2);
-        let reached = |revision, events| Reached { span: spans[1], revision, events };
-        let first = Reached { span: spans[0], revision: Revision(1), events: 0 };
-        let at = |revision| Place { fingerprint: 1, reached: vec![first, reached(revision, 0)] };
-        let mut place = Place { fingerprint: 1, reached: vec![first, reached(Revision(4), 2)] };
+        let reached = |revision, events| Reached { span: spans[1], revision, events, cut: None };
+        let first = Reached { span: spans[0], revision: Revision(1), events: 0, cut: None };
+        let at = |revision| Place {
+            may_split: false,
+            fingerprint: 1,
+            reached: vec![first, reached(revision, 0)],
+        };
+        let mut place = Place {
+            may_split: false,
+            fingerprint: 1,
+            reached: vec![first, reached(Revision(4), 2)],
+        };
         // It reports the revisions 5 and 6, in which no watched key was changed, before it has 7.
         place.reach(at(Revision(6)));
         let steps = place.steps(1, vec![revision(7, 3), revision(9, 1)]);

@@ -82,12 +82,13 @@ async fn next_events(
 ) -> Result<Events, ApiError> {
     let look = until.max(Deadline::after(LOOK_MAX));
     let mut reported = BTreeSet::new();
-    let behind = if question.start == Start::Now { 0 } else { source.place.ranges() };
+    // A split adds a range that has to report.
+    let behind = |place: &Place| if question.start == Start::Now { 0 } else { place.ranges() };
     let mut events = Events::default();
     while !events.is_full() {
         // Changes that are ready are told together.
         let item = match events.count {
-            _ if reported.len() < behind => look.limit(source.next()).await.ok(),
+            _ if reported.len() < behind(&source.place) => look.limit(source.next()).await.ok(),
             0 => until.limit(source.next()).await.ok(),
             _ => source.next().now_or_never(),
         };
@@ -108,7 +109,7 @@ async fn next_events(
             Some(Err(error)) => return Err(error),
         }
     }
-    events.more = events.is_full() || reported.len() < behind;
+    events.more = events.is_full() || reported.len() < behind(&source.place);
     Ok(events)
 }
 
@@ -155,7 +156,7 @@ mod tests {
     /// Returns the token of a watch of one range that has delivered everything up to `revision`.
     fn token(revision: u64) -> Bytes {
         let reached = vec![(Span::ALL, Revision(revision))];
-        WatchPosition { fingerprint: 1, reached }.token().unwrap()
+        WatchPosition { fingerprint: 1, reached, may_split: false }.token().unwrap()
     }
 
     /// Asks for the changes from revision 5 on, without waiting, of a watch that takes `time` for

@@ -9,7 +9,7 @@
 //! ```text
 //! offset  size  field
 //!      0     1  magic: 0x48
-//!      1     1  version: 1
+//!      1     1  version: 1 or 2
 //!      2     1  kind: 1 = scan, 2 = watch
 //!      3     1  reserved: 0
 //!      4     8  fingerprint of the request
@@ -19,6 +19,11 @@
 //!      …    32  per span: start 8, end 8 (0 = top of the ring), revision 8, clock in ms 8
 //!      …     8  xxh3-64 of everything before, seed 0x686f_6c64
 //! ```
+//!
+//! Version 2 differs only in the spans, whose layout is in [`compact`]. It is issued for keyspaces
+//! that may split, which no node of an earlier release serves.
+
+mod compact;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_access::Interval;
@@ -31,14 +36,15 @@ use crate::limits::at_most;
 
 const MAGIC: u8 = 0x48;
 const VERSION: u8 = 1;
+const COMPACT_VERSION: u8 = 2;
 const SEED: u64 = 0x686f_6c64;
 const HEAD_BYTES: usize = 16;
 const SPAN_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 8;
 const DAMAGED: &str = "the resume token is corrupt";
 const NO_KEY: u16 = u16::MAX;
-/// Maximum number of spans of a token: the most ranges a keyspace can have, split generously.
-const SPANS_MAX: usize = 4_096;
+/// Maximum number of spans of a token: the most ranges a keyspace can have.
+const SPANS_MAX: usize = limits::RANGES_AFTER_SPLITS_MAX as usize;
 
 /// The kind of request that a token belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +74,8 @@ pub struct WatchPosition {
     pub fingerprint: u64,
     /// Spans in the order of the ring, each with the revision up to which everything was delivered.
     pub reached: Vec<(Span, Revision)>,
+    /// Whether the spans may split. The token then takes only a few bytes for each.
+    pub may_split: bool,
 }
 
 impl WatchPosition {
@@ -76,12 +84,13 @@ impl WatchPosition {
     /// # Errors
     /// [`ApiError::Malformed`].
     pub fn of(token: &Bytes) -> Result<Self, ApiError> {
+        let may_split = token.get(1) == Some(&COMPACT_VERSION);
         let token = Token::parse(token).filter(|token| token.kind == Kind::Watch);
         let token = token.ok_or_else(|| ApiError::Malformed(DAMAGED.into()))?;
         let mut reached: Vec<_> =
             token.seen.iter().map(|seen| (seen.span, seen.point.revision)).collect();
         reached.sort_unstable();
-        Ok(Self { fingerprint: token.fingerprint, reached })
+        Ok(Self { fingerprint: token.fingerprint, reached, may_split })
     }
 
     /// Returns the resume token of this position.
@@ -96,7 +105,7 @@ impl WatchPosition {
         };
         let seen = self.reached.iter().map(seen).collect();
         let fingerprint = self.fingerprint;
-        Ok(Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode())
+        Ok(Token { kind: Kind::Watch, fingerprint, last_key: None, seen }.encode_as(self.may_split))
     }
 }
 
@@ -109,7 +118,7 @@ pub(crate) struct Token {
     pub fingerprint: u64,
     /// Scan: the last key that was delivered, if any.
     pub last_key: Option<Bytes>,
-    /// The position in every span.
+    /// The position in every span; in ring order if the token was decoded.
     pub seen: Vec<SpanPosition>,
 }
 
@@ -125,13 +134,31 @@ pub(crate) fn fingerprint(parts: &[&[u8]]) -> u64 {
 }
 
 impl Token {
-    /// Encodes the token for a client.
+    /// Returns the point of the span that contains `position`, in a decoded token.
+    pub fn point_at(&self, position: u64) -> Option<Point> {
+        let after = self.seen.partition_point(|seen| seen.span.start <= position);
+        let seen = self.seen.get(after.checked_sub(1)?)?;
+        seen.span.contains(position).then_some(seen.point)
+    }
+
+    /// Encodes the token in version 1.
+    #[cfg(test)]
     pub fn encode(&self) -> Bytes {
+        self.encode_as(false)
+    }
+
+    /// Encodes the token for a client: in version 2 if `is_compact` and its spans allow that.
+    pub fn encode_as(&self, is_compact: bool) -> Bytes {
         assert!(self.seen.len() <= SPANS_MAX, "{} spans in a token", self.seen.len());
+        let compact = if is_compact { compact::encode(&self.seen) } else { None };
+        let (version, span_bytes) = match &compact {
+            Some(spans) => (COMPACT_VERSION, spans.len()),
+            None => (VERSION, self.seen.len() * SPAN_BYTES),
+        };
         let key = self.last_key.as_deref().unwrap_or_default();
-        let length = HEAD_BYTES + key.len() + self.seen.len() * SPAN_BYTES + CHECKSUM_BYTES;
+        let length = HEAD_BYTES + key.len() + span_bytes + CHECKSUM_BYTES;
         let mut buffer = BytesMut::with_capacity(length);
-        buffer.put_slice(&[MAGIC, VERSION, self.kind as u8, 0]);
+        buffer.put_slice(&[MAGIC, version, self.kind as u8, 0]);
         buffer.put_u64_le(self.fingerprint);
         buffer.put_u16_le(match &self.last_key {
             Some(key) => u16::try_from(key.len()).unwrap_or(NO_KEY),
@@ -139,7 +166,8 @@ impl Token {
         });
         buffer.put_u16_le(u16::try_from(self.seen.len()).unwrap_or(u16::MAX));
         buffer.put_slice(key);
-        for seen in &self.seen {
+        buffer.put_slice(compact.as_deref().unwrap_or_default());
+        for seen in self.seen.iter().filter(|_| compact.is_none()) {
             buffer.put_u64_le(seen.span.start);
             buffer.put_u64_le(seen.span.end);
             buffer.put_u64_le(seen.point.revision.0);
@@ -205,7 +233,7 @@ impl Token {
         if xxh3_64_with_seed(bytes.get(..body)?, SEED) != checksum {
             return None;
         }
-        if bytes.get(..2)? != [MAGIC, VERSION] || bytes.get(3)? != &0 {
+        if bytes.first()? != &MAGIC || bytes.get(3)? != &0 {
             return None;
         }
         let kind = match bytes.get(2)? {
@@ -217,14 +245,24 @@ impl Token {
         let spans = usize::from(u16::from_le_bytes(bytes.get(14..16)?.try_into().ok()?));
         let key_bytes = if key_length == NO_KEY { 0 } else { usize::from(key_length) };
         let first = HEAD_BYTES + key_bytes;
-        let fits = first + spans * SPAN_BYTES == body && spans <= SPANS_MAX;
+        let fits = first <= body && spans <= SPANS_MAX;
         if !fits || key_bytes > limits::KEY_BYTES_MAX {
             return None;
         }
         let last_key = (key_length != NO_KEY).then(|| bytes.slice(HEAD_BYTES..first));
-        let seen = (0..spans)
-            .map(|index| read_seen(bytes, first + index * SPAN_BYTES))
-            .collect::<Option<Vec<_>>>()?;
+        let mut seen = match *bytes.get(1)? {
+            VERSION if first + spans * SPAN_BYTES == body => (0..spans)
+                .map(|index| read_seen(bytes, first + index * SPAN_BYTES))
+                .collect::<Option<Vec<_>>>()?,
+            COMPACT_VERSION => compact::decode(bytes.get(first..body)?, spans)?,
+            _ => return None,
+        };
+        seen.sort_unstable_by_key(|seen| seen.span.start);
+        // No request has two points for one position.
+        let are_apart = |a: &SpanPosition, b: &SpanPosition| !a.span.contains(b.span.start);
+        if !seen.is_sorted_by(are_apart) {
+            return None;
+        }
         Some(Self { kind, fingerprint: word(bytes, 4)?, last_key, seen })
     }
 }
@@ -327,8 +365,15 @@ mod tests {
     }
 
     #[test]
+    fn version_2_keeps_its_bytes_and_decodes_like_version_1() {
+        let bytes = token().encode_as(true);
+        assert_eq!(bytes, include_bytes!("../../tests/golden/resume_token_v2.bin").as_slice());
+        assert_eq!(Token::parse(&bytes), Some(token()));
+    }
+
+    #[test]
     fn the_bytes_of_version_1_stay_what_they_are() {
-        let golden = include_bytes!("../tests/golden/resume_token_v1.bin");
+        let golden = include_bytes!("../../tests/golden/resume_token_v1.bin");
         assert_eq!(token().encode(), golden.as_slice());
     }
 }

@@ -1,0 +1,136 @@
+//! Transactions, whose keys must all be in one range.
+//!
+//! A keyspace that may split accepts what one with eight ranges accepts, also while it has fewer.
+//! So a transaction does not work only because the keyspace is still small.
+
+use holdfast_kv as kv;
+use holdfast_kv::command::{Txn, TxnOperation};
+use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
+use holdfast_model::position;
+
+use super::KvService;
+use crate::api::{Answer, ApiError, Call, SessionTag};
+use crate::auth::Keys;
+use crate::permissions::{access_of, keys};
+use crate::topology::Locator;
+
+/// Longest part of a key that an error message shows.
+const QUOTED_BYTES_MAX: usize = 64;
+/// The shift that turns a position into the number of its eighth of the ring.
+const EIGHTH_SHIFT: u32 = u64::BITS - RANGES_PER_KEYSPACE_DEFAULT.ilog2();
+
+/// The reason why no range can run a transaction.
+struct Unplaced {
+    error: ApiError,
+    /// The position of its first key, if an earlier attempt may have had all keys in one range.
+    parted_at: Option<u64>,
+}
+
+impl KvService {
+    /// Runs `operation`, a transaction that the caller is permitted.
+    pub(super) async fn transact(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        operation: kv::Operation,
+        session: Option<SessionTag>,
+    ) -> Result<Answer<kv::Outcome>, ApiError> {
+        let kv::Operation::Txn(txn) = &operation else {
+            return Err(ApiError::Internal("the operation is not a transaction".into()));
+        };
+        let unplaced = match self.place_of_txn(keyspace, txn) {
+            Ok(place) => {
+                match self.router.execute_operation(call, place, session, operation.clone()).await {
+                    Ok((header, value)) => return Ok(Answer { header, value }),
+                    Err(error) if error.is_split() => {
+                        self.place_of_txn(keyspace, txn).err().ok_or(error)?
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            Err(unplaced) => unplaced,
+        };
+        if let (Some(session), Some(position)) = (session, unplaced.parted_at) {
+            let place = Locator::Position { keyspace, position };
+            // Both halves have inherited the result of an attempt that ran before the split.
+            let recalled = Box::pin(self.router.recall(call, place, session, operation)).await?;
+            if let Some((header, value)) = recalled {
+                return Ok(Answer { header, value });
+            }
+        }
+        Err(unplaced.error)
+    }
+
+    /// Returns the place of a transaction. All of its keys must be in the range of the first one.
+    fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
+        let mut named = Named::default();
+        named.collect(txn);
+        // An interval covers only the keys of the transaction's own range; it determines the range
+        // only if there is no single key.
+        let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
+        let Some(&first) = keys.first() else {
+            let error = ApiError::Invalid("transaction must refer to at least one key".into());
+            return Err(Unplaced { error, parted_at: None });
+        };
+        let at = position(first);
+        let map = self.topology.routes();
+        let range = map.lookup(keyspace, at).ok();
+        let may_split = map.keyspace(keyspace).is_ok_and(|of| of.splits.may_split());
+        let (mut low, mut high) = (at, at);
+        for other in keys.iter().skip(1) {
+            let other_at = position(other);
+            let is_outside = range.is_some_and(|range| !range.span.contains(other_at));
+            if is_outside || may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
+                let why = if is_outside { "are in" } else { "can be split into" };
+                let error = ApiError::Invalid(format!(
+                    "transaction keys {} and {} {why} different ranges; give them the same {{tag}}",
+                    quoted(first),
+                    quoted(other)
+                ));
+                let has_split = range.is_some_and(|range| range.epoch.0 > 1);
+                let is_parted = has_split && is_outside && !named.keys.is_empty();
+                return Err(Unplaced { error, parted_at: is_parted.then_some(at) });
+            }
+            (low, high) = (low.min(other_at), high.max(other_at));
+        }
+        Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
+    }
+}
+
+/// The keys that a transaction names.
+#[derive(Default)]
+struct Named<'a> {
+    keys: Vec<&'a [u8]>,
+    /// The first keys of intervals.
+    intervals: Vec<&'a [u8]>,
+}
+
+impl<'a> Named<'a> {
+    fn collect(&mut self, txn: &'a Txn) {
+        for compare in &txn.compares {
+            self.add(keys(&compare.key, &compare.end));
+        }
+        for step in txn.success.iter().chain(&txn.failure) {
+            match &step.operation {
+                Some(TxnOperation::Txn(nested)) => self.collect(nested),
+                Some(operation) => self.add(access_of(operation).1),
+                None => {}
+            }
+        }
+    }
+
+    fn add(&mut self, keys: Keys<'a>) {
+        match keys {
+            Keys::One(key) => self.keys.push(key.as_ref()),
+            Keys::Interval { start, .. } => self.intervals.push(start.as_ref()),
+            Keys::None => {}
+        }
+    }
+}
+
+/// Formats a key for an error message, truncated to [`QUOTED_BYTES_MAX`].
+fn quoted(key: &[u8]) -> String {
+    let shown = key.get(..QUOTED_BYTES_MAX).unwrap_or(key);
+    let rest = if shown.len() < key.len() { "…" } else { "" };
+    format!("\"{}{rest}\"", shown.escape_ascii())
+}

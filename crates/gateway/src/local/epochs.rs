@@ -1,0 +1,67 @@
+//! The rule that a replica serves a planned request only at the epoch that it was planned for.
+//!
+//! At a later epoch the response would lack the upper half. At an earlier one it would include keys
+//! that the request also gets from the child.
+
+use std::time::Duration;
+
+use holdfast_env::defect;
+use holdfast_model::{RangeEpoch, RangeId};
+use holdfast_replica::Replica;
+use holdfast_runtime::Deadline;
+
+use crate::api::ApiError;
+use crate::topology::epoch_of;
+
+/// Time that a read waits for this node's replica to apply a split, before another one is asked.
+const SPLIT_WAIT: Duration = Duration::from_millis(200);
+
+/// Waits a moment for `replica` to reach `planned`. [`check_epoch`] finds out whether it has.
+pub(super) async fn await_epoch(replica: &Replica, planned: RangeEpoch, deadline: Deadline) {
+    if epoch_of(replica) < planned && !defect!(OLDER_EPOCH_SERVED) {
+        let until = Deadline::after(SPLIT_WAIT.min(deadline.remaining() / 2));
+        let _ = replica.await_epoch(planned, until).await;
+    }
+}
+
+/// Returns the epoch of `replica`, if it may serve a request that was planned for `planned`; 0
+/// stands for a request that names single keys.
+pub(super) fn check_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
+    let epoch = epoch_of(replica);
+    compare_epochs(replica.options().range, epoch, planned).map(|()| epoch)
+}
+
+/// Checks that a replica of `range` at `epoch` may serve a request that was planned for `planned`.
+pub(crate) fn compare_epochs(
+    range: RangeId,
+    epoch: RangeEpoch,
+    planned: RangeEpoch,
+) -> Result<(), ApiError> {
+    let lacks = |what| format!("this node's replica of range {} has not {what} yet", range.0);
+    if epoch.0 == 0 {
+        return Err(ApiError::NotHere(lacks("received its data")));
+    }
+    if epoch < planned && !defect!(OLDER_EPOCH_SERVED) {
+        return Err(ApiError::NotHere(lacks("applied its last split")));
+    }
+    if planned.0 != 0 && epoch > planned && !defect!(NEWER_EPOCH_SERVED) {
+        return Err(ApiError::Split { epoch });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planned_request_is_served_only_at_its_epoch_and_none_by_an_empty_replica() {
+        let at =
+            |epoch, planned| compare_epochs(RangeId(1), RangeEpoch(epoch), RangeEpoch(planned));
+        assert_eq!((at(2, 2), at(2, 0)), (Ok(()), Ok(())));
+        assert_eq!(at(3, 2), Err(ApiError::Split { epoch: RangeEpoch(3) }));
+        for (epoch, planned) in [(1, 2), (0, 2), (0, 0)] {
+            assert!(matches!(at(epoch, planned), Err(ApiError::NotHere(_))), "{epoch} {planned}");
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Requests that meet a split: learning of it from replicas, and continuing in both halves.
+//!
+//! Invariants:
+//! * Only a request that was refused is divided, so nothing is executed twice.
+//! * The position in a token is never applied to a span that is wider than its own, unless the
+//!   range confirms that it has not split.
+
+use futures_util::future::join_all;
+use holdfast_env::defect;
+use holdfast_kv as kv;
+use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
+use holdfast_model::{RangeEpoch, RangeId, Span};
+use holdfast_runtime::few_at_once;
+
+use super::{Backoff, Router};
+use crate::api::{ApiError, Call, Header, SessionTag};
+use crate::auth::Identity;
+use crate::query::{Proposed, Query, ReadAnswer, ReadSpec};
+use crate::token::Token;
+use crate::topology::{Locator, Part, Subject, Target};
+
+/// Ranges that one request asks at the same time, as long as they respond.
+const RANGES_AT_ONCE: usize = RANGES_PER_KEYSPACE_MAX as usize;
+
+/// Runs one request for each of many ranges, and returns the results in their order.
+pub(crate) async fn fan_out<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
+    if requests.len() <= RANGES_AT_ONCE {
+        return join_all(requests).await;
+    }
+    let numbered = |(index, request): (usize, F)| async move { (index, request.await) };
+    let requests: Vec<_> = requests.into_iter().enumerate().map(numbered).collect();
+    // Many ranges may have no leader, and the others must be reached in time.
+    let more = |most: usize| most.saturating_mul(2);
+    let mut results = few_at_once(requests.into_iter(), RANGES_AT_ONCE, more).await;
+    results.sort_unstable_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+impl Router {
+    /// Records the epoch of a response. Cost: one comparison unless the range has split.
+    pub(super) fn note_epoch(&self, target: &Target, epoch: RangeEpoch) {
+        if epoch > target.epoch {
+            self.topology.map.routes.report(target.range, epoch);
+        }
+    }
+
+    /// Records the split that `error` of a replica of `range` may report, and returns the error.
+    pub(crate) fn note_refusal(&self, range: RangeId, error: ApiError) -> ApiError {
+        if let ApiError::Split { epoch } = error {
+            self.topology.map.routes.report(range, epoch);
+        }
+        error
+    }
+
+    /// Records the epochs in the results of a command.
+    pub(super) fn note_outcomes(&self, target: &Target, proposed: &Proposed) {
+        self.note_epoch(target, proposed.header.epoch);
+        for item in &proposed.items {
+            if let Err(ApiError::Split { epoch }) = item {
+                self.note_epoch(target, *epoch);
+            }
+        }
+    }
+
+    /// Reports a session that a new child does not know as a split. A client with an older map has
+    /// opened it at the parent, and would do so with every further ID unless it refreshes its map.
+    pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
+        let epoch = proposed.header.epoch;
+        for item in &mut proposed.items {
+            if matches!(item, Err(ApiError::SessionExpired))
+                && self.topology.map.routes.is_new_child(range)
+                && !defect!(EXPIRED_AT_ONCE)
+            {
+                *item = Err(ApiError::Split { epoch });
+            }
+        }
+    }
+
+    /// Returns the range of `place`. Waits for a newer map if that range is known to have split.
+    pub(crate) async fn current_range(
+        &self,
+        call: &Call,
+        place: Locator<'_>,
+    ) -> Result<RangeId, ApiError> {
+        let mut backoff = Backoff::new(call.deadline);
+        loop {
+            let range = self.topology.resolve(place)?.range;
+            let Some(epoch) = self.topology.map.routes.missed_epoch(range) else {
+                return Ok(range);
+            };
+            self.again(call, &mut backoff, ApiError::Split { epoch }).await?;
+        }
+    }
+
+    /// Returns the parts of a scan or watch of the range `named`, or else of `position`, or else of
+    /// all ranges. With a token, a named range stands for the spans in the token.
+    pub(crate) async fn plan(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        named: RangeId,
+        position: Option<u64>,
+        token: Option<&Token>,
+    ) -> Result<Vec<Part>, ApiError> {
+        let seen = token.map(|token| token.seen.as_slice()).unwrap_or_default();
+        let mut spans: Vec<Span> = seen.iter().map(|seen| seen.span).collect();
+        let mut subject = Subject::Span;
+        if named.0 != 0 && spans.is_empty() {
+            spans.push(self.topology.span_of(keyspace, named)?);
+            subject = Subject::Range(named);
+        }
+        if self.topology.range_across(keyspace, &spans).is_some() && !defect!(TOKEN_FITTED_TO_MAP) {
+            // In a box, because it is rare.
+            Box::pin(self.await_borders(call, keyspace, &spans)).await?;
+        }
+        if named.0 == 0 {
+            return self.topology.ranges_at(keyspace, position);
+        }
+        let mut parts = Vec::new();
+        for span in spans {
+            parts.extend(self.topology.parts_within(keyspace, span, subject)?);
+        }
+        match parts.is_empty() {
+            true => Err(ApiError::NotHere(format!("range {} does not exist any more", named.0))),
+            false => Ok(parts),
+        }
+    }
+
+    /// Waits until the routes have all borders of `spans`, or a range confirms that it has not
+    /// split there. The latter holds for the token of a keyspace that was replaced or restored.
+    async fn await_borders(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        spans: &[Span],
+    ) -> Result<(), ApiError> {
+        let own = Call { identity: Identity::system(), ..call.clone() };
+        let (spec, query) = (ReadSpec::default(), Query::GetMany(Vec::new()));
+        let mut backoff = Backoff::new(call.deadline);
+        while let Some(range) = self.topology.range_across(keyspace, spans) {
+            let place = Locator::Range { keyspace, range };
+            let known = self.topology.resolve(place)?.epoch;
+            // The read also records the epoch, by which the routes follow a planned split.
+            let epoch = self.read(&own, place, &spec, &query).await?.header.epoch;
+            if self.topology.range_across(keyspace, spans) != Some(range) {
+                continue;
+            }
+            if epoch <= known {
+                break;
+            }
+            self.again(call, &mut backoff, ApiError::Split { epoch }).await?;
+        }
+        Ok(())
+    }
+
+    /// Executes an operation in `part`, or in its halves if it has split. Returns at least one
+    /// result. Each division narrows a span, which bounds the number of attempts.
+    pub(crate) async fn execute_in(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        part: Part,
+        session: Option<SessionTag>,
+        operation: &kv::Operation,
+    ) -> Vec<Result<(Header, kv::Outcome), ApiError>> {
+        let (mut open, mut results) = (vec![part], Vec::new());
+        while let Some(part) = open.pop() {
+            let place = Locator::Part { keyspace, part };
+            let result = self.execute_operation(call, place, session, operation.clone()).await;
+            let error = result.as_ref().err();
+            match error.and_then(|error| self.topology.divide(keyspace, part, error)) {
+                Some(halves) => open.extend(halves.into_iter().rev()),
+                None => results.push(result),
+            }
+        }
+        results
+    }
+
+    /// Returns the result that a session has stored for an operation with keys outside the range of
+    /// `place`, which therefore cannot execute it; `None` if it never ran.
+    pub(crate) async fn recall(
+        &self,
+        call: &Call,
+        place: Locator<'_>,
+        session: SessionTag,
+        operation: kv::Operation,
+    ) -> Result<Option<(Header, kv::Outcome)>, ApiError> {
+        let items = vec![kv::Item { seq: session.seq, operation: Some(operation) }];
+        let mut command = self.validator.command(call, Some(session), items)?;
+        let (mut backoff, mut hint) = (Backoff::new(call.deadline), None);
+        loop {
+            let target = self.topology.resolve(place)?;
+            let attempt = self.execute_once(call, &target, hint, &mut command).await;
+            hint = match attempt.and_then(Proposed::single) {
+                Ok(stored) => return Ok(Some(stored)),
+                Err(ApiError::Split { epoch }) if epoch <= target.epoch => return Ok(None),
+                Err(error) => self.again(call, &mut backoff, error).await?,
+            };
+        }
+    }
+
+    /// Reads linearizably from `part`, or from its halves in ring order if it has split.
+    pub(crate) async fn read_in(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        part: Part,
+        query: &Query,
+    ) -> Result<Vec<ReadAnswer>, ApiError> {
+        let (spec, mut open, mut answers) = (ReadSpec::default(), vec![part], Vec::new());
+        while let Some(part) = open.pop() {
+            match self.read(call, Locator::Part { keyspace, part }, &spec, query).await {
+                Ok(answer) => answers.push(answer),
+                Err(error) => {
+                    let halves = self.topology.divide(keyspace, part, &error).ok_or(error)?;
+                    open.extend(halves.into_iter().rev());
+                }
+            }
+        }
+        Ok(answers)
+    }
+}

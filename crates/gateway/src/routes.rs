@@ -1,0 +1,125 @@
+//! The map by which requests are routed: the published one, plus the splits that this node has seen
+//! and range 0 has not published yet.
+//!
+//! A replica reveals a split by its epoch, and the published map names the child as a hint. So the
+//! upper half stays reachable while range 0 is unavailable.
+//!
+//! Invariants:
+//! * Only an epoch that a replica has reported changes the routes, never the claim of a client.
+//! * The routes are never passed on as a copy of the map.
+//! * Unless a split is in flight, they are the published map itself.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, Guard};
+use holdfast_env::lock::Mutex;
+use holdfast_model::{ClusterMap, RangeDescriptor, RangeEpoch, RangeId};
+use holdfast_runtime::Deadline;
+
+/// Time after its publication in which clients may not know a child yet.
+const CHILD_IS_NEW: Duration = Duration::from_secs(2);
+
+/// The map for routing.
+#[derive(Debug)]
+pub(crate) struct Routes {
+    current: ArcSwap<ClusterMap>,
+    /// A lock, so that a new map and a reported split do not overwrite each other.
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    published: Arc<ClusterMap>,
+    /// The epochs that replicas have reported and the published map lacks.
+    reported: BTreeMap<RangeId, RangeEpoch>,
+    /// Published children, with the time until which they count as new.
+    children: BTreeMap<RangeId, Deadline>,
+}
+
+impl Routes {
+    pub(crate) fn new(published: Arc<ClusterMap>) -> Self {
+        let current = ArcSwap::new(published.clone());
+        let state = State { published, reported: BTreeMap::new(), children: BTreeMap::new() };
+        Self { current, state: Mutex::new(state) }
+    }
+
+    /// Returns the routes, for lookups that do not cross an await. Cost: one atomic load.
+    pub(crate) fn peek(&self) -> Guard<Arc<ClusterMap>> {
+        self.current.load()
+    }
+
+    /// Continues with a newly published map. Cost: a walk over all ranges, and a copy of the map
+    /// while it lacks a reported split.
+    pub(crate) fn follow(&self, map: &Arc<ClusterMap>) {
+        let state = &mut *self.state.lock();
+        let old = std::mem::replace(&mut state.published, map.clone());
+        state.children.retain(|_, until| !until.has_passed());
+        let is_child = |range: &&RangeDescriptor| {
+            range.epoch.0 > 1
+                && !old.ranges.contains_key(&range.id)
+                && old.keyspace_with_id(range.keyspace).is_some()
+        };
+        for child in map.ranges.values().filter(is_child) {
+            state.children.insert(child.id, Deadline::after(CHILD_IS_NEW));
+        }
+        // A parent keeps its members until its split is published. Other members may result from a
+        // recovery that has lost the split, so the epoch has to be reported again.
+        state.reported.retain(|id, epoch| {
+            old.ranges.get(id).zip(map.ranges.get(id)).is_some_and(|(old, new)| {
+                new.epoch < *epoch && new.membership_log == old.membership_log
+            })
+        });
+        let mut routes = map.clone();
+        for (range, epoch) in &state.reported {
+            Arc::make_mut(&mut routes).anticipate_split(*range, *epoch);
+        }
+        self.current.store(routes);
+    }
+
+    /// Records that a replica of `range` is at `epoch`, and follows its split if the map names the
+    /// child.
+    pub(crate) fn report(&self, range: RangeId, epoch: RangeEpoch) {
+        let mut state = self.state.lock();
+        let mut routes = self.current.load_full();
+        let Some(known) = routes.ranges.get(&range).filter(|known| known.epoch < epoch) else {
+            return;
+        };
+        let reported = state.reported.entry(range).or_default();
+        *reported = epoch.max(*reported);
+        if known.child.is_some() {
+            Arc::make_mut(&mut routes).anticipate_split(range, epoch);
+            self.current.store(routes);
+        }
+    }
+
+    /// Returns the reported epoch of `range` if the routes need a newer map to follow it.
+    pub(crate) fn missed_epoch(&self, range: RangeId) -> Option<RangeEpoch> {
+        let epoch = self.state.lock().reported.get(&range).copied()?;
+        self.peek().ranges.get(&range).is_some_and(|known| known.epoch < epoch).then_some(epoch)
+    }
+
+    /// Returns the newest epoch of `range` that is known, whether the routes follow it or not.
+    pub(crate) fn newest_epoch(&self, range: RangeId) -> RangeEpoch {
+        let reported = self.state.lock().reported.get(&range).copied();
+        reported.max(self.peek().ranges.get(&range).map(|known| known.epoch)).unwrap_or_default()
+    }
+
+    /// Whether the routes need a newer map to follow any split.
+    pub(crate) fn misses_a_split(&self) -> bool {
+        let state = self.state.lock();
+        let routes = self.peek();
+        let mut reported = state.reported.iter();
+        reported.any(|(id, epoch)| routes.ranges.get(id).is_some_and(|known| known.epoch < *epoch))
+    }
+
+    /// Whether `range` is a child that is not published yet, or only since a moment.
+    pub(crate) fn is_new_child(&self, range: RangeId) -> bool {
+        let state = self.state.lock();
+        match state.published.ranges.contains_key(&range) {
+            true => state.children.get(&range).is_some_and(|until| !until.has_passed()),
+            false => self.peek().ranges.contains_key(&range),
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The parts of a request about more than single keys: one for each range that it covers.
+//!
+//! A part names a span. It is sent with the epoch at which its range has exactly that span, so a
+//! replica never serves more or less than was planned. After a split, it is replaced by its halves.
+
+use holdfast_model::{ClusterMap, KeyspaceId, RangeDescriptor, RangeId, Span};
+
+use super::{Topology, keyspace_of, no_range, not_part_of, range_of};
+use crate::api::ApiError;
+
+/// The share of one range in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Part {
+    pub keyspace: KeyspaceId,
+    pub range: RangeId,
+    pub span: Span,
+    pub subject: Subject,
+}
+
+/// The positions that a request is about, which decide the halves that it continues in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    /// All positions of the span.
+    Span,
+    /// The position of one key or `{tag}`.
+    Position(u64),
+    /// The span that a named range has when it first responds.
+    Range(RangeId),
+}
+
+impl Part {
+    pub(super) fn of(range: &RangeDescriptor, subject: Subject) -> Self {
+        Self { keyspace: range.keyspace, range: range.id, span: range.span, subject }
+    }
+
+    /// Returns the part after its range has responded. From then on it keeps its whole span.
+    pub(crate) fn begun(self) -> Self {
+        match self.subject {
+            Subject::Range(_) => Self { subject: Subject::Span, ..self },
+            Subject::Span | Subject::Position(_) => self,
+        }
+    }
+
+    /// Returns the range in `map`, if it still has the span of the part.
+    pub(super) fn range_in<'a>(
+        self,
+        map: &'a ClusterMap,
+        keyspace: &str,
+    ) -> Result<&'a RangeDescriptor, ApiError> {
+        let space = keyspace_of(map, keyspace)?;
+        if space.id != self.keyspace {
+            return Err(not_part_of(self.range, space));
+        }
+        let range = first_within(map, keyspace, self.span)?;
+        match (range.id, range.span) == (self.range, self.span) {
+            true => Ok(range),
+            false => Err(ApiError::Split { epoch: range.epoch }),
+        }
+    }
+}
+
+impl Topology {
+    /// Returns the parts that replace `part`, in ring order, if its request has failed with `error`
+    /// because of a split that the routes have.
+    pub(crate) fn divide(&self, keyspace: &str, part: Part, error: &ApiError) -> Option<Vec<Part>> {
+        if !error.is_split() {
+            return None;
+        }
+        let mut parts = self.parts_within(keyspace, part.span, part.subject).ok()?;
+        parts.retain(|half| half.keyspace == part.keyspace);
+        (!parts.is_empty() && parts != [part]).then_some(parts)
+    }
+
+    /// Returns the parts of a request about `subject` within `span`, in ring order.
+    ///
+    /// # Errors
+    /// [`ApiError::NotHere`]: the routes lack a border of the span.
+    pub(crate) fn parts_within(
+        &self,
+        keyspace: &str,
+        span: Span,
+        subject: Subject,
+    ) -> Result<Vec<Part>, ApiError> {
+        let map = self.routes();
+        let (mut rest, mut parts) = (span, Vec::new());
+        loop {
+            let range = first_within(&map, keyspace, rest)?;
+            let is_wanted = match subject {
+                Subject::Span => true,
+                Subject::Position(position) => range.span.contains(position),
+                Subject::Range(id) => range.id == id,
+            };
+            parts.extend(is_wanted.then(|| Part::of(range, subject)));
+            if range.span.end == rest.end {
+                return Ok(parts);
+            }
+            rest.start = range.span.end;
+        }
+    }
+
+    /// Returns the span of a range of `keyspace`, which may be the child of a planned split.
+    pub(crate) fn span_of(&self, keyspace: &str, range: RangeId) -> Result<Span, ApiError> {
+        range_of(&self.routes(), keyspace, range).map(|range| range.span)
+    }
+
+    /// Returns a range whose span in the routes extends across a border of one of `spans`.
+    pub(crate) fn range_across(&self, keyspace: &str, spans: &[Span]) -> Option<RangeId> {
+        let map = self.routes();
+        let mut borders = spans.iter().flat_map(|span| [span.start, span.end]);
+        borders.find_map(|border| {
+            let range = map.lookup(keyspace, border).ok()?;
+            (range.span.start != border).then_some(range.id)
+        })
+    }
+
+    /// Whether the revisions of `range` continue those that `earlier` had for the same keys: it is
+    /// that range, or may have been split off from it.
+    pub(crate) fn continues(&self, range: RangeId, earlier: RangeId) -> bool {
+        if range == earlier {
+            return true;
+        }
+        let map = self.routes();
+        map.ranges.get(&range).zip(map.ranges.get(&earlier)).is_some_and(|(range, earlier)| {
+            range.keyspace == earlier.keyspace
+                && range.epoch.min(earlier.epoch).0 > 1
+                && earlier.span.start < range.span.start
+        })
+    }
+}
+
+/// Returns the range at the start of `span`, unless it extends beyond the span.
+fn first_within<'a>(
+    map: &'a ClusterMap,
+    keyspace: &str,
+    span: Span,
+) -> Result<&'a RangeDescriptor, ApiError> {
+    let range = map.lookup(keyspace, span.start).map_err(|error| no_range(map, error))?;
+    match span.covers(range.span) {
+        true => Ok(range),
+        false => Err(ApiError::NotHere(format!(
+            "this node does not know the split of range {} yet",
+            range.id.0
+        ))),
+    }
+}
