@@ -1,11 +1,11 @@
 //! `holdfast check`: compares the replicas of ranges, one range after another.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use holdfast_admin as admin;
-use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
+use holdfast_model::{ClusterMap, KeyspaceId, NodeId, RangeDescriptor, RangeId, SYSTEM_KEYSPACE};
 use holdfast_wire::v1;
 use holdfast_wire::v1::cluster_client::ClusterClient;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -20,6 +20,9 @@ use crate::output;
 
 /// Attempts to find the leader of a range, which may change meanwhile.
 const ATTEMPTS_MAX: usize = 20;
+/// Maximum number of rounds, each for the halves that were split off during the previous one. A
+/// span can be halved 32 times.
+const ROUNDS_MAX: usize = 34;
 /// Pause before the next attempt.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -69,30 +72,48 @@ impl Summary {
     }
 }
 
-/// Compares the replicas of all ranges, or of those of a keyspace, or of one range.
+/// Compares the replicas of all ranges, or of those of a keyspace, or of one range. The first two
+/// include the ranges that splits create meanwhile.
 ///
 /// # Errors
 /// There is no such keyspace or range, or the caller may not ask.
 pub async fn run(cli: &Cli, range: Option<u64>) -> Result<Exit> {
-    let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+    let mut map = RecentMap::fetch(cli).await?;
     let keyspace = cli.names_keyspace.then_some(cli.keyspace.as_str());
-    let ranges = chosen(&map, keyspace, range)?;
-    let bar = bar(ranges.len());
+    let mut due: Vec<RangeDescriptor> =
+        chosen(&map.map, keyspace, range)?.into_iter().cloned().collect();
+    let names: BTreeMap<KeyspaceId, String> =
+        due.iter().map(|range| (range.keyspace, name_of(&map.map, range))).collect();
+    let bar = bar(due.len());
     let mut summary = Summary::default();
     let mut documents = Vec::new();
     let mut leaders = Leaders::default();
-    for range in ranges {
-        bar.set_message(format!("range {}", range.id.0));
-        let result = check(cli, &mut leaders, range.id, &bar).await?;
-        summary.add(&result);
-        let name = name_of(&map, range);
-        if cli.output == Output::Json {
-            documents.push(document(range.id, &name, &result));
-        } else {
-            let lines = lines(range.id, &name, &result);
-            bar.suspend(|| lines.iter().try_for_each(|line| output::line(line)))?;
+    let mut done = BTreeSet::new();
+    for _ in 0..ROUNDS_MAX {
+        for range in &due {
+            bar.set_message(format!("range {}", range.id.0));
+            let result = check(cli, &mut map, &mut leaders, range.id, &bar).await?;
+            if has_lapsed(&map.map, range) {
+                bar.inc(1);
+                continue;
+            }
+            summary.add(&result);
+            let name = names.get(&range.keyspace).map_or("", String::as_str);
+            if cli.output == Output::Json {
+                documents.push(document(range.id, name, &result));
+            } else {
+                let lines = lines(range.id, name, &result);
+                bar.suspend(|| lines.iter().try_for_each(|line| output::line(line)))?;
+            }
+            done.insert(range.id);
+            bar.inc(1);
         }
-        bar.inc(1);
+        if range.is_some() || due.is_empty() {
+            break;
+        }
+        map = RecentMap::fetch(cli).await?;
+        due = split_off(&map.map, &done, |keyspace| names.contains_key(&keyspace));
+        bar.inc_length(due.len() as u64);
     }
     bar.finish_and_clear();
     match cli.output {
@@ -120,7 +141,7 @@ fn chosen<'a>(
 ) -> Result<Vec<&'a RangeDescriptor>> {
     let id = match keyspace {
         // The map does not list it among the keyspaces.
-        Some(SYSTEM_KEYSPACE) => Some(holdfast_model::KeyspaceId(0)),
+        Some(SYSTEM_KEYSPACE) => Some(KeyspaceId(0)),
         Some(name) => Some(keyspace_of(map, name)?.id),
         None => None,
     };
@@ -134,10 +155,41 @@ fn chosen<'a>(
     }
 }
 
+/// Returns the ranges of the chosen keyspaces that are not `done`. A range that has split was
+/// compared without its upper half, even if that half is not published yet.
+fn split_off(
+    map: &ClusterMap,
+    done: &BTreeSet<RangeId>,
+    is_chosen: impl Fn(KeyspaceId) -> bool,
+) -> Vec<RangeDescriptor> {
+    let ranges = map.ranges.values().filter(|range| is_chosen(range.keyspace));
+    let ranges = ranges.flat_map(|range| [Some(range), range.child.as_deref()]).flatten();
+    ranges.filter(|range| !done.contains(&range.id)).cloned().collect()
+}
+
+/// Whether `range` was the child of a split that has become void.
+fn has_lapsed(map: &ClusterMap, range: &RangeDescriptor) -> bool {
+    map.keyspace_with_id(range.keyspace).is_some() && map.keyspace_of_range(range.id).is_none()
+}
+
+/// A map that serves the checks of several ranges, since it is large if there are thousands.
+struct RecentMap {
+    map: ClusterMap,
+    fetched_at: Instant,
+}
+
+impl RecentMap {
+    async fn fetch(cli: &Cli) -> Result<Self> {
+        let map = admin::map(&cli.endpoints, cli.timeout()).await?;
+        Ok(Self { map, fetched_at: Instant::now() })
+    }
+}
+
 /// Has the leader of a range compare its replicas. If it fails and can be repeated, it is repeated
 /// for a while.
 async fn check(
     cli: &Cli,
+    recent: &mut RecentMap,
     leaders: &mut Leaders,
     range: RangeId,
     bar: &ProgressBar,
@@ -147,19 +199,41 @@ async fn check(
         if attempt > 0 {
             tokio::time::sleep(PAUSE).await;
         }
-        let map = admin::map(&cli.endpoints, cli.timeout()).await?;
-        let leader = map.ranges.get(&range).and_then(|range| range.leader);
-        let Some(node) = leader.and_then(|leader| map.nodes.get(&leader)) else {
-            obstacle = "it has no known leader".to_owned();
+        if recent.fetched_at.elapsed() >= PAUSE {
+            *recent = RecentMap::fetch(cli).await?;
+        }
+        let map = &recent.map;
+        let known = map.ranges.get(&range);
+        let Some(node) = known.and_then(|range| map.nodes.get(&range.leader?)) else {
+            obstacle = match map.parent_of(range) {
+                Some(parent) => format!("the split of range {} has not finished", parent.id.0),
+                None if known.is_none() => {
+                    obstacle = "it no longer exists".to_owned();
+                    break;
+                }
+                None => "it has no known leader".to_owned(),
+            };
             continue;
         };
-        let leader = admin::Member::of(&map, node);
-        match leaders.ask(cli, leader, range, bar).await {
+        let (id, epoch) = (node.id, known.map(|range| range.epoch));
+        let may_split = map.keyspace_of_range(range).is_some_and(|of| of.splits.may_split());
+        match leaders.ask(cli, admin::Member::of(map, node), range, bar).await {
+            Ok(result)
+                if may_split && !result.obstacle.is_empty() && result.differences.is_empty() =>
+            {
+                // A split interrupts the comparison.
+                *recent = RecentMap::fetch(cli).await?;
+                let now = recent.map.ranges.get(&range);
+                if now.is_none_or(|now| Some(now.epoch) == epoch && now.child.is_none()) {
+                    return Ok(result);
+                }
+                obstacle = result.obstacle;
+            }
             Ok(result) => return Ok(result),
             Err(Refusal::Final(error)) => return Err(error),
             Err(Refusal::Again(why)) => obstacle = why,
         }
-        if leaders.is_out_of_reach(node.id) {
+        if leaders.is_out_of_reach(id) {
             break;
         }
     }
@@ -323,6 +397,22 @@ fn document(range: RangeId, keyspace: &str, result: &v1::CheckResult) -> serde_j
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn halves_that_were_split_off_meanwhile_are_checked_even_before_they_are_published() {
+        let range = |id, keyspace_id| -> RangeDescriptor {
+            let range = v1::Range { id, keyspace_id, epoch: 1, ..<_>::default() };
+            let mut range = RangeDescriptor::try_from(range).unwrap();
+            range.span.start = id << 56;
+            range
+        };
+        let mut map = ClusterMap::default();
+        map.put_range(RangeDescriptor { child: Some(Box::new(range(4, 1))), ..range(1, 1) });
+        map.put_range(range(2, 2));
+        map.put_range(range(3, 1));
+        let due = split_off(&map, &BTreeSet::from([RangeId(1)]), |keyspace| keyspace.0 == 1);
+        assert_eq!(due.iter().map(|range| range.id.0).collect::<Vec<_>>(), [4, 3]);
+    }
 
     #[test]
     fn only_ranges_that_were_compared_whole_count_as_equal() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_admin as admin;
 use holdfast_client::Error;
-use holdfast_model::{ClusterMap, KeyspaceDescriptor, NodeId, RangeId, ReplicaRole};
+use holdfast_model::{ClusterMap, KeyspaceDescriptor, NodeId, RangeId, ReplicaRole, Splits};
 use holdfast_wire::v1;
 use serde_json::json;
 use tonic::Status;
@@ -14,7 +14,7 @@ use crate::args::{Cli, Cluster, Output};
 use crate::exit::{Exit, code_name, failure, refused};
 use crate::keyspace::keyspace_json;
 use crate::output::{self, Table};
-use crate::{hot, manual_move, moves, nodes, recover, session, status, upgrade};
+use crate::{hot, manual_move, moves, nodes, recover, session, splits, status, upgrade};
 
 /// Time limit of commands that create or drop replicas.
 pub const CREATE_LIMIT: Duration = Duration::from_secs(60);
@@ -73,25 +73,8 @@ fn is_unauthenticated(error: &anyhow::Error) -> bool {
 /// The refusal of the cluster.
 pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
     match command {
-        Cluster::Init { peers, replication_factor } => {
-            let first = first(cli)?;
-            // A node that refuses connections is noticed before the outcome can be in doubt.
-            admin::status(first, cli.timeout()).await?;
-            let mut client = admin::connect(first, CREATE_LIMIT).await?;
-            let request = v1::InitRequest {
-                peer_addresses: peers.clone(),
-                replication_factor: *replication_factor,
-            };
-            let answer = client
-                .init(admin::within(CREATE_LIMIT, request))
-                .await
-                .map_err(|s| failed(&s))?
-                .into_inner();
-            let id: String = answer.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
-            let nodes = answer.nodes.len();
-            let word = if answer.already { "was already bootstrapped" } else { "bootstrapped" };
-            let document = json!({"cluster": id, "nodes": nodes, "already": answer.already});
-            say(cli, &format!("cluster {id} {word}: {nodes} nodes"), &document)
+        Cluster::Init { peers, replication_factor, splits } => {
+            init(cli, peers, *replication_factor, splits.map(Into::into)).await
         }
         Cluster::Status => status::show(cli).await,
         Cluster::Wait { ignore_quotas, .. } => status::wait(cli, *ignore_quotas).await,
@@ -122,6 +105,7 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Move { range, from, to, wait } => {
             manual_move::start(cli, *range, *from, *to, *wait).await
         }
+        Cluster::Split { range, wait } => splits::start(cli, *range, *wait).await,
         Cluster::Drain { node, cancel: true, .. } => nodes::cancel_drain(cli, *node).await,
         Cluster::Drain { node, wait, .. } => nodes::drain(cli, *node, *wait).await,
         Cluster::Remove { node } => nodes::remove(cli, *node).await,
@@ -129,6 +113,37 @@ pub async fn run(cli: &Cli, command: &Cluster) -> Result<Exit> {
         Cluster::Maintain { node, time } => nodes::maintain(cli, *node, *time).await,
         Cluster::Upgrade { finalize, without } => upgrade::run(cli, *finalize, without).await,
     }
+}
+
+/// Bootstraps a cluster. `asked` is the setting for splits, if the user has chosen one.
+async fn init(
+    cli: &Cli,
+    peers: &[String],
+    replication_factor: u32,
+    asked: Option<Splits>,
+) -> Result<Exit> {
+    let first = first(cli)?;
+    // A node that refuses connections is noticed before the outcome can be in doubt.
+    let status = admin::status(first, cli.timeout()).await?;
+    if asked.is_some_and(Splits::may_split) && status.newest_version < splits::VERSION_THAT_SPLITS {
+        return Err(refused(format!(
+            "the node at {first} runs an older version without splits; upgrade it, or omit --splits"
+        )));
+    }
+    let mut client = admin::connect(first, CREATE_LIMIT).await?;
+    let request = v1::InitRequest {
+        peer_addresses: peers.to_vec(),
+        replication_factor,
+        splits: v1::Splits::from(asked.unwrap_or(Splits::Auto)).into(),
+    };
+    let answer = client.init(admin::within(CREATE_LIMIT, request)).await;
+    let answer = answer.map_err(|status| failed(&status))?.into_inner();
+    splits::confirm_default(first, asked, !answer.already).await?;
+    let id: String = answer.cluster_id.iter().map(|b| format!("{b:02x}")).collect();
+    let nodes = answer.nodes.len();
+    let word = if answer.already { "was already bootstrapped" } else { "bootstrapped" };
+    let document = json!({"cluster": id, "nodes": nodes, "already": answer.already});
+    say(cli, &format!("cluster {id} {word}: {nodes} nodes"), &document)
 }
 
 /// Reports a result: as a sentence for people, or as a document for programs.

@@ -15,7 +15,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use holdfast_backup::undelete::current_points;
 use holdfast_client::{Client, ReadPoint};
-use holdfast_model::{ClusterId, KeyspaceId};
+use holdfast_model::{ClusterId, ClusterMap, KeyspaceId};
 use holdfast_transfer::notes_directory;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,9 @@ pub struct DeletionNote {
     pub revisions: BTreeMap<u64, BTreeSet<u64>>,
     /// Whether no other revision belongs to the deletion.
     pub is_exact: bool,
+    /// The ranges of the keyspace before the deletion, besides those in `before`.
+    #[serde(default)]
+    pub other_ranges: BTreeSet<u64>,
 }
 
 impl DeletionNote {
@@ -56,6 +59,52 @@ impl DeletionNote {
             note.cluster == cluster && keyspace.is_none_or(|id| id.0 == note.keyspace_id)
         };
         notes.filter(is_wanted).max_by_key(|note| note.wall_ms)
+    }
+
+    /// Extends the note to the ranges of `map` that were split off after the deletion began. Such a
+    /// range has its part of the parent's history under the same revisions.
+    ///
+    /// `points` are the current ones of the ranges that may have the prefix; empty if unknown.
+    pub fn follow_splits(&mut self, map: &ClusterMap, points: &[ReadPoint]) {
+        let noted = self.revisions.clone();
+        let mut earlier = self.other_ranges.clone();
+        earlier.extend(self.before.keys());
+        let ranges = map.ranges.values().filter(|range| range.keyspace.0 == self.keyspace_id);
+        let mut ranges: Vec<_> = ranges.map(|range| (range.span.start, range.id.0)).collect();
+        ranges.sort_unstable();
+        // A range keeps the start of its span, and the ranges between it and its child were split
+        // off later. So the parent is the nearest range below the child with a smaller ID.
+        let mut ancestors: Vec<u64> = Vec::new();
+        for (_, range) in ranges {
+            while ancestors.pop_if(|other| *other > range).is_some() {}
+            let is_later = !earlier.is_empty() && !earlier.contains(&range);
+            if let Some(parent) = ancestors.last().filter(|_| is_later) {
+                self.inherit(*parent, range);
+            }
+            ancestors.push(range);
+        }
+        // A revision that a child has not reached was written by its parent after the split.
+        let newest: BTreeMap<_, _> = points.iter().map(|at| (at.range.0, at.revision.0)).collect();
+        self.revisions.retain(|range, revisions| {
+            if !noted.contains_key(range) && !newest.is_empty() {
+                revisions.retain(|one| newest.get(range).is_some_and(|newest| one <= newest));
+            }
+            !revisions.is_empty()
+        });
+    }
+
+    fn inherit(&mut self, parent: u64, child: u64) {
+        if let Some(before) = self.before.get(&parent).copied() {
+            self.before.insert(child, before);
+        }
+        // From the first step of the child on, the parent's revisions are not those of the child.
+        let first = self.revisions.get(&child).and_then(BTreeSet::first).copied();
+        let shared = self.revisions.get(&parent).into_iter().flatten().copied();
+        let shared: Vec<u64> =
+            shared.filter(|one| first.is_none_or(|first| *one < first)).collect();
+        if !shared.is_empty() {
+            self.revisions.entry(child).or_default().extend(shared);
+        }
     }
 
     fn read(file: &Path) -> Option<Self> {
@@ -149,12 +198,18 @@ impl Recorder {
         let is_same = |note: &DeletionNote| !note.is_exact && note.prefix == prefix;
         let interrupted = previous.clone().filter(is_same).filter(is_recent);
         let continues = interrupted.is_some();
+        let before: BTreeMap<u64, u64> =
+            points.iter().map(|point| (point.range.0, point.revision.0)).collect();
+        let ranges = map.ranges.values().filter(|range| range.keyspace == keyspace);
+        let other_ranges = ranges.map(|range| range.id.0).filter(|id| !before.contains_key(id));
+        let other_ranges = other_ranges.collect();
         let note = interrupted.unwrap_or_else(|| DeletionNote {
             cluster: map.cluster.to_string(),
             keyspace_id: keyspace.0,
             prefix: prefix.to_vec(),
             wall_ms,
-            before: points.iter().map(|point| (point.range.0, point.revision.0)).collect(),
+            before,
+            other_ranges,
             ..DeletionNote::default()
         });
         // `finish` reports if notes cannot be written.
@@ -198,4 +253,42 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     let notes =
         entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(FILE_PREFIX));
     notes.map(|entry| entry.path()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::{RangeDescriptor, RangeId, Revision, Span};
+    use holdfast_wire::v1;
+
+    use super::*;
+
+    #[test]
+    fn ranges_that_were_split_off_later_inherit_the_revisions_of_a_deletion() {
+        // Range 1 has split into 3 and then 5, range 3 into 6, and range 2 into 4.
+        let mut map = ClusterMap::default();
+        for (id, eighth) in [(1, 0), (5, 1), (3, 2), (6, 3), (2, 4), (4, 6)] {
+            let range = v1::Range { id, keyspace_id: 7, epoch: 1, ..<_>::default() };
+            let span = Span { start: eighth << 61, end: 0 };
+            map.put_range(RangeDescriptor { span, ..range.try_into().unwrap() });
+        }
+        let revisions = |all: &[(u64, &[u64])]| -> BTreeMap<u64, BTreeSet<u64>> {
+            all.iter().map(|(range, of)| (*range, of.iter().copied().collect())).collect()
+        };
+        let mut note = DeletionNote {
+            keyspace_id: 7,
+            before: [(1, 10), (2, 20)].into(),
+            // Range 3 was split off during the deletion.
+            revisions: revisions(&[(1, &[11, 14]), (3, &[12])]),
+            ..DeletionNote::default()
+        };
+        let point = |(range, revision)| ReadPoint {
+            range: RangeId(range),
+            revision: Revision(revision),
+            ..ReadPoint::default()
+        };
+        note.follow_splits(&map, &[(1, 14), (3, 12), (5, 13), (6, 12)].map(point));
+        let expected = [(1, &[11, 14][..]), (3, &[11, 12]), (5, &[11]), (6, &[11, 12])];
+        assert_eq!(note.revisions, revisions(&expected));
+        assert_eq!(note.before, [(1, 10), (2, 20), (3, 10), (4, 20), (5, 10), (6, 10)].into());
+    }
 }

@@ -9,7 +9,7 @@ use holdfast_admin as admin;
 use holdfast_admin::health::health;
 use holdfast_local::lifecycle::{self, ASK_TIMEOUT, STOP_LIMIT};
 use holdfast_local::{FOLDER, Layout, certificates, endpoints_here};
-use holdfast_model::NodeId;
+use holdfast_model::{NodeId, Splits};
 use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
@@ -17,7 +17,7 @@ use crate::args::{Local, LocalArgs, Output};
 use crate::data::bytes_json;
 use crate::exit::{Exit, refused};
 use crate::upgrade::VERSION_THAT_MOVES;
-use crate::{output, profile};
+use crate::{output, profile, splits};
 
 /// Longest wait for a cluster to be upgraded: a new one does that by itself within seconds.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(5);
@@ -47,6 +47,7 @@ fn layout(arguments: &LocalArgs) -> Result<Layout> {
     layout.read_addresses();
     layout.is_encrypted |= arguments.tls && !layout.is_cluster();
     layout.settings.clone_from(&arguments.settings);
+    layout.splits = arguments.splits.map_or(Splits::Auto, Into::into);
     Ok(layout)
 }
 
@@ -87,6 +88,9 @@ fn check_damage(verb: &Local) -> Result<()> {
 /// Refuses to start if the existing files are not the cluster that was asked for.
 fn check_start(layout: &Layout, arguments: &LocalArgs) -> Result<()> {
     let dir = arguments.dir.display();
+    if arguments.splits.is_some() && arguments.node.is_some() {
+        return Err(refused("--splits applies to a new cluster; omit the node number"));
+    }
     if let Some(i) = layout.numbers().find(|i| layout.is_taken(*i)) {
         let folder = layout.folder(i);
         let folder = folder.display();
@@ -268,6 +272,7 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
     let mut layout = there.clone();
     layout.nodes = arguments.nodes.unwrap_or(there.nodes);
     check_start(&layout, arguments)?;
+    let is_new = !there.is_cluster();
     let mut launched = Vec::new();
     if there.is_cluster() && layout.nodes > there.nodes {
         launched = lifecycle::launch_missing(&there)?;
@@ -293,6 +298,8 @@ async fn start(arguments: &LocalArgs, form: Output) -> Result<Exit> {
         launched = layout.numbers().collect();
     }
     keep_settings(&layout, &layout.numbers().collect::<Vec<_>>(), &launched)?;
+    let first = layout.client(layout.numbers().next().unwrap_or(1));
+    splits::confirm_default(&first, arguments.splits.map(Into::into), is_new).await?;
     match form {
         Output::Json => tell(form, &addresses(&layout)),
         _ => {

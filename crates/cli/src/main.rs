@@ -33,6 +33,7 @@ mod restore;
 mod script;
 mod session;
 mod several;
+mod splits;
 mod status;
 mod streams;
 mod undelete;

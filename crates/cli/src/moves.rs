@@ -1,5 +1,7 @@
 //! Replicas on their way: `holdfast cluster moves`, and what `cluster status` says about them.
+//! Both also show splits.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,7 +9,7 @@ use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use holdfast_admin as admin;
 use holdfast_admin::health::{Answers, Health, health, named};
-use holdfast_client::{Cluster, Error, Move, Moves, NodeId, NodeStanding};
+use holdfast_client::{Cluster, Error, Move, Moves, NodeId, NodeStanding, Split};
 use holdfast_wire::v1::{SnapshotProgress, StatusResponse};
 use indicatif::HumanBytes;
 use serde_json::json;
@@ -15,8 +17,11 @@ use serde_json::json;
 use crate::args::{Cli, Output};
 use crate::exit::Exit;
 use crate::output::{self, Table};
+use crate::splits::report;
 use crate::{manual_move, session};
 
+/// Maximum number of reasons for waits that are listed. Those with figures differ for every range.
+const REASONS_MAX: usize = 10;
 /// The column heads of `cluster moves`.
 const HEADS: [&str; 9] = [
     "range",
@@ -30,7 +35,7 @@ const HEADS: [&str; 9] = [
     "waiting for",
 ];
 
-/// Returns why ranges wait for other replicas. Of several reasons for a range that of its leader
+/// Returns why ranges wait to move or split. Of several reasons for a range that of its leader
 /// counts, since the leader is closer to the obstacle than the node that plans for all ranges.
 /// Those of a node that was cut off and only believes that it leads are outdated.
 pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
@@ -58,15 +63,23 @@ pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
 
 /// Returns the moves and the standing of all nodes.
 ///
+/// # Errors
+/// Those of [`with_splits`].
+pub async fn current(cli: &Cli, cluster: &Cluster) -> Result<Moves, Error> {
+    Ok(with_splits(cli, cluster).await?.0)
+}
+
+/// Returns the moves, the standing of all nodes, and the splits.
+///
 /// The SDK may ask a new node at the address of an old one. That node knows no nodes until it has
 /// joined, not even itself, so the endpoints are asked then.
 ///
 /// # Errors
 /// No member of the cluster responds, or the one that does runs an earlier release.
-pub async fn current(cli: &Cli, cluster: &Cluster) -> Result<Moves, Error> {
-    let moves = cluster.moves().await?;
+pub async fn with_splits(cli: &Cli, cluster: &Cluster) -> Result<(Moves, Vec<Split>), Error> {
+    let (moves, splits) = cluster.moves_and_splits().await?;
     if !moves.nodes.is_empty() {
-        return Ok(moves);
+        return Ok((moves, splits));
     }
     let limit = cli.timeout();
     let of_member = admin::first_of(&cli.endpoints, |address| async move {
@@ -74,7 +87,9 @@ pub async fn current(cli: &Cli, cluster: &Cluster) -> Result<Moves, Error> {
         ensure!(!response.nodes.is_empty(), "{address} has not joined a cluster yet");
         Ok(response)
     });
-    of_member.await.map(Moves::from).map_err(|error| Error::Unavailable(format!("{error:#}")))
+    let mut response = of_member.await.map_err(|error| Error::Unavailable(format!("{error:#}")))?;
+    let splits = response.splits.drain(..).map(Split::from).collect();
+    Ok((response.into(), splits))
 }
 
 /// Returns the terms of the ranges that a node believes it leads.
@@ -123,8 +138,8 @@ pub fn pace(left_bytes: u64, bytes_per_second: u64) -> String {
     }
 }
 
-/// Returns a line for each reason, with the ranges that wait for it.
-fn lines(reasons: &BTreeMap<u64, String>) -> Vec<String> {
+/// Returns a line for each of the most frequent reasons, with the ranges that wait for it.
+pub fn lines(reasons: &BTreeMap<u64, String>) -> Vec<String> {
     let mut ranges: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (range, reason) in reasons {
         ranges.entry(reason).or_default().push(*range);
@@ -133,7 +148,13 @@ fn lines(reasons: &BTreeMap<u64, String>) -> Vec<String> {
         [range] => format!("range {range} is waiting: {reason}"),
         ranges => format!("{} ranges ({}) are waiting: {reason}", ranges.len(), named(ranges)),
     };
-    ranges.into_iter().map(line).collect()
+    let mut ranges: Vec<_> = ranges.into_iter().collect();
+    ranges.sort_by_key(|(_, ranges)| Reverse(ranges.len()));
+    let others: usize = ranges.iter().skip(REASONS_MAX).map(|(_, ranges)| ranges.len()).sum();
+    let others = (others > 0).then(|| {
+        format!("ranges waiting for other reasons: {others}; see `holdfast -o json cluster moves`")
+    });
+    ranges.into_iter().take(REASONS_MAX).map(line).chain(others).collect()
 }
 
 /// Returns the time since the Unix epoch.
@@ -141,22 +162,25 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Returns what `cluster status` adds about nodes that come and go and about replicas that move.
+/// Returns what `cluster status` adds about nodes that come and go, moves and splits.
 /// Clients can use the cluster in spite of all of it.
 pub async fn notes(cli: &Cli, health: &Health, limit: Duration) -> Vec<String> {
     // Nodes of earlier releases do not know the call, and do not move anything.
     let moves = match session::client(cli) {
-        Ok(client) => tokio::time::timeout(limit, current(cli, &client.cluster())).await,
+        Ok(client) => tokio::time::timeout(limit, with_splits(cli, &client.cluster())).await,
         Err(_) => return Vec::new(),
     };
-    let moves = moves.ok().and_then(Result::ok).unwrap_or_default();
-    let mut notes = told(&moves, &reasons(&health.answers), now());
+    let (moves, splits) = moves.ok().and_then(Result::ok).unwrap_or_default();
+    let mut notes = told(&moves, now());
+    notes.extend(report::lines(&splits));
+    notes.extend(report::progress(&health.map, &health.answers));
+    notes.extend(lines(&reasons(&health.answers)));
     let cancelled = manual_move::cancelled(cli, &health.answers, limit).await;
     notes.extend(cancelled.iter().filter_map(manual_move::line));
     notes
 }
 
-fn told(moves: &Moves, reasons: &BTreeMap<u64, String>, now: Duration) -> Vec<String> {
+fn told(moves: &Moves, now: Duration) -> Vec<String> {
     let mut notes: Vec<String> =
         moves.nodes.iter().filter_map(|node| standing(node, now)).collect();
     match moves.moves.len() {
@@ -164,7 +188,6 @@ fn told(moves: &Moves, reasons: &BTreeMap<u64, String>, now: Duration) -> Vec<St
         1 => notes.push("1 range is moving: see `holdfast cluster moves`".into()),
         count => notes.push(format!("{count} ranges are moving: see `holdfast cluster moves`")),
     }
-    notes.extend(lines(reasons));
     notes
 }
 
@@ -194,12 +217,12 @@ pub fn nodes(nodes: &[NodeId]) -> String {
     }
 }
 
-/// Shows the moves under way, and why those wait that do.
+/// Shows the moves and splits in progress, and why those wait that do.
 ///
 /// # Errors
 /// No node answers, or the one that does runs an earlier release.
 pub async fn list(cli: &Cli) -> Result<Exit> {
-    let moves = current(cli, &session::client(cli)?.cluster()).await?;
+    let (moves, splits) = with_splits(cli, &session::client(cli)?.cluster()).await?;
     let health = health(&cli.endpoints, cli.timeout()).await;
     let mut reasons = reasons(&health.answers);
     let replicas = health.answers.values().flatten().flat_map(|status| &status.replicas);
@@ -236,17 +259,14 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
             reason.unwrap_or_else(|| "-".to_owned()),
         ]);
     }
+    let (split_table, split_documents) = report::list(&splits, &mut reasons, now);
     if cli.output == Output::Json {
-        let nodes = moves.nodes.iter().map(|node| {
-            json!({
-                "node": node.node.0, "state": node.state, "replicas": node.replicas,
-                "maintained_until_ms": node.maintained_until_ms,
-            })
-        });
-        let nodes: serde_json::Value = nodes.collect();
+        let nodes: serde_json::Value = moves.nodes.iter().map(standing_json).collect();
         let cancelled: Vec<_> = cancelled.iter().filter_map(manual_move::document).collect();
-        let document =
-            json!({"moves": documents, "nodes": nodes, "waits": reasons, "cancelled": cancelled});
+        let document = json!({
+            "moves": documents, "nodes": nodes, "waits": reasons, "cancelled": cancelled,
+            "splits": split_documents, "rewrites": report::rewrites(&health.answers),
+        });
         output::line(&document.to_string())?;
         return Ok(Exit::Done);
     }
@@ -254,9 +274,20 @@ pub async fn list(cli: &Cli) -> Result<Exit> {
         true => output::line("no moves in progress")?,
         false => output::emit(table.render().as_bytes())?,
     }
+    if !splits.is_empty() {
+        output::emit(format!("\n{}", split_table.render()).as_bytes())?;
+    }
     let cancelled = cancelled.iter().filter_map(manual_move::line);
-    lines(&reasons).into_iter().chain(cancelled).for_each(|line| output::note(&line));
+    let progress = report::progress(&health.map, &health.answers).into_iter();
+    progress.chain(lines(&reasons)).chain(cancelled).for_each(|line| output::note(&line));
     Ok(Exit::Done)
+}
+
+fn standing_json(node: &NodeStanding) -> serde_json::Value {
+    json!({
+        "node": node.node.0, "state": node.state, "replicas": node.replicas,
+        "maintained_until_ms": node.maintained_until_ms,
+    })
 }
 
 #[cfg(test)]
@@ -313,6 +344,16 @@ mod tests {
     }
 
     #[test]
+    fn thousands_of_different_reasons_take_a_few_lines() {
+        let reason =
+            |range: u64| if range > 4_000 { "shared".into() } else { format!("{range} MB") };
+        let lines = lines(&(1..=4_096).map(|range| (range, reason(range))).collect());
+        assert_eq!(lines.len(), REASONS_MAX + 1);
+        assert!(lines[0].starts_with("96 ranges") && lines[0].ends_with("shared"), "{lines:?}");
+        assert!(lines[REASONS_MAX].contains("other reasons: 3991;"), "{lines:?}");
+    }
+
+    #[test]
     fn a_snapshot_shows_its_rate_and_the_time_left_until_all_is_sent() {
         let at = |sent_bytes, bytes_per_second| {
             sent(&SnapshotProgress { sent_bytes, total_bytes: 3 << 30, bytes_per_second })
@@ -340,7 +381,6 @@ mod tests {
             node(7, "joining", 0, 0),
         ];
         let moves = vec![Move { range: RangeId(4), ..Move::default() }];
-        let reasons = BTreeMap::new();
         let expected = [
             "node 2 is under maintenance for another 2 min",
             "node 4 is being drained, replicas left: 2",
@@ -349,7 +389,7 @@ mod tests {
             "1 range is moving: see `holdfast cluster moves`",
         ];
         let now = Duration::from_secs(100);
-        assert_eq!(told(&Moves { moves, nodes }, &reasons, now), expected);
-        assert!(told(&Moves::default(), &reasons, now).is_empty());
+        assert_eq!(told(&Moves { moves, nodes }, now), expected);
+        assert!(told(&Moves::default(), now).is_empty());
     }
 }

@@ -46,7 +46,7 @@ pub struct RestoreArgs {
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
     /// Number of ranges of each restored keyspace, a power of two up to 256. The default is the
-    /// number that it had.
+    /// number that it had; after splits, it may start with fewer.
     #[arg(long, value_name = "N")]
     ranges: Option<u32>,
     /// Replace keyspaces that have data. They stay suspended under another name until you drop

@@ -91,6 +91,7 @@ impl<'a> Row<'a> {
             "address": self.node.client_address, "zone": self.node.zone,
             "leads": told.map(|_| self.leads), "replicas": told.map(|status| status.replicas.len()),
             "data_bytes": told.map(|status| data_bytes(status)),
+            "foreign_bytes": told.map(|status| foreign_bytes(status)),
             "version": told.map(|status| &status.version),
             "uptime_ms": told.map(|status| status.uptime_ms),
             "disk_full": told.map(|status| status.disk_full),
@@ -120,6 +121,10 @@ fn schedule_json(schedule: &BackupSchedule) -> serde_json::Value {
 
 fn data_bytes(status: &StatusResponse) -> u64 {
     status.replicas.iter().map(|replica| replica.data_bytes).sum()
+}
+
+fn foreign_bytes(status: &StatusResponse) -> u64 {
+    status.replicas.iter().map(|replica| replica.foreign_bytes).sum()
 }
 
 /// Shows every node, and then everything that is wrong.

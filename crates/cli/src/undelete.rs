@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use bytes::Bytes;
 use holdfast_backup::catalog::{Catalog, Moment};
-use holdfast_backup::undelete::{Counts, Selection, Survey, Undelete};
+use holdfast_backup::undelete::{Counts, Selection, Survey, Undelete, current_points};
 use holdfast_backup::{Error, Snapshot};
 use holdfast_client::Client;
 use holdfast_model::{ClusterMap, History, KeyspaceDescriptor, KeyspaceId, RangeId};
@@ -45,7 +45,7 @@ pub async fn run(cli: &Cli, client: &Client, arguments: &UndeleteArgs) -> Result
     let map = ClusterMap::try_from(client.backups().map().await?)?;
     let target = match &arguments.prefix {
         Some(prefix) => given(cli, &map, output::given(prefix, arguments.escaped)?, arguments)?,
-        None => noted(cli, &map)?,
+        None => noted(cli, client, &map).await?,
     };
     let bar = ProgressBar::hidden();
     let progress =
@@ -107,13 +107,20 @@ fn given(cli: &Cli, map: &ClusterMap, prefix: Bytes, arguments: &UndeleteArgs) -
 }
 
 /// Returns the last deletion that was noted on this machine.
-fn noted(cli: &Cli, map: &ClusterMap) -> Result<Target> {
+async fn noted(cli: &Cli, client: &Client, map: &ClusterMap) -> Result<Target> {
     const REMEDY: &str = "select the deletions with --prefix P --since 10m";
     let named = cli.names_keyspace.then(|| keyspace_of(map, &cli.keyspace)).transpose()?;
-    let Some(note) = DeletionNote::last(map.cluster, named.map(|keyspace| keyspace.id)) else {
+    let Some(mut note) = DeletionNote::last(map.cluster, named.map(|keyspace| keyspace.id)) else {
         let place = named.map_or("this cluster".into(), |of| format!("keyspace {:?}", of.name));
         return Err(refused(format!("no `del --prefix` in {place} was run here; {REMEDY}")));
     };
+    let keyspace = map.keyspace_with_id(KeyspaceId(note.keyspace_id));
+    let points = match keyspace.filter(|keyspace| !keyspace.suspended) {
+        // If this fails, so does the survey of the history. A backup is read without the points.
+        Some(keyspace) => current_points(&client.keyspace(&keyspace.name), &note.prefix).await.ok(),
+        None => None,
+    };
+    note.follow_splits(map, &points.unwrap_or_default());
     let selection = if note.is_exact {
         Selection::At(note.revisions.iter().map(|(id, of)| (RangeId(*id), of.clone())).collect())
     } else if note.before.is_empty() {

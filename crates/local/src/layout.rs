@@ -15,7 +15,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use holdfast_model::setting;
+use holdfast_model::{Splits, setting};
 use holdfast_runtime::tls::Files;
 use serde::Deserialize;
 
@@ -87,6 +87,8 @@ pub struct Layout {
     pub is_encrypted: bool,
     /// Additional `--set` arguments for every node, besides the saved ones.
     pub settings: Vec<String>,
+    /// Whether the ranges of the keyspace `default` split, if the cluster is new.
+    pub splits: Splits,
     /// Configurations of existing nodes; their addresses override address and port base.
     configured: BTreeMap<u16, Config>,
 }
@@ -103,6 +105,7 @@ impl Layout {
             server,
             is_encrypted: false,
             settings: Vec::new(),
+            splits: Splits::Never,
             configured: BTreeMap::new(),
         })
     }

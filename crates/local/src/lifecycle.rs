@@ -168,6 +168,7 @@ pub async fn found_and_wait(layout: &Layout) -> Result<()> {
         let request = v1::InitRequest {
             peer_addresses: layout.numbers().map(|i| layout.peer(i)).collect(),
             replication_factor: 0,
+            splits: v1::Splits::from(layout.splits).into(),
         };
         client
             .init(admin::within(HEALTHY_LIMIT, request))

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
+use crate::args::Splits;
 use crate::args::values::duration;
 use crate::recover::RecoverArgs;
 
@@ -21,6 +22,10 @@ pub enum Cluster {
         /// Number of replicas per range; 0 means 3, or fewer if there are fewer nodes.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
+        /// Whether the ranges of the keyspace `default` split. It starts with one range if they
+        /// may, and with 8 otherwise. The default is `auto`.
+        #[arg(long)]
+        splits: Option<Splits>,
     },
     /// Show the status of every node.
     ///
@@ -54,7 +59,8 @@ pub enum Cluster {
         #[arg(long, default_value_t = 0)]
         to: u64,
     },
-    /// List the replica moves in progress, what they are waiting for, and cancelled moves.
+    /// List the replica moves and splits in progress, what they are waiting for, and cancelled
+    /// moves.
     Moves,
     /// Move a replica of a range to another node.
     Move {
@@ -68,6 +74,17 @@ pub enum Cluster {
         to: u64,
         /// Wait until the replica has moved, and fail if the cluster cancels the move. There is no
         /// time limit unless --timeout is given.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Split a range into two halves while it serves requests.
+    ///
+    /// The range keeps its ID and the lower half of its span. Its keyspace must allow splits: see
+    /// `holdfast keyspace alter --splits`. Ranges cannot be merged again.
+    Split {
+        /// ID of the range.
+        range: u64,
+        /// Wait until the range has split. There is no time limit unless --timeout is given.
         #[arg(long)]
         wait: bool,
     },

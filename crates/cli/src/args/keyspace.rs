@@ -24,6 +24,40 @@ pub enum KeyspaceKind {
     Etcd,
 }
 
+/// The setting by which the ranges of a keyspace split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Splits {
+    /// The keyspace keeps its ranges.
+    Never,
+    /// Ranges split on request.
+    Manual,
+    /// Ranges also split by themselves: by size, by load, and for new nodes.
+    Auto,
+}
+
+impl From<Splits> for holdfast_model::Splits {
+    fn from(splits: Splits) -> Self {
+        match splits {
+            Splits::Never => Self::Never,
+            Splits::Manual => Self::Manual,
+            Splits::Auto => Self::Auto,
+        }
+    }
+}
+
+/// The settings of a keyspace for splits.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct SplitArgs {
+    /// Whether ranges split. A new keyspace gets `auto`, or `never` if --ranges is given or it is
+    /// an etcd keyspace.
+    #[arg(long)]
+    pub splits: Option<Splits>,
+    /// Size of a range's files above which it splits with `--splits auto`, at least 1MiB. 0 means
+    /// the default of 10GiB.
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub range_size: Option<u64>,
+}
+
 /// Limits of a keyspace besides its quota in bytes.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct LimitArgs {
@@ -46,10 +80,13 @@ pub enum Keyspace {
     Create {
         /// Name of the keyspace.
         name: String,
-        /// Number of ranges, a power of two from 1 to 256; it cannot be changed later. 0 means 8,
-        /// or 1 for an etcd keyspace.
+        /// Initial number of ranges, a power of two from 1 to 256. 0 means 1, or 8 for a native
+        /// keyspace that never splits.
         #[arg(long, default_value_t = 0)]
         ranges: u32,
+        /// Its settings for splits.
+        #[command(flatten)]
+        splitting: SplitArgs,
         /// Number of replicas per range; 0 means the cluster's default.
         #[arg(long, default_value_t = 0)]
         replication_factor: u32,
@@ -87,7 +124,8 @@ pub enum Keyspace {
         /// or `manual` (until a client compacts it).
         #[arg(long, value_parser = history)]
         #[arg(required_unless_present_any = [
-            "quota", "quota_keys", "rate", "rate_bytes", "replication_factor",
+            "quota", "quota_keys", "rate", "rate_bytes", "replication_factor", "ranges", "splits",
+            "range_size",
         ])]
         history: Option<holdfast_model::History>,
         /// Maximum size of the data, excluding old versions, such as 2GiB, 500MB or a number of
@@ -97,6 +135,17 @@ pub enum Keyspace {
         /// Its other limits.
         #[command(flatten)]
         limits: LimitArgs,
+        /// Number of ranges, from the current number to 4096. The widest ranges split in the
+        /// background, which --splits must allow. Ranges cannot be merged again.
+        #[arg(long, value_name = "N")]
+        ranges: Option<u32>,
+        /// Wait until the keyspace has that many ranges. There is no time limit unless --timeout is
+        /// given.
+        #[arg(long, requires = "ranges")]
+        wait: bool,
+        /// Its settings for splits.
+        #[command(flatten)]
+        splitting: SplitArgs,
         /// Number of replicas per range: 1, or 3 or more. Replicas are added and removed in the
         /// background.
         #[arg(long, value_name = "N")]

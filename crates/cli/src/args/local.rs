@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::args::Splits;
+
 /// `holdfast local …`
 #[derive(Debug, Subcommand)]
 pub enum Local {
@@ -58,6 +60,10 @@ pub struct LocalArgs {
     /// without TLS, its nodes are restarted one at a time.
     #[arg(long)]
     pub tls: bool,
+    /// Whether the ranges of the keyspace `default` split, for `start` of a new cluster. It starts
+    /// with one range if they may, and with 8 otherwise. The default is `auto`.
+    #[arg(long)]
+    pub splits: Option<Splits>,
     /// Set a configuration value for the nodes, as section.key=value; may be repeated. The value
     /// persists until you set it again or delete its line from the `settings` file in the node's
     /// directory.

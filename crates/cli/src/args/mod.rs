@@ -35,7 +35,7 @@ pub use auth::{Auth, AuthKey, AuthRole, AuthUser};
 pub use cluster::Cluster;
 pub use holdfast_model::SIZE_UNITS;
 pub use holdfast_terminal::output::Output;
-pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs};
+pub use keyspace::{Compaction, Keyspace, KeyspaceKind, LimitArgs, SplitArgs, Splits};
 pub use local::{Local, LocalArgs};
 pub use undelete::{RangeRevision, UndeleteArgs};
 pub use values::{Verbs, time_limit};

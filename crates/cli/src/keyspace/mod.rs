@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_admin::health::health;
-use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges};
+use holdfast_client::{KeyspaceChanges, KeyspaceOptions, LimitChanges, SplitChanges};
+use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{
     Compaction, History, KeyspaceDescriptor, KeyspaceKind, KeyspaceLimits, NodeId, RangeDescriptor,
-    ReplicaRole,
+    ReplicaRole, Splits,
 };
 use serde_json::json;
 
-use crate::args::{self, Cli, Keyspace, LimitArgs};
+use crate::args::{self, Cli, Keyspace, LimitArgs, SplitArgs};
 use crate::cluster::{CREATE_LIMIT, STATUS_LIMIT, changes, keyspace_of, map_to_show, print, say};
 use crate::exit::Exit;
 use crate::output::{self, Table};
-use crate::upgrade;
+use crate::{splits, upgrade};
 
 /// Formats a duration as `--history` accepts it, in the largest exact unit.
 fn duration_text(duration: Duration) -> String {
@@ -88,6 +89,27 @@ fn replicas_text(keyspace: &KeyspaceDescriptor) -> String {
     }
 }
 
+/// Formats the number of ranges, with the one that was requested until it is reached.
+fn ranges_text(keyspace: &KeyspaceDescriptor) -> String {
+    match splits::report::requested(keyspace) {
+        Some(requested) => format!("{} ({requested} requested)", keyspace.ranges),
+        None => keyspace.ranges.to_string(),
+    }
+}
+
+/// Returns the size above which the ranges of a keyspace split, if they do so by themselves.
+fn range_bytes(keyspace: &KeyspaceDescriptor) -> u64 {
+    if keyspace.range_bytes == 0 { RANGE_BYTES_DEFAULT } else { keyspace.range_bytes }
+}
+
+/// Formats the setting for splits, with the size at which automatic ones begin.
+fn splits_text(keyspace: &KeyspaceDescriptor) -> String {
+    match keyspace.splits {
+        Splits::Auto => format!("auto ({})", size_text(range_bytes(keyspace))),
+        splits => splits.name().to_owned(),
+    }
+}
+
 /// Returns the nodes whose replicas of a range vote.
 fn voters(range: &RangeDescriptor) -> impl Iterator<Item = NodeId> {
     let voters = range.replicas.iter().filter(|replica| replica.role == ReplicaRole::Voter);
@@ -105,6 +127,8 @@ pub fn keyspace_json(keyspace: &KeyspaceDescriptor) -> serde_json::Value {
         "quota_bytes": keyspace.quota_bytes, "quota_keys": limits.keys,
         "operations_per_second": limits.operations_per_second,
         "bytes_per_second": limits.bytes_per_second, "suspended": keyspace.suspended,
+        "splits": keyspace.splits.name(), "range_bytes": range_bytes(keyspace),
+        "ranges_requested": splits::report::requested(keyspace),
     })
 }
 
@@ -135,20 +159,22 @@ impl From<args::KeyspaceKind> for KeyspaceKind {
 }
 
 /// The cells of a keyspace in `holdfast keyspace list`.
-fn cells(keyspace: &KeyspaceDescriptor) -> [String; 7] {
+fn cells(keyspace: &KeyspaceDescriptor) -> [String; 8] {
     [
         keyspace.name.clone(),
         keyspace.id.0.to_string(),
-        keyspace.ranges.to_string(),
+        ranges_text(keyspace),
         replicas_text(keyspace),
         history_text(keyspace.history),
         size_text(keyspace.quota_bytes),
         limits_text(keyspace.limits),
+        splits_text(keyspace),
     ]
 }
 
 /// The names of these cells.
-const CELLS: [&str; 7] = ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits"];
+const CELLS: [&str; 8] =
+    ["keyspace", "id", "ranges", "replicas", "history", "quota", "limits", "splits"];
 
 /// Lists all keyspaces. The column of their state appears only if one is suspended.
 async fn list(cli: &Cli) -> Result<Exit> {
@@ -211,6 +237,32 @@ fn changed(limits: LimitArgs) -> LimitChanges {
     }
 }
 
+/// The changes to the way a keyspace splits.
+fn split_changes(given: SplitArgs, ranges: Option<u32>) -> SplitChanges {
+    SplitChanges { splits: given.splits.map(Into::into), range_bytes: given.range_size, ranges }
+}
+
+/// Returns `cluster` with the settings for splits that were given for a new keyspace.
+fn with_splits(
+    mut cluster: holdfast_client::Cluster,
+    given: SplitArgs,
+) -> holdfast_client::Cluster {
+    if let Some(splits) = given.splits {
+        cluster = cluster.splits(splits.into());
+    }
+    match given.range_size {
+        Some(bytes) => cluster.range_bytes(bytes),
+        None => cluster,
+    }
+}
+
+/// Reports that a keyspace ignores the size that was given for its ranges.
+fn note_range_size(keyspace: &KeyspaceDescriptor, given: Option<u64>) {
+    if given.is_some_and(|bytes| bytes > 0) && keyspace.splits != Splits::Auto {
+        output::note("--range-size takes effect only with `--splits auto`");
+    }
+}
+
 /// Whether a keyspace has the limits that were asked for.
 fn has_limits(keyspace: &KeyspaceDescriptor, asked: LimitArgs) -> bool {
     let KeyspaceLimits { keys, operations_per_second, bytes_per_second } = keyspace.limits;
@@ -248,22 +300,40 @@ async fn alter(
     cli: &Cli,
     name: &str,
     altered: KeyspaceChanges,
+    splitting: SplitChanges,
     limits: LimitArgs,
     is_confirmed: bool,
-) -> Result<Exit> {
+) -> Result<KeyspaceDescriptor> {
     let quota = altered.quota_bytes;
     let factor = altered.replication_factor;
     let cluster = changes(cli, cli.timeout()).await?;
     if let Some(factor) = factor.filter(|_| !is_confirmed) {
         lowering::confirm(cli, name, factor).await?;
     }
-    let keyspace = cluster.alter_keyspace_with(name, altered).await?;
+    let keyspace = cluster.alter_keyspace_with_splits(name, altered, splitting).await?;
+    note_range_size(&keyspace, splitting.range_bytes);
     note_unless(quota.is_none_or(|asked| asked == keyspace.quota_bytes), "quota");
     note_unless(has_limits(&keyspace, limits), "limit");
     if let Some(wanted) = factor {
         note_replicas(cli, wanted, keyspace.replication_factor).await;
     }
-    say(cli, &format!("keyspace {name} altered"), &changed_json(&keyspace, "altered"))
+    Ok(keyspace)
+}
+
+/// Reports a keyspace that was altered, once it has the `awaited` number of ranges.
+async fn say_altered(
+    cli: &Cli,
+    mut keyspace: KeyspaceDescriptor,
+    awaited: Option<u32>,
+) -> Result<Exit> {
+    if let Some(ranges) = awaited {
+        keyspace = splits::until_ranges(cli, &keyspace, ranges).await?;
+    }
+    let progress = splits::report::requested(&keyspace).map(|ranges| {
+        format!("; it is being split into {ranges} ranges: see `holdfast cluster status`")
+    });
+    let sentence = format!("keyspace {} altered{}", keyspace.name, progress.unwrap_or_default());
+    say(cli, &sentence, &changed_json(&keyspace, "altered"))
 }
 
 /// Runs `holdfast keyspace …`.
@@ -275,6 +345,7 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
         Keyspace::Create {
             name,
             ranges,
+            splitting,
             replication_factor,
             history,
             compaction,
@@ -290,7 +361,9 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
                 kind: (*kind).into(),
             };
             let cluster = changes(cli, CREATE_LIMIT).await?.quota(*quota).limits(given(*limits));
-            let keyspace = cluster.create_keyspace_with(name, options).await?;
+            let keyspace =
+                with_splits(cluster, *splitting).create_keyspace_with(name, options).await?;
+            note_range_size(&keyspace, splitting.range_size);
             note_unless(keyspace.quota_bytes == *quota, "quota");
             note_unless(has_limits(&keyspace, *limits), "limit");
             if keyspace.replication_factor_requested == Some(*replication_factor) {
@@ -304,25 +377,39 @@ pub async fn run(cli: &Cli, command: &Keyspace) -> Result<Exit> {
             replace::run(cli, name, with, *confirmation).await
         }
         Keyspace::Show { name } => show(cli, name).await,
-        Keyspace::Alter { name, history, quota, limits, replication_factor, yes } => {
+        Keyspace::Alter {
+            name,
+            history,
+            quota,
+            limits,
+            ranges,
+            wait,
+            splitting,
+            replication_factor,
+            yes,
+        } => {
             let altered = KeyspaceChanges {
                 history: *history,
                 quota_bytes: *quota,
                 replication_factor: *replication_factor,
                 limits: changed(*limits),
             };
-            alter(cli, name, altered, *limits, *yes).await
+            let splitting = split_changes(*splitting, *ranges);
+            let keyspace = alter(cli, name, altered, splitting, *limits, *yes).await?;
+            say_altered(cli, keyspace, ranges.filter(|_| *wait)).await
         }
-        Keyspace::Drop { name, force, .. } => {
-            let cluster = changes(cli, CREATE_LIMIT).await?;
-            match force {
-                true => cluster.force_drop_keyspace(name).await?,
-                false => cluster.drop_keyspace(name).await?,
-            }
-            let document = json!({"keyspace": name, "dropped": true});
-            say(cli, &format!("keyspace {name} dropped"), &document)
-        }
+        Keyspace::Drop { name, force, .. } => drop_keyspace(cli, name, *force).await,
     }
+}
+
+async fn drop_keyspace(cli: &Cli, name: &str, is_forced: bool) -> Result<Exit> {
+    let cluster = changes(cli, CREATE_LIMIT).await?;
+    match is_forced {
+        true => cluster.force_drop_keyspace(name).await?,
+        false => cluster.drop_keyspace(name).await?,
+    }
+    let document = json!({"keyspace": name, "dropped": true});
+    say(cli, &format!("keyspace {name} dropped"), &document)
 }
 
 #[cfg(test)]

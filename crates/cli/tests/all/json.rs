@@ -49,6 +49,8 @@ fn the_page_names_every_field_that_a_healthy_cluster_does_not_show() {
     let mock = Mock::start();
     for (line, shown) in [
         ("cluster moves", "/moves/0/snapshot/sent_bytes"),
+        ("cluster split 1", "/finished"),
+        ("cluster moves", "/splits/0/cause"),
         ("cluster hot", "/keys/0/what_helps"),
         ("check", "/0/replicas"),
         // The second check finds a difference.

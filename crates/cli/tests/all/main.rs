@@ -17,4 +17,5 @@ mod mock;
 mod nodes;
 mod refusals;
 mod settings;
+mod splits;
 mod terminal;

@@ -46,6 +46,8 @@ struct Node {
     /// Whether it knows no nodes, like one that has not joined yet.
     is_empty: Arc<AtomicBool>,
     checks: Arc<AtomicUsize>,
+    /// The split that was requested last; it never begins.
+    split: Arc<Mutex<Option<v1::Split>>>,
     deletions: Arc<AtomicUsize>,
     batches: Batches,
     /// Whether every change ends the node, and not only foundings and new keyspaces.
@@ -154,6 +156,7 @@ impl Mock {
             cancels: cancels.clone(),
             is_empty: is_empty.clone(),
             checks: Arc::default(),
+            split: Arc::default(),
             deletions: Arc::default(),
             batches: batches.clone(),
             dies: dies.clone(),
@@ -301,6 +304,9 @@ fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> Cluster
         quota_bytes: 0,
         limits: Default::default(),
         suspended: false,
+        splits: Default::default(),
+        range_bytes: 0,
+        ranges_requested: 0,
     };
     map.keyspaces.insert(space.name.clone(), space);
     let role = ReplicaRole::Voter;
@@ -313,6 +319,7 @@ fn map_of(address: SocketAddr, ranges: u32, advertised: Option<&str>) -> Cluster
             membership_log: (1, 1),
             replicas: vec![ReplicaDescriptor { id: ReplicaId(id), node: NodeId(1), role }],
             leader: Some(NodeId(1)),
+            child: None,
         });
     }
     map
@@ -659,7 +666,20 @@ impl cluster_server::Cluster for Node {
             true => (Vec::new(), vec![v1::CancelledMove { planned: Some(moved()), reason }]),
             false => (vec![moved()], Vec::new()),
         };
-        Ok(Response::new(v1::MovesResponse { moves, nodes, cancelled }))
+        let splits = self.split.lock().unwrap().clone().into_iter().collect();
+        Ok(Response::new(v1::MovesResponse { moves, nodes, cancelled, splits }))
+    }
+
+    async fn split_range(
+        &self,
+        request: Request<v1::SplitRangeRequest>,
+    ) -> Answer<v1::SplitRangeResponse> {
+        self.change().await;
+        let v1::SplitRangeRequest { range_id, epoch } = request.into_inner();
+        let (keyspace, cause) = ("default".to_owned(), "manual".to_owned());
+        let split = Some(v1::Split { range_id, keyspace, epoch, cause, ..<_>::default() });
+        self.split.lock().unwrap().clone_from(&split);
+        Ok(Response::new(v1::SplitRangeResponse { split }))
     }
 
     /// Range 1 gets 2,000 calls a second, most of them reads of one key.
