@@ -29,6 +29,9 @@ const ranges = [{ id: 0, keyspace: "sys", at: 0, of: 1 }];
 for (const [keyspace, , of] of keyspaces) {
   for (let at = 0; at < of; at += 1) ranges.push({ id: ranges.length, keyspace, at, of });
 }
+// The last range of `orders` has split, and the upper half is still being rewritten.
+Object.assign(ranges[24], { at: 30, of: 32 });
+ranges.splice(25, 0, { id: ranges.length, keyspace: "orders", at: 31, of: 32, foreign: 9e7 });
 ranges.forEach((range, i) => Object.assign(range, { leader: (i % 3) + 1, writes: [] }));
 
 /** A number between 0 and 1 that depends on its arguments alone. */
@@ -98,6 +101,7 @@ const overview = () => {
       p999_us: Math.round(8100 * jitter),
     },
     moves: moves().length,
+    splits: splits().length,
     nodes: nodes.map(({ id, zone, isDown }) => ({
       id,
       zone,
@@ -122,10 +126,13 @@ const overview = () => {
             },
           },
     })),
-    keyspaces: keyspaces.map(([name, kind, count]) => ({
+    keyspaces: keyspaces.map(([name, kind]) => ({
       name,
       kind,
-      ranges: count,
+      ranges: ranges.filter((range) => range.keyspace === name).length,
+      ranges_requested: null,
+      splits: name === "orders" ? "auto" : "never",
+      range_bytes: 10 * 2 ** 30,
       replicas: 3,
       history: kind === "etcd" ? "manual" : "10 min",
       quota_bytes: name === "orders" ? 20 * 2 ** 30 : 0,
@@ -147,6 +154,9 @@ const moves = () =>
         },
       ]
     : [];
+
+const splits = () =>
+  isMoving ? [{ range: 14, child: 27, cause: "size", since_ms: Date.now() - 1_000 }] : [];
 
 /** Real writes per second of a range, over ten seconds. */
 function recent(range) {
@@ -177,9 +187,11 @@ const rangeList = (withHeat) => ({
     bytes: Math.round(4e7 + 2e8 * chance(range.id, 3)),
     reads_per_s: calls(range, 0, "reads"),
     writes_per_s: calls(range, 0, "writes") + recent(range),
+    foreign_bytes: range.foreign ?? 0,
     waits: null,
   })),
   moves: moves(),
+  splits: splits(),
   ...(withHeat && {
     heat: Object.fromEntries(
       ranges.map((range) => [
@@ -447,7 +459,7 @@ function leader(answer, body) {
   if (isReadOnly) return problem(answer, 403, "the console is read-only");
   if (nodes[node - 1]?.isDown)
     return problem(answer, 409, `node ${node} has no up-to-date replica`);
-  ranges[range].leader = node;
+  ranges.find((one) => one.id === range).leader = node;
   return json(answer, { leader: node });
 }
 

@@ -93,6 +93,37 @@ export const views = ({ nodes, open, close, put }) => ({
     await close(page, "ring-moves");
   },
 
+  async "the ring shows splits, and finds a range among thousands of unequal ones"() {
+    const page = await open("overview");
+    const found = ranges();
+    // Range 7 keeps the lower half, and 4,095 ranges share the upper one.
+    const border = (i) => (i === 4095 ? 0n : (1n << 63n) + ((BigInt(i) << 63n) / 4095n));
+    const digits = (i) => border(i).toString(16).padStart(16, "0");
+    const upper = found.ranges.pop();
+    for (let i = 0; i < 4095; i += 1) {
+      const waits = i < 2 ? "cannot split yet: no disk space" : null;
+      found.ranges.push({ ...upper, id: 100 + i, start: digits(i), end: digits(i + 1), waits });
+    }
+    found.splits = [{ range: 7, child: 9, cause: "size", since_ms: Date.now() }];
+    await change(page, "/console/api/ranges", () => found);
+    await page.goto(`${nodes.url}/#/ring`);
+    await page.getByText(/^Range 7 into 7 and 9 \(reason: size\), running/).waitFor();
+    await page.getByText("Range 100 and 1 more: cannot split yet: no disk space.").waitFor();
+    assert.equal(await page.locator(".wheel .border").count(), 1);
+    assert.ok((await page.locator(".wheel path").count()) < 50);
+    // The left edge is three quarters along the ring, in the middle of the small ranges.
+    const wheel = page.locator(".wheel");
+    const { width, height } = await wheel.boundingBox();
+    await wheel.click({ position: { x: width * 0.06, y: height / 2 } });
+    const heading = page.getByRole("heading", { name: /^Range \d+$/ });
+    const id = Number((await heading.innerText()).slice("Range ".length));
+    assert.ok(id > 2150 && id < 2300, `${id}`);
+    await page.getByRole("button", { pressed: true }).press("ArrowRight");
+    await page.keyboard.press("ArrowRight");
+    await page.getByRole("heading", { name: `Range ${id + 2}` }).waitFor();
+    await close(page, "ring-splits");
+  },
+
   async "the heat map is darkest where most is written, and can be read by keyboard"() {
     const page = await open("overview");
     await change(page, "/console/api/ranges", ranges);

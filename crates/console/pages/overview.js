@@ -152,13 +152,14 @@ function nodeTable(overview) {
 const keyspaceTable = (overview) =>
   table(
     "Keyspaces",
-    ["Keyspace", "Kind", ["Ranges"], ["Replicas"], "History retention", "Quota"],
+    ["Keyspace", "Kind", ["Ranges"], "Splits", ["Replicas"], "History retention", "Quota"],
     overview.keyspaces.map((one) => ({
       key: one.name,
       cells: [
         h("a", { href: `#/keys/${encodeURIComponent(one.name)}` }, one.name),
         one.suspended ? `${one.kind}, suspended` : one.kind,
-        one.ranges,
+        one.ranges_requested ? `${one.ranges} of ${one.ranges_requested}` : one.ranges,
+        one.splits === "auto" ? `auto, above ${size(one.range_bytes)}` : one.splits,
         one.replicas,
         one.history,
         one.quota_bytes ? size(one.quota_bytes) : "–",
@@ -195,7 +196,7 @@ function backups({ backups = [] }) {
 }
 
 function page(overview) {
-  const { health, moves } = overview;
+  const { health, moves, splits } = overview;
   const others = health.problems.filter((problem) => !health.text.includes(problem));
   return [
     h("h1", { class: `state ${health.level}`, "aria-live": "polite" }, health.text),
@@ -207,6 +208,7 @@ function page(overview) {
         )
       : null,
     moves ? h("p", null, h("a", { href: "#/ring" }, `Moving ${count(moves, "range")}`)) : null,
+    splits ? h("p", null, h("a", { href: "#/ring" }, `Splitting ${count(splits, "range")}`)) : null,
     figures(overview),
     h("h2", null, "Nodes"),
     nodeTable(overview),

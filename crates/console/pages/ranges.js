@@ -57,14 +57,20 @@ const cells = (state, range, kind) => [
 function paint(canvas, state) {
   const ranges = shown(state);
   const kind = canvas.dataset.kind;
-  const all = ranges.map((range) => cells(state, range, kind));
-  const most = all.flat().reduce((a, b) => Math.max(a, b), 10);
   const scale = window.devicePixelRatio || 1;
   const [width, height] = [canvas.clientWidth * scale, canvas.clientHeight * scale];
+  // Ranges that share a row of pixels show the busiest of them, and do not add up to a darker one.
+  const all = Array(Math.min(ranges.length, Math.max(1, Math.floor(height))));
+  const rowOf = (i) => Math.floor((i * all.length) / ranges.length);
+  ranges.forEach((range, i) => {
+    const others = all[rowOf(i)];
+    all[rowOf(i)] = cells(state, range, kind).map((calls, j) => Math.max(calls, others?.[j] ?? 0));
+  });
+  const most = all.flat().reduce((a, b) => Math.max(a, b), 10);
   Object.assign(canvas, { width, height });
   const context = canvas.getContext("2d");
   context.fillStyle = getComputedStyle(canvas).color;
-  const [x, y] = [width / (MINUTES + 1), height / Math.max(1, ranges.length)];
+  const [x, y] = [width / (MINUTES + 1), height / Math.max(1, all.length)];
   const gap = y > 5 * scale ? Math.round(scale) : 0;
   const edge = (i, step) => Math.round(i * step);
   all.forEach((row, i) =>
@@ -87,7 +93,7 @@ function paint(canvas, state) {
   const column = state.cell?.kind === kind ? state.cell.column : null;
   context.strokeRect(
     column === null ? 0.5 : Math.round(column * x) - 0.5,
-    Math.round(row * y) + 0.5,
+    Math.round(rowOf(row) * y) + 0.5,
     column === null ? width - 1 : Math.ceil(x) + 1,
     Math.max(2, Math.ceil(y) - 1),
   );

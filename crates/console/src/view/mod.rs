@@ -227,7 +227,16 @@ mod tests {
 
     fn answer(figures: Option<v1::NodeFigures>, moves: Vec<v1::Move>) -> Answer {
         let status = v1::StatusResponse { figures, ..<_>::default() };
-        let moves = Some(v1::MovesResponse { moves, ..<_>::default() });
+        // The second split is of a range that was dropped, and the third one has finished.
+        let split = |(range_id, epoch)| v1::Split {
+            range_id,
+            epoch,
+            child_range_id: 9,
+            cause: "size".into(),
+            ..<_>::default()
+        };
+        let splits = [(7, 1), (8, 1), (7, 0)].map(split).to_vec();
+        let moves = Some(v1::MovesResponse { moves, splits, ..<_>::default() });
         Answer { detour: None, status: Ok(status), calls: None, moves }
     }
 
@@ -286,6 +295,12 @@ mod tests {
         let expected = json!({ "free": 1, "used": 2, "debt": 3, "lag": 4 });
         assert_eq!(nodes[0]["status"]["sizes"], expected);
         assert!(nodes[1]["status"]["sizes"].is_null(), "an earlier release tells none: {nodes}");
+    }
+
+    #[test]
+    fn only_splits_whose_result_the_map_lacks_are_shown() {
+        let expected = json!([{ "range": 7, "child": 9, "cause": "size", "since_ms": 0 }]);
+        assert_eq!(document(Document::Ranges, false)["splits"], expected);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use holdfast_model::limits::RANGE_BYTES_DEFAULT;
 use holdfast_model::{History, KeyspaceDescriptor, KeyspaceKind, NodeDescriptor};
 use holdfast_wire::v1::{BackupSchedule, NodeFigures, StatusResponse};
 use serde::Serialize;
@@ -24,6 +25,8 @@ pub(crate) struct Overview<'a> {
     traffic: Option<&'a Traffic>,
     /// Ranges that are to get or lose replicas.
     moves: usize,
+    /// Splits that are requested or in progress.
+    splits: usize,
     nodes: Vec<Node<'a>>,
     keyspaces: Vec<Keyspace<'a>>,
     backups: Vec<Schedule<'a>>,
@@ -70,6 +73,12 @@ struct Keyspace<'a> {
     name: &'a str,
     kind: &'static str,
     ranges: u32,
+    /// The number to which it is being split; absent once that is reached.
+    ranges_requested: Option<u32>,
+    /// never, manual or auto.
+    splits: &'static str,
+    /// The size above which a range splits automatically.
+    range_bytes: u64,
     replicas: u32,
     history: String,
     quota_bytes: u64,
@@ -116,6 +125,7 @@ impl<'a> Overview<'a> {
             health: Health::of(&snapshot.assessment),
             traffic: snapshot.traffic.as_ref(),
             moves: moves.map_or(0, |moves| moves.moves.len()),
+            splits: moves.map_or(0, |moves| moves.splits.len()),
             nodes: map.nodes.values().map(node).collect(),
             keyspaces: map.keyspaces.values().map(Keyspace::of).collect(),
             backups: snapshot.assessment.backups.iter().map(Schedule::of).collect(),
@@ -175,6 +185,13 @@ impl<'a> Keyspace<'a> {
                 KeyspaceKind::Etcd => "etcd",
             },
             ranges: keyspace.ranges,
+            ranges_requested: Some(keyspace.ranges_requested)
+                .filter(|requested| keyspace.splits.may_split() && *requested > keyspace.ranges),
+            splits: keyspace.splits.name(),
+            range_bytes: match keyspace.range_bytes {
+                0 => RANGE_BYTES_DEFAULT,
+                bytes => bytes,
+            },
             replicas: keyspace.replication_factor,
             history: match keyspace.history {
                 History::Latest => "latest".to_owned(),

@@ -1,10 +1,10 @@
 //! The document behind the ring and the list of ranges: who holds and leads what, how many calls
-//! each range gets, and what moves.
+//! each range gets, and what moves or splits.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{ClusterMap, NodeId, RangeDescriptor, RangeId, ReplicaRole, SYSTEM_KEYSPACE};
-use holdfast_wire::v1::{Move, ReplicaStatus};
+use holdfast_wire::v1::{Move, ReplicaStatus, Split};
 use serde::Serialize;
 
 use super::Snapshot;
@@ -18,6 +18,7 @@ pub(crate) struct Ranges<'a> {
     /// By keyspace and position on the ring.
     ranges: Vec<Range<'a>>,
     moves: Vec<Moving<'a>>,
+    splits: Vec<Splitting<'a>>,
     /// The calls of the last hour by range, if they were asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     heat: Option<BTreeMap<u64, Row>>,
@@ -45,7 +46,9 @@ struct Range<'a> {
     bytes: u64,
     reads_per_s: u64,
     writes_per_s: u64,
-    /// The reason why it waits for other replicas.
+    /// Size of the files that its leader has yet to rewrite after a split.
+    foreign_bytes: u64,
+    /// The reason why it waits to move or split.
     waits: Option<&'a str>,
 }
 
@@ -67,6 +70,16 @@ struct Moving<'a> {
     since_ms: u64,
     sent_bytes: u64,
     total_bytes: u64,
+}
+
+/// A split that is requested or in progress.
+#[derive(Debug, Serialize)]
+struct Splitting<'a> {
+    range: u64,
+    /// The range that takes the upper half; absent until the split has begun.
+    child: Option<u64>,
+    cause: &'a str,
+    since_ms: u64,
 }
 
 /// The reports of the nodes about ranges, by range.
@@ -102,6 +115,7 @@ impl<'a> Ranges<'a> {
             nodes: nodes.collect(),
             ranges: ranges.into_iter().map(|range| reports.range(range, name(range))).collect(),
             moves: moves(snapshot, map),
+            splits: splits(snapshot, map),
             heat: heat.map(|heat| heat.rows(snapshot.made)),
         }
     }
@@ -157,6 +171,7 @@ impl<'a> Reports<'a> {
             bytes: leader.map_or(0, |leader| leader.data_bytes),
             reads_per_s,
             writes_per_s,
+            foreign_bytes: leader.map_or(0, |leader| leader.foreign_bytes),
             waits: self.waits.get(&range.id.0).copied(),
         }
     }
@@ -183,4 +198,19 @@ fn moves<'a>(snapshot: &'a Snapshot, map: &ClusterMap) -> Vec<Moving<'a>> {
     };
     let own = snapshot.moves().into_iter().flat_map(|moves| &moves.moves);
     own.filter(|one| map.ranges.contains_key(&RangeId(one.range_id))).map(moving).collect()
+}
+
+/// Returns the splits that this node knows, unless `map` already shows their result.
+fn splits<'a>(snapshot: &'a Snapshot, map: &ClusterMap) -> Vec<Splitting<'a>> {
+    let is_open = |one: &&Split| {
+        map.ranges.get(&RangeId(one.range_id)).is_some_and(|range| range.epoch.0 <= one.epoch)
+    };
+    let splitting = |one: &'a Split| Splitting {
+        range: one.range_id,
+        child: Some(one.child_range_id).filter(|child| *child != 0),
+        cause: &one.cause,
+        since_ms: one.since_ms,
+    };
+    let own = snapshot.moves().into_iter().flat_map(|moves| &moves.splits);
+    own.filter(is_open).map(splitting).collect()
 }
