@@ -90,6 +90,23 @@ groups:
         annotations:
           summary: "{{ $value }} ranges have been waiting to move replicas for an hour; `holdfast cluster moves` shows the reason."
 
+      - alert: HoldfastSplitsWait
+        expr: sum by (job) (holdfast_splits{state="waiting"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} ranges have been waiting to split for an hour; `holdfast cluster status` shows the reason."
+
+      - alert: HoldfastSplitStuck
+        # The range's replicas cannot move meanwhile. A series of splits keeps the counter rising.
+        expr: |
+          sum by (job) (holdfast_splits{state="splitting"}) > 0
+          unless sum by (job) (increase(holdfast_finished_splits_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} splits have begun and are not finishing; `holdfast cluster moves` shows the ranges."
+
       - alert: HoldfastBackupLate
         # All nodes must agree, because one that is cut off has not seen the latest backups.
         expr: min by (job, schedule) (holdfast_backup_late) == 1

@@ -13,6 +13,8 @@ tests:
       - { series: 'holdfast_range_available{instance="b",keyspace="orders",range="1",role="follower"}', values: 1x70 }
       - { series: 'holdfast_underreplicated_ranges{instance="a"}', values: 0x70 }
       - { series: 'holdfast_moves{instance="a",state="waiting"}', values: 0x70 }
+      - { series: 'holdfast_splits{instance="a",state="waiting"}', values: 0x70 }
+      - { series: 'holdfast_splits{instance="a",state="splitting"}', values: 0x70 }
       - { series: 'holdfast_disk_full{instance="a"}', values: 0x70 }
       - { series: 'holdfast_ranges_without_room{instance="a"}', values: 0x70 }
       - { series: 'holdfast_divergent_ranges{instance="a"}', values: 0x70 }
@@ -203,6 +205,23 @@ tests:
         eval_time: 65m
         exp_samples:
           - { labels: '{alertname="HoldfastReplicasLeftOver"}', value: 1 }
+
+  - name: splits are a problem only if they wait or stop finishing
+    interval: 1m
+    input_series:
+      - { series: 'holdfast_splits{instance="a",state="waiting"}', values: 2x70 }
+      - { series: 'holdfast_splits{instance="b",state="splitting"}', values: 1x50 0x19 }
+      - { series: 'holdfast_finished_splits_total{instance="a",result="published"}', values: 0+3x30 90x39 }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 40m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 50m
+        exp_samples:
+          - { labels: '{alertname="HoldfastSplitStuck"}', value: 1 }
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - { labels: '{alertname="HoldfastSplitsWait"}', value: 1 }
 
   - name: replicas lag
     interval: 1m

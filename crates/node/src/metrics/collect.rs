@@ -134,6 +134,7 @@ impl Collector for Sources {
         self.ranges(&mut page)?;
         super::health::encode(&self.system.health, self.system.own.id(), &mut page)?;
         self.moves(&mut page)?;
+        self.splits(&mut page)?;
         super::backups::encode(&self.system.backups.known(), &mut page)?;
         self.limits(&mut page)?;
         self.audit(&mut page)?;
@@ -309,6 +310,12 @@ impl Sources {
         )?;
         let help = "Replicas on this node that are unknown to the cluster or were removed";
         page.gauge("unrecorded_replicas", help, figures.unrecorded)
+    }
+
+    fn splits(&self, page: &mut Page<'_>) -> Encoded {
+        let hosted = self.registry.hosted();
+        let foreign_bytes = hosted.values().map(|hosted| hosted.foreign_bytes()).sum();
+        super::splits::encode(self.system.splits.figures(), foreign_bytes, page)
     }
 
     /// Writes the limits of keyspaces, and how much of their quotas is used.

@@ -7,6 +7,7 @@ mod backups;
 mod collect;
 mod health;
 mod limited;
+mod splits;
 mod times;
 
 use std::fmt;

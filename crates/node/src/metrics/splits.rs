@@ -1,0 +1,18 @@
+//! The metrics of splits, and of the rewrites that follow them.
+
+use holdfast_cluster::SplitFigures;
+
+use super::collect::{Encoded, Page};
+
+/// Writes the splits that concern this node. `foreign_bytes` is the sum over its replicas.
+pub(super) fn encode(figures: SplitFigures, foreign_bytes: u64, page: &mut Page<'_>) -> Encoded {
+    let SplitFigures { requested, planned, waiting, published_total, void_total } = figures;
+    let states = [("requested", requested), ("splitting", planned), ("waiting", waiting)];
+    let states = states.map(|(state, count)| ([("state", state)], count));
+    page.gauges("splits", "Splits that are requested, in progress or waiting", states)?;
+    let results = [("published", published_total), ("void", void_total)];
+    let results = results.map(|(result, count)| ([("result", result)], count));
+    page.counters("finished_splits", "Splits that this node has published or found void", results)?;
+    let help = "Size of the files that replicas have yet to rewrite after a split";
+    page.gauge("foreign_bytes", help, foreign_bytes)
+}
