@@ -11,9 +11,10 @@ import (
 const (
 	// batchBytes is the size at which a batch is split into several requests.
 	batchBytes = 4 << 20
-	// maxPlaces bounds the keys for which a session is opened before the batch is sent again. A response
-	// does not say which of them share a range.
-	maxPlaces = 8
+	// firstPlaces bounds the keys for which a session is opened before the batch is sent again. A response
+	// does not say which of them share a range. The bound doubles in each round, up to maxPlaces.
+	firstPlaces = 8
+	maxPlaces   = 128
 )
 
 // A WriteResult is the result of one operation of [Client.BatchWrite].
@@ -60,8 +61,9 @@ type batchItem struct {
 	message    *pb.BatchWriteItem
 	result     *WriteResult
 	mayHaveRun bool
-	// opens counts how often the session was opened for this item's key.
-	opens int
+	opening    opening
+	// failure is why the item is sent again.
+	failure *Error
 }
 
 func (op *Op) item() (*pb.BatchWriteItem, error) {
@@ -86,7 +88,7 @@ func (op *Op) item() (*pb.BatchWriteItem, error) {
 // in another session, because this one has ended and they have certainly not run.
 func (k *call) batchIn(s *session, pending []*batchItem) []*batchItem {
 	if s.anchor.Load() == 0 {
-		if e := k.open(s, false, place{key: []byte(pending[0].op.key)}); e != nil {
+		if e := k.open(s, false, &opening{place: place{key: []byte(pending[0].op.key)}}); e != nil {
 			return failAll(pending, e)
 		}
 	}
@@ -96,18 +98,23 @@ func (k *call) batchIn(s *session, pending []*batchItem) []*batchItem {
 	}
 	defer s.window.finish(first, len(pending))
 	for i, item := range pending {
-		item.message.Seq, item.opens = first+uint64(i), 0
+		item.message.Seq, item.opening = first+uint64(i), opening{}
 	}
 	tag := &pb.SessionTag{ClientId: s.id, Seq: first, Watermark: watermark}
-	for len(pending) > 0 {
-		var round batchRound
-		if e := round.send(k, tag, pending); e != nil {
+	for places := firstPlaces; len(pending) > 0; places = min(2*places, maxPlaces) {
+		round := batchRound{maxOpenings: places}
+		if e := round.send(k, s, tag, pending); e != nil {
 			return failAll(pending, e)
 		}
 		pending = round.again
-		if len(round.places) > 0 {
-			needed := slices.ContainsFunc(pending, func(item *batchItem) bool { return item.mayHaveRun })
-			e = k.open(s, needed, round.places...)
+		inDoubt := slices.ContainsFunc(pending, func(item *batchItem) bool { return item.mayHaveRun })
+		for _, item := range pending {
+			if item.opening.hasEnded(item.failure, inDoubt) {
+				return failAll(pending, k.client.end(s, "the session has ended: "+item.failure.Message))
+			}
+		}
+		if len(round.openings) > 0 {
+			e = k.open(s, inDoubt, round.openings...)
 		}
 		if e == nil && round.failure != nil {
 			e = k.backOff(round.failure)
@@ -135,11 +142,12 @@ type batchRound struct {
 	again []*batchItem
 	// failure is one of the transient errors.
 	failure *Error
-	// places are where the session must be opened.
-	places []place
+	// openings are where the session must be opened, at most maxOpenings of them.
+	openings    []*opening
+	maxOpenings int
 }
 
-func (r *batchRound) send(k *call, tag *pb.SessionTag, items []*batchItem) *Error {
+func (r *batchRound) send(k *call, s *session, tag *pb.SessionTag, items []*batchItem) *Error {
 	request := &pb.BatchWriteRequest{Keyspace: k.client.keyspace, Session: tag}
 	for _, item := range items {
 		request.Items = append(request.Items, item.message)
@@ -155,6 +163,7 @@ func (r *batchRound) send(k *call, tag *pb.SessionTag, items []*batchItem) *Erro
 	if len(reply.Results) != len(items) {
 		return malformed("wrong number of results")
 	}
+	s.servedIn(reply.Header)
 	for i, result := range reply.Results {
 		r.take(items[i], result)
 	}
@@ -173,15 +182,27 @@ func (r *batchRound) take(item *batchItem, result *pb.BatchWriteResult) {
 	case e == nil:
 		item.result.Err = &ConditionError{Current: optionalEntry(result.Current)}
 	case e.transient:
-		item.mayHaveRun = item.mayHaveRun || e.mayHaveRun
+		item.mayHaveRun, item.failure = item.mayHaveRun || e.mayHaveRun, e
 		r.again, r.failure = append(r.again, item), e
-	case e.isSessionExpired() && item.opens < maxOpens:
-		r.again = append(r.again, item)
-		if len(r.places) < maxPlaces {
-			item.opens++
-			r.places = append(r.places, place{key: []byte(item.op.key)})
+		if e.isNotHere() {
+			r.open(item)
+		}
+	case e.isSessionExpired() && (item.opening.expired < maxOpens || item.opening.refused):
+		r.again, item.failure = append(r.again, item), e
+		if r.open(item) {
+			item.opening.expired++
 		}
 	default:
 		item.result.Err = e.ofWrite(item.mayHaveRun)
 	}
+}
+
+// open adds the range of an item to those in which the session is opened, unless there are enough.
+func (r *batchRound) open(item *batchItem) bool {
+	if len(r.openings) == r.maxOpenings {
+		return false
+	}
+	item.opening.place = place{key: []byte(item.op.key)}
+	r.openings = append(r.openings, &item.opening)
+	return true
 }

@@ -137,7 +137,12 @@ func (k *call) attempt(method string, request any, reply response) *Error {
 	err := k.endpoint.conn.Invoke(announced, method, request, reply, grpc.Peer(&announced.peer))
 	cancel()
 	if err != nil {
-		return fromStatus(err, k.endpoint.address, announced.peer.Addr != nil)
+		failure := fromStatus(err, k.endpoint.address, announced.peer.Addr != nil)
+		if direct != nil && failure.isNotHere() {
+			// The probed node has no replica of the range, which says nothing about the session.
+			failure.code = pb.ErrorCode_ERROR_CODE_NOT_LEADER
+		}
+		return failure
 	}
 	if renewal, ok := reply.(*pb.LeaseKeepAliveResponse); ok && renewal.Error != nil {
 		return fromInfo(renewal.Error)
@@ -187,6 +192,13 @@ func (k *call) backOff(failure *Error) *Error {
 // repeat sends a request that is safe to repeat until it succeeds or fails permanently. It also reports
 // whether an attempt that failed may have been executed.
 func (k *call) repeat(method string, request any, reply response) (mayHaveRun bool, _ *Error) {
+	return k.repeatUnless(func(*Error) bool { return false }, method, request, reply)
+}
+
+// repeatUnless is like repeat, but returns a transient failure that needs the caller's help, after its pause.
+func (k *call) repeatUnless(
+	needsHelp func(*Error) bool, method string, request any, reply response,
+) (mayHaveRun bool, _ *Error) {
 	for {
 		failure := k.attempt(method, request, reply)
 		if failure == nil {
@@ -195,6 +207,9 @@ func (k *call) repeat(method string, request any, reply response) (mayHaveRun bo
 		mayHaveRun = mayHaveRun || failure.mayHaveRun
 		if e := k.backOff(failure); e != nil {
 			return mayHaveRun, e
+		}
+		if needsHelp(failure) {
+			return mayHaveRun, failure
 		}
 	}
 }

@@ -35,14 +35,20 @@ func TestEndedSession(t *testing.T) {
 	}
 	replaced := func(int, grpc.ServerStream) error { return refuse(pb.ErrorCode_ERROR_CODE_UNKNOWN_KEYSPACE) }
 	for method, ends := range map[string]handler{methodSessionOpen: secondOpenFails, methodSessionKeepAlive: replaced} {
+		// A range that refuses Open may have inherited the session, so the write is sent once more.
+		expired := []error{errExpired}
+		if method == methodSessionOpen {
+			expired = append(expired, errExpired)
+		}
 		var tags, unsure record[*pb.SessionTag]
-		c := connect(t, fake(t, map[string]handler{method: ends, methodPut: puts(&tags, errExpired)}))
+		c := connect(t, fake(t, map[string]handler{method: ends, methodPut: puts(&tags, expired...)}))
 		must(c.Put(t.Context(), "k", nil))
-		equal(t, bytes.Equal(tags.all()[0].ClientId, tags.all()[1].ClientId), false)
+		equal(t, bytes.Equal(tags.all()[0].ClientId, tags.all()[len(expired)].ClientId), false)
 
-		c = connect(t, fake(t, map[string]handler{method: ends, methodPut: puts(&unsure, errBroken, errExpired)}))
+		failures := append([]error{errBroken}, expired...)
+		c = connect(t, fake(t, map[string]handler{method: ends, methodPut: puts(&unsure, failures...)}))
 		is(t, failure(c.Put(t.Context(), "k", nil)), ErrOutcomeUnknown)
-		equal(t, len(unsure.all()), 2)
+		equal(t, len(unsure.all()), len(failures))
 		must(c.Put(t.Context(), "k", nil))
 	}
 }

@@ -1,6 +1,7 @@
 package holdfast
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"sync"
@@ -25,10 +26,14 @@ const (
 // A session must never be opened in a keyspace that replaced the one in which it began, because the
 // retry of a write would run there again. Range IDs are not reused, so a range in which the session
 // is still open proves that the keyspace is the same.
+//
+// When a range splits, both halves have its sessions, and one watermark holds for all ranges. But for a
+// while the new half reports a session that it lacks as NOT_HERE, and refuses to open one that it has
+// inherited. So a session counts as ended only if a write fails again after Open was refused.
 type session struct {
 	id     []byte
 	window *window
-	// anchor is the range in which the session was opened last, or 0.
+	// anchor is the range in which the session was opened or used last, or 0.
 	anchor atomic.Uint64
 	// ranges has the IDs of all ranges in which it was opened, as keys.
 	ranges sync.Map
@@ -39,6 +44,23 @@ type place struct {
 	key   []byte
 	lease LeaseID
 }
+
+// An opening is the state of a session in the range of one write.
+type opening struct {
+	place place
+	// expired counts how often the range has reported that the session is not open.
+	expired int
+	// refused says that the range has refused Open, because the session has ended or is inherited.
+	refused bool
+}
+
+// hasEnded reports whether the write has failed with e because its session has ended. If no write is in
+// doubt, a suspicion is enough: a new session is faster than waiting to find out.
+func (o *opening) hasEnded(e *Error, inDoubt bool) bool {
+	return o.refused && (e.isSessionExpired() || e.isNotHere() && !inDoubt)
+}
+
+func (e *Error) isNotHere() bool { return e.code == pb.ErrorCode_ERROR_CODE_NOT_HERE }
 
 func newSession() *session { return &session{id: randomID(), window: newWindow()} }
 
@@ -51,28 +73,62 @@ func randomID() []byte {
 // retire makes new writes use another session. Writes in flight keep theirs.
 func (c *Client) retire(s *session) { c.session.CompareAndSwap(s, newSession()) }
 
-// open opens the session in the ranges of the places. If the session can no longer be used, it is
-// retired, and the error satisfies isSessionExpired. needed says that the caller has no alternative.
-func (k *call) open(s *session, needed bool, places ...place) *Error {
+// end retires a session that can no longer be used, and returns an error that satisfies isSessionExpired.
+func (c *Client) end(s *session, message string) *Error {
+	c.retire(s)
+	return &Error{kind: ErrUnavailable, code: pb.ErrorCode_ERROR_CODE_SESSION_EXPIRED, Message: message}
+}
+
+// servedIn moves the anchor to a range that has just served the session. The previous one may be the
+// half of a split that is no longer written to, where the session expires.
+func (s *session) servedIn(header *pb.Header) {
+	if id := header.GetRangeId(); id != 0 && id != s.anchor.Load() {
+		s.anchor.Store(id)
+	}
+}
+
+// open opens the session in the ranges of the openings, in parallel. If the session can no longer be
+// used, it is retired, and the error satisfies isSessionExpired. needed says that the caller has no
+// alternative.
+func (k *call) open(s *session, needed bool, openings ...*opening) *Error {
 	anchor := s.anchor.Load()
 	if e := k.checkAnchor(s, anchor, needed); e != nil {
 		return e
 	}
-	for _, p := range places {
-		request := &pb.SessionOpenRequest{Keyspace: k.client.keyspace, ClientId: s.id, Key: p.key, LeaseId: uint64(p.lease)}
-		var reply pb.SessionOpenResponse
-		if _, e := k.repeat(methodSessionOpen, request, &reply); e != nil {
-			if e.isSessionExpired() {
-				k.client.retire(s)
-			}
-			return e.withoutEffect()
-		}
-		s.ranges.Store(reply.Header.GetRangeId(), nil)
-		s.anchor.Store(reply.Header.GetRangeId())
+	failures := make([]*Error, len(openings))
+	var others sync.WaitGroup
+	for i := 1; i < len(openings); i++ {
+		own := *k
+		others.Go(func() { failures[i] = own.openOne(s, openings[i]) })
+	}
+	failures[0] = k.openOne(s, openings[0])
+	others.Wait()
+	if e := cmp.Or(failures...); e != nil {
+		return e
 	}
 	if needed {
 		// The keyspace may have been replaced since the first check.
 		return k.checkAnchor(s, anchor, needed)
+	}
+	return nil
+}
+
+func (k *call) openOne(s *session, o *opening) *Error {
+	request := &pb.SessionOpenRequest{
+		Keyspace: k.client.keyspace, ClientId: s.id, Key: o.place.key, LeaseId: uint64(o.place.lease),
+	}
+	var reply pb.SessionOpenResponse
+	switch _, e := k.repeat(methodSessionOpen, request, &reply); {
+	case e == nil:
+		s.ranges.Store(reply.Header.GetRangeId(), nil)
+		s.anchor.Store(reply.Header.GetRangeId())
+	case !e.isSessionExpired():
+		return e.withoutEffect()
+	case s.anchor.Load() == 0:
+		// No write is sent without an anchor, so none is in doubt.
+		return k.client.end(s, e.Message)
+	default:
+		o.refused = true
 	}
 	return nil
 }
@@ -94,9 +150,7 @@ func (k *call) checkAnchor(s *session, anchor uint64, needed bool) *Error {
 	if e := k.ended(time.Now()); e != nil {
 		return e
 	}
-	k.client.retire(s)
-	message := "the session has ended, or the keyspace was replaced: " + failure.Message
-	return &Error{kind: ErrUnavailable, code: pb.ErrorCode_ERROR_CODE_SESSION_EXPIRED, Message: message}
+	return k.client.end(s, "the session has ended, or the keyspace was replaced: "+failure.Message)
 }
 
 // withoutEffect returns the error of an auxiliary request, whose own outcome does not matter.
@@ -124,7 +178,7 @@ func (k *call) write(method string, request any, tag *pb.SessionTag, p place, re
 // writeIn sends a request under one number of one session.
 func (k *call) writeIn(s *session, method string, request any, tag *pb.SessionTag, p place, reply response) (bool, *Error) {
 	if s.anchor.Load() == 0 {
-		if e := k.open(s, false, p); e != nil {
+		if e := k.open(s, false, &opening{place: p}); e != nil {
 			return false, e
 		}
 	}
@@ -135,13 +189,26 @@ func (k *call) writeIn(s *session, method string, request any, tag *pb.SessionTa
 	defer s.window.finish(seq, 1)
 	tag.ClientId, tag.Seq, tag.Watermark = s.id, seq, watermark
 	mayHaveRun := false
-	for opens := 0; ; opens++ {
-		unanswered, e := k.repeat(method, request, reply)
+	var o *opening
+	for {
+		unanswered, e := k.repeatUnless((*Error).isNotHere, method, request, reply)
 		mayHaveRun = mayHaveRun || unanswered
-		if e == nil || !e.isSessionExpired() || opens == maxOpens {
+		if e == nil {
+			s.servedIn(reply.GetHeader())
+			return mayHaveRun, nil
+		}
+		if o == nil {
+			o = &opening{place: p}
+		}
+		switch {
+		case o.hasEnded(e, mayHaveRun):
+			return mayHaveRun, k.client.end(s, "the session has ended: "+e.Message)
+		case e.isSessionExpired() && o.expired < maxOpens:
+			o.expired++
+		case !e.isNotHere() || !e.transient:
 			return mayHaveRun, e
 		}
-		if e := k.open(s, mayHaveRun, p); e != nil {
+		if e := k.open(s, mayHaveRun, o); e != nil {
 			return mayHaveRun, e
 		}
 	}

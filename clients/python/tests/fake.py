@@ -1,6 +1,7 @@
 """A gRPC server that follows the session rules, and fails when a test tells it to."""
 
 import collections
+import itertools
 from concurrent import futures
 
 import grpc
@@ -47,6 +48,9 @@ class Fake(grpc.GenericRpcHandler):
         self.sessions = {}
         self.ended = set()
         self.first_range = 1000
+        self.children = {}
+        self.inherited = set()
+        self._child_ids = itertools.count(1500)
         self.server = grpc.server(futures.ThreadPoolExecutor(8), handlers=[self])
         ports = [self.server.add_insecure_port("127.0.0.1:0") for _ in range(2)]
         self.addresses = [f"127.0.0.1:{port}" for port in ports]
@@ -59,6 +63,15 @@ class Fake(grpc.GenericRpcHandler):
     def recreate_keyspace(self):
         self.first_range += 1000
         self.sessions.clear()
+
+    def split(self, key):
+        """Moves `key` to a new range, which stays young and new to the cluster map."""
+        parent = self._header(key).range_id
+        self.children[key] = child = next(self._child_ids)
+        for (range_id, client_id), results in list(self.sessions.items()):
+            if range_id == parent:
+                self.sessions[child, client_id] = dict(results)
+                self.inherited.add((child, client_id))
 
     def service(self, details):
         method = details.method.removeprefix("/holdfast.v1.")
@@ -109,11 +122,11 @@ class Fake(grpc.GenericRpcHandler):
         context.abort(grpc.StatusCode.UNAVAILABLE, "connection reset")
 
     def _header(self, key):
-        return common.Header(range_id=self.first_range + key[0])
+        return common.Header(range_id=self.children.get(key, self.first_range + key[0]))
 
     def _open(self, request):
         header = self._header(request.key)
-        if (header.range_id, request.client_id) in self.ended:
+        if (header.range_id, request.client_id) in self.ended | self.inherited:
             raise Refusal("SESSION_EXPIRED")
         self.sessions.setdefault((header.range_id, request.client_id), {})
         return pb.SessionOpenResponse(header=header)
@@ -128,7 +141,7 @@ class Fake(grpc.GenericRpcHandler):
     def _execute(self, client_id, seq, key):
         results = self.sessions.get((self._header(key).range_id, client_id))
         if results is None:
-            raise Refusal("SESSION_EXPIRED")
+            raise Refusal("NOT_HERE" if key in self.children else "SESSION_EXPIRED")
         if seq not in results:
             self.executed[key] += 1
             results[seq] = self.executed[key]

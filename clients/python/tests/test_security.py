@@ -11,9 +11,7 @@ def secure(binary):
     with running("--tls", nodes=1) as cluster:
         cluster.cli("auth", "user", "add", "root")
         cluster.cli("auth", "user", "add", "guest")
-        cluster.keys = {
-            user: cluster.cli("auth", "key", "add", user) for user in ("root", "guest")
-        }
+        cluster.keys = {user: cluster.cli("auth", "key", "add", user) for user in ("root", "guest")}
         cluster.cli("cert", "client", "root", "--dir", cluster.certs, "--force")
         cluster.cli("auth", "enable")
         yield cluster

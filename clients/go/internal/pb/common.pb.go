@@ -737,6 +737,7 @@ type ErrorInfo struct {
 	OutcomeUnknown bool                   `protobuf:"varint,8,opt,name=outcome_unknown,json=outcomeUnknown,proto3" json:"outcome_unknown,omitempty"`
 	DeadlinePassed bool                   `protobuf:"varint,9,opt,name=deadline_passed,json=deadlinePassed,proto3" json:"deadline_passed,omitempty"`
 	Suspended      bool                   `protobuf:"varint,10,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	RangeEpoch     uint64                 `protobuf:"varint,11,opt,name=range_epoch,json=rangeEpoch,proto3" json:"range_epoch,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -841,6 +842,13 @@ func (x *ErrorInfo) GetSuspended() bool {
 	return false
 }
 
+func (x *ErrorInfo) GetRangeEpoch() uint64 {
+	if x != nil {
+		return x.RangeEpoch
+	}
+	return 0
+}
+
 var File_holdfast_v1_common_proto protoreflect.FileDescriptor
 
 const file_holdfast_v1_common_proto_rawDesc = "" +
@@ -888,7 +896,7 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"\vif_revision\x18\x02 \x01(\x04H\x00R\n" +
 	"ifRevision\x12\x1b\n" +
 	"\bif_value\x18\x03 \x01(\fH\x00R\aifValueB\x06\n" +
-	"\x04kind\"\xe8\x02\n" +
+	"\x04kind\"\x89\x03\n" +
 	"\tErrorInfo\x12*\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x16.holdfast.v1.ErrorCodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
@@ -900,7 +908,9 @@ const file_holdfast_v1_common_proto_rawDesc = "" +
 	"\x0foutcome_unknown\x18\b \x01(\bR\x0eoutcomeUnknown\x12'\n" +
 	"\x0fdeadline_passed\x18\t \x01(\bR\x0edeadlinePassed\x12\x1c\n" +
 	"\tsuspended\x18\n" +
-	" \x01(\bR\tsuspended*s\n" +
+	" \x01(\bR\tsuspended\x12\x1f\n" +
+	"\vrange_epoch\x18\v \x01(\x04R\n" +
+	"rangeEpoch*s\n" +
 	"\tReadLevel\x12\x1a\n" +
 	"\x16READ_LEVEL_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17READ_LEVEL_LINEARIZABLE\x10\x01\x12\x14\n" +

@@ -304,7 +304,8 @@ class Client:
     ) -> Lease:
         """Creates a lease, and renews it until it is revoked. Use it in a `with` statement.
 
-        Keys with the `{tag}` of `key` can be attached. A keyspace with one range needs no `key`.
+        Keys with the `{tag}` of `key` can be attached. A keyspace with one range that never splits
+        needs no `key`.
         """
         place = b"" if key is None else limits.key(key)
         return _lease.grant(self._context, place, limits.ttl_ms(ttl), timeout)

@@ -7,9 +7,15 @@ The SDK does not know the range of a key, so it opens the session when a range r
 not open. But a range of a re-created keyspace reports the same, and a write in doubt must not run
 there again. Range IDs are never reused, so the two cases differ in whether the keyspace still has
 the *anchor*, a range that it had before the first attempt.
+
+When a range splits, both halves have its sessions, and one watermark holds for all ranges. But for
+a while the new half reports a session that it lacks as `NOT_HERE`, and refuses to open one that it
+has inherited. So a session counts as gone only if a write fails again after `Open` was refused.
 """
 
+import contextlib
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -48,7 +54,12 @@ Send = Callable[[Endpoint, common.SessionTag, dict[int, int]], Sequence[T | Fail
 """Sends the writes with the given indexes and numbers, and returns an outcome for each."""
 
 _SESSIONS_MAX = 3
-_OPENS_PER_ATTEMPT_MAX = 16
+_OPENS_IN_TURN_MAX = 16
+# If all of those were in different ranges, this many more follow before the next attempt.
+_OPENS_IN_PARALLEL_MAX = 128
+_OPENERS = 16
+# The errors of a range that may not know the session.
+_NO_SESSION = (common.ERROR_CODE_SESSION_EXPIRED, common.ERROR_CODE_NOT_HERE)
 # A range stores these errors as the result of a write, so they hold for all of its attempts.
 _STORED_ERRORS = (
     common.ERROR_CODE_NOT_A_NUMBER,
@@ -113,6 +124,9 @@ class _Write(Generic[T]):
     in_doubt: bool = False
     needs_open: bool = False
     was_opened: bool = False
+    was_refused: bool = False
+    """Whether its range has refused `Open`, because the session has ended or is inherited."""
+    last_code: int = common.ERROR_CODE_UNSPECIFIED
     outcome: T | Error | None = None
 
 
@@ -142,7 +156,7 @@ class _Run(Generic[T]):
                 raise Failure(Deadline("this client has too many writes in flight"))
             for offset, write in enumerate(self._pending):
                 write.seq = self._ticket.first + offset
-                write.was_opened = False
+                write.was_opened = write.was_refused = False
                 write.needs_open = offset == 0 and not self._session.anchor
             while self._pending:
                 self._attempts.run(self._attempt)
@@ -166,7 +180,7 @@ class _Run(Generic[T]):
         try:
             outcomes = self._send(node, self._session.tag(self._ticket), numbers)
         except Failure as failure:
-            if failure.code != common.ERROR_CODE_SESSION_EXPIRED:
+            if failure.code not in _NO_SESSION:
                 for write in self._pending:
                     write.in_doubt |= failure.may_have_run
                 self._ticket.in_doubt |= failure.may_have_run
@@ -175,6 +189,12 @@ class _Run(Generic[T]):
         failures = [self._record(*pair) for pair in zip(self._pending, outcomes, strict=True)]
         self._pending = [write for write in self._pending if write.outcome is None]
         self._ticket.in_doubt = any(write.in_doubt for write in self._pending)
+        codes = {write.last_code for write in self._pending if write.was_refused}
+        if common.ERROR_CODE_SESSION_EXPIRED in codes:
+            raise _SessionGone
+        if common.ERROR_CODE_NOT_HERE in codes and not self._ticket.in_doubt:
+            # It has probably ended, and a new session is faster than waiting to find out.
+            raise _SessionGone
         if transient := next(filter(None, failures), None):
             raise transient
 
@@ -184,8 +204,9 @@ class _Run(Generic[T]):
             write.outcome = outcome
             return None
         write.in_doubt |= outcome.may_have_run
+        write.last_code = outcome.code
+        write.needs_open = outcome.code in _NO_SESSION
         if outcome.code == common.ERROR_CODE_SESSION_EXPIRED:
-            write.needs_open = True
             return Failure.transient(str(outcome.error)) if write.was_opened else None
         if outcome.is_transient:
             return outcome
@@ -194,22 +215,28 @@ class _Run(Generic[T]):
 
     def _open_ranges(self, node: Endpoint) -> None:
         """Opens the session for some of the writes that need it. Most share their range."""
+        waiting = [write for write in self._pending if write.needs_open]
         opened = set()
-        for write in [w for w in self._pending if w.needs_open][:_OPENS_PER_ATTEMPT_MAX]:
-            range_id = self._open(node, write.place)
-            write.was_opened = True
-            if range_id in opened:
+        for write in waiting[:_OPENS_IN_TURN_MAX]:
+            range_id = self._open(node, write)
+            if range_id is None or range_id in opened:
                 break
             opened.add(range_id)
+        else:
+            if more := waiting[_OPENS_IN_TURN_MAX:][:_OPENS_IN_PARALLEL_MAX]:
+                # No thread starts while the interpreter exits. Later attempts then open the rest.
+                with contextlib.suppress(RuntimeError), ThreadPoolExecutor(_OPENERS) as pool:
+                    list(pool.map(lambda write: self._open(node, write), more))
         for write in self._pending:
             write.needs_open = False
 
-    def _open(self, node: Endpoint, place: Place) -> int:
+    def _open(self, node: Endpoint, write: _Write[T]) -> int | None:
+        """Opens the session for `write`. Returns its range, or `None` if that has refused."""
         request = pb.SessionOpenRequest(keyspace=self._context.keyspace, client_id=self._session.id)
-        if isinstance(place, bytes):
-            request.key = place
+        if isinstance(write.place, bytes):
+            request.key = write.place
         else:
-            request.lease_id = place
+            request.lease_id = write.place
         any_in_doubt = self._session.begin_open()
         try:
             if any_in_doubt:
@@ -219,11 +246,16 @@ class _Run(Generic[T]):
                 "Session/Open", request, pb.SessionOpenResponse, self._attempts.limit()
             )
         except Failure as failure:
-            if failure.code == common.ERROR_CODE_SESSION_EXPIRED:
+            if failure.code != common.ERROR_CODE_SESSION_EXPIRED:
+                raise
+            if not self._session.anchor:
+                # No write is sent without an anchor, so none is in doubt.
                 raise _SessionGone from None
-            raise
+            write.was_refused = True
+            return None
         finally:
             self._session.finish_open()
+        write.was_opened = True
         self._session.anchor = response.header.range_id
         return response.header.range_id
 

@@ -167,7 +167,7 @@ class Condition(_message.Message):
     def __init__(self, if_absent: bool = ..., if_revision: _Optional[int] = ..., if_value: _Optional[bytes] = ...) -> None: ...
 
 class ErrorInfo(_message.Message):
-    __slots__ = ("code", "message", "retryable", "leader_node_id", "leader_address", "bound", "retry_after_ms", "outcome_unknown", "deadline_passed", "suspended")
+    __slots__ = ("code", "message", "retryable", "leader_node_id", "leader_address", "bound", "retry_after_ms", "outcome_unknown", "deadline_passed", "suspended", "range_epoch")
     CODE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     RETRYABLE_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +178,7 @@ class ErrorInfo(_message.Message):
     OUTCOME_UNKNOWN_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_PASSED_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
+    RANGE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     code: ErrorCode
     message: str
     retryable: bool
@@ -188,4 +189,5 @@ class ErrorInfo(_message.Message):
     outcome_unknown: bool
     deadline_passed: bool
     suspended: bool
-    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., retryable: bool = ..., leader_node_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., bound: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., outcome_unknown: bool = ..., deadline_passed: bool = ..., suspended: bool = ...) -> None: ...
+    range_epoch: int
+    def __init__(self, code: _Optional[_Union[ErrorCode, str]] = ..., message: _Optional[str] = ..., retryable: bool = ..., leader_node_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., bound: _Optional[int] = ..., retry_after_ms: _Optional[int] = ..., outcome_unknown: bool = ..., deadline_passed: bool = ..., suspended: bool = ..., range_epoch: _Optional[int] = ...) -> None: ...
