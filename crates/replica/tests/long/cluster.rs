@@ -24,6 +24,7 @@ use holdfast_runtime::{Deadline, Handle, Pool, sleep, spawn, timeout};
 use holdfast_wire::peer::v1::SharedHeartbeat;
 use tokio::sync::{Notify, watch};
 
+use crate::family::{Family, child_on};
 use crate::net::{End, Net, Walls};
 
 pub const RANGE: RangeId = RangeId(5);
@@ -108,11 +109,13 @@ impl Clock for VirtualClock {
     }
 }
 
-/// One node with its one replica.
+/// One node with its one replica, and possibly the child of that.
 pub struct Node {
     pub replica: Replica,
     pub engine: Arc<Engine>,
     pub journal: Arc<Journal>,
+    pub deps: Deps,
+    pub family: Arc<Family>,
     pub disk: SimDisk,
     pub fatal: Arc<AtomicBool>,
     stop: Arc<Notify>,
@@ -134,6 +137,12 @@ impl Node {
 
     pub fn is_leader(&self) -> bool {
         self.replica.leader().role == Role::Leader
+    }
+
+    /// Opens the child of the replica, and creates it if necessary.
+    pub async fn open_child(&self) {
+        let engine = self.family.open_child(&self.replica, &self.deps).await;
+        spawn(run_jobs(engine, self.stop.clone(), self.engine_stalls.subscribe()));
     }
 
     /// Makes the applied state durable in the engine.
@@ -288,6 +297,10 @@ impl Cluster {
         let opening = (options, force);
         let node = open_node(opening, disk, segment_bytes, clock, entropy, peers, pools).await?;
         self.net.attach(&node.replica);
+        *node.family.net.lock() = Arc::downgrade(&self.net);
+        if node.journal.groups().contains(&child_on(id)) {
+            node.open_child().await;
+        }
         self.nodes.insert(id, node);
         Ok(())
     }
@@ -298,6 +311,7 @@ impl Cluster {
         let image = node.disk.crash(keep_percent, 7);
         let replica = node.replica_id();
         self.net.detach(replica);
+        self.net.detach(child_on(id).replica);
         halt(&node).await;
         (replica, image)
     }
@@ -461,6 +475,9 @@ pub async fn read(node: &Node, key: &str, level: ReadLevel) -> Result<Option<Byt
 /// Stops the tasks of a node; its disk is not changed.
 pub async fn halt(node: &Node) {
     node.replica.stop().await;
+    if let Some(child) = node.family.child() {
+        child.stop().await;
+    }
     node.stop.notify_waiters();
     node.stop.notify_one();
 }
@@ -499,27 +516,17 @@ pub async fn open_node(
         let created = journal.create_group(group, Bytes::new(), Box::new(drop));
         created.map_err(holdfast_replica::Error::Journal)?;
     }
-    let durable = journal.clone();
-    let engine = Engine::open(
-        any_disk.clone(),
-        entropy.clone(),
-        &options.dir,
-        // No cache: tables are read from the disk, where they may be damaged.
-        Arc::new(
-            Shared::new(SharedOptions { cache_bytes: 0, ..SharedOptions::default() }).unwrap(),
-        ),
-        Arc::new(move || durable.durable()),
-        EngineOptions { memtable_bytes: 64 << 10, ..EngineOptions::default() },
-    );
-    let engine = Arc::new(engine.map_err(holdfast_replica::Error::Engine)?);
+    let engine = open_engine(&any_disk, &entropy, &options.dir, &journal)?;
     spawn(run_jobs(engine.clone(), stop.clone(), engine_stalls.subscribe()));
     let ended = fatal.clone();
     let landings = Landing::on(&journal, [Handle::current()]);
+    let family = Arc::new(Family::of(&journal, options.node));
     let deps = Deps {
         journal: journal.clone(),
         landing: landings[0].clone(),
         engine: engine.clone(),
         peers,
+        relatives: family.clone(),
         clock,
         entropy,
         disk: any_disk,
@@ -534,10 +541,42 @@ pub async fn open_node(
         fatal: FatalHook::new(move |_| ended.store(true, Ordering::Release)),
     };
     let replica = match force {
-        Some(force) => Replica::open_forced(options, deps, force).await?,
-        None => Replica::open(options, deps).await?,
+        Some(force) => Replica::open_forced(options, deps.clone(), force).await?,
+        None => Replica::open(options, deps.clone()).await?,
     };
-    Ok(Node { replica, engine, journal, disk, fatal, stop, hang, journal_stalls, engine_stalls })
+    Ok(Node {
+        replica,
+        engine,
+        journal,
+        deps,
+        family,
+        disk,
+        fatal,
+        stop,
+        hang,
+        journal_stalls,
+        engine_stalls,
+    })
+}
+
+fn open_engine(
+    disk: &Arc<dyn Disk>,
+    entropy: &Arc<SimEntropy>,
+    dir: &Path,
+    journal: &Arc<Journal>,
+) -> holdfast_replica::Result<Arc<Engine>> {
+    let journal = journal.clone();
+    // No cache: tables are read from the disk, where they may be damaged.
+    let shared = Shared::new(SharedOptions { cache_bytes: 0, ..SharedOptions::default() });
+    let engine = Engine::open(
+        disk.clone(),
+        entropy.clone(),
+        dir,
+        Arc::new(shared.unwrap()),
+        Arc::new(move || journal.durable()),
+        EngineOptions { memtable_bytes: 64 << 10, ..EngineOptions::default() },
+    );
+    engine.map(Arc::new).map_err(holdfast_replica::Error::Engine)
 }
 
 /// The journal's writer as a task.

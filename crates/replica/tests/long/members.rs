@@ -51,6 +51,7 @@ fn hosted(node: &Node) -> Hosted {
             membership_log: (0, 0),
             replicas: Vec::new(),
             leader: None,
+            child: None,
         },
         replica: node.replica.clone(),
         engine: node.engine.clone(),
