@@ -40,7 +40,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
-        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk
+        test-kubernetes bench-footprint package test-deploy test-clients bench-sdk splits
 
 # `##@` begins a group. `make help` lists the targets with `##`, `make help-all` also those with `###`.
 help help-all:
@@ -180,6 +180,10 @@ leases: ### check for stale reads under clock faults, pauses and restarts (SCHED
 steps: ### kill the driver, leader, source or target at each step of a move (RUNS=200 SEED=first)
 	@$(PROGRAMS)
 	@$(PROGRAM)/simulate steps $(or $(RUNS),200) $(SEED)
+
+splits: ### kill or pause any party at each step of a split (RUNS=200 SEED=first)
+	@$(PROGRAMS)
+	@$(PROGRAM)/simulate splits $(or $(RUNS),200) $(SEED)
 
 determinism: ### check that a seed produces the same trace in two processes (SEEDS= SEED=first)
 	@$(PROGRAMS)

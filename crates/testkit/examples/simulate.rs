@@ -8,6 +8,8 @@
 //! * `simulate leases SCHEDULES [FIRST]` looks for stale lease reads.
 //! * `simulate steps RUNS [FIRST]` kills a party of a move at one of its steps, once in each run.
 //! * `simulate step SEED` prints the trace of one such run.
+//! * `simulate splits RUNS [FIRST]` strikes a party of a split at a step, once in each run.
+//! * `simulate split SEED` prints the trace of one such run.
 //! * `simulate hash SEED` prints a hash of the run, down to the last byte on the network.
 //! * `simulate same SEEDS [FIRST]` compares the hashes of two processes for every seed.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::print_stderr)]
@@ -23,7 +25,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_testkit::history;
-use holdfast_testkit::sim::{Coverage, KillInMove, Options, Report, run_leases, run_with};
+use holdfast_testkit::sim::{
+    Coverage, FaultInSplit, KillInMove, Options, Report, run_leases, run_with,
+};
 
 /// A simulation allocates constantly, and runs noticeably faster with this allocator.
 #[global_allocator]
@@ -47,6 +51,7 @@ const USAGE: &str = "simulate replay SEED [SECONDS] | simulate campaign RUNS [FI
                      simulate defects FIRST SEEDS SECONDS [NAME...] | \
                      simulate coverage | simulate leases SCHEDULES [FIRST] | \
                      simulate steps RUNS [FIRST] | simulate step SEED | \
+                     simulate splits RUNS [FIRST] | simulate split SEED | \
                      simulate hash SEED | simulate same SEEDS [FIRST]";
 
 /// Returns the path of `name` in the directory for failed runs.
@@ -77,6 +82,12 @@ fn main() -> ExitCode {
         (Some("step"), Some([seed])) => replay(*seed, Options::with_kill_in_move(*seed)),
         (Some("steps"), Some([runs, rest @ ..])) => {
             steps(rest.first().copied().unwrap_or(1), *runs)
+        }
+        (Some("split"), Some([seed])) => {
+            replay(*seed, Options::with_fault_in_split(*seed, FaultInSplit::of(*seed)))
+        }
+        (Some("splits"), Some([runs, rest @ ..])) => {
+            splits(rest.first().copied().unwrap_or(1), *runs)
         }
         (Some("run"), Some([seed, rest @ ..])) => run_apart_of(*seed, rest.first().copied()),
         (Some("hash"), Some([seed])) => hash(*seed),
@@ -283,21 +294,36 @@ fn campaign(first: u64, runs: u64, seconds: Option<u64>) -> ExitCode {
     code(sum.bad == 0 && sum.runs == runs && sum.runs > 0 && missed.is_empty())
 }
 
-/// Runs kills in moves, and prints the last line of each that fails.
-fn steps(first: u64, runs: u64) -> ExitCode {
+/// Runs `simulate VERB SEED` for each seed, and prints the last line of each run that fails.
+/// Returns the seeds of the others.
+fn survivors(verb: &str, first: u64, runs: u64) -> Vec<u64> {
     let good = Mutex::new(Vec::new());
     on_all_processors(first, runs, |seed| {
-        let arguments = ["step".to_owned(), seed.to_string()];
+        let arguments = [verb.to_owned(), seed.to_string()];
         let output = run_apart(&arguments).expect("this program can be started again");
         if output.status.success() {
-            good.lock().expect("nothing panics with the list").push(KillInMove::of(seed));
+            good.lock().expect("nothing panics with the list").push(seed);
         } else {
             let text = String::from_utf8_lossy(&output.stdout);
             let why = text.lines().find(|line| line.starts_with("seed ")).unwrap_or("it has died");
-            println!("simulate step {seed}: {why}");
+            println!("simulate {verb} {seed}: {why}");
         }
     });
-    let good = good.into_inner().expect("nothing panics with the list");
+    good.into_inner().expect("nothing panics with the list")
+}
+
+/// Runs faults in splits.
+fn splits(first: u64, runs: u64) -> ExitCode {
+    let good: Vec<_> = survivors("split", first, runs).into_iter().map(FaultInSplit::of).collect();
+    let (faults, cases) = (good.len(), BTreeSet::from_iter(&good).len());
+    let bad = runs - faults as u64;
+    println!("splits: {faults} faults survived, {cases} cases of step, party and fault, {bad} bad");
+    code(bad == 0 && runs > 0)
+}
+
+/// Runs kills in moves.
+fn steps(first: u64, runs: u64) -> ExitCode {
+    let good: Vec<_> = survivors("step", first, runs).into_iter().map(KillInMove::of).collect();
     let (kills, cases) = (good.len(), BTreeSet::from_iter(&good).len());
     let bad = runs - kills as u64;
     println!("steps: {kills} kills survived, {cases} pairs of step and party, {bad} bad");

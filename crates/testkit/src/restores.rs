@@ -113,13 +113,19 @@ impl Restores {
 
     /// Adds the content of a cut to the history, and returns it.
     async fn record(&self, snapshot: &Snapshot) -> Result<BTreeMap<Bytes, Item>, String> {
-        let stored: Vec<_> = snapshot.points().iter().map(|p| (p.revision, p.clock_ms)).collect();
+        let mut stored: Vec<_> =
+            snapshot.points().iter().map(|p| (p.revision, p.clock_ms)).collect();
+        // A span that splits while it is read may be stored as two, at the same point.
+        stored.dedup();
         let point = |span: &v1::CutSpan| {
             let point = span.point.unwrap_or_default();
             Point { range: point.range_id, revision: point.revision, clock_ms: point.clock_ms }
         };
         let is_it = |(cut, _): &&TimedCut| {
-            cut.spans.iter().map(point).map(|p| (p.revision, p.clock_ms)).eq(stored.iter().copied())
+            let points = cut.spans.iter().map(point);
+            let mut points: Vec<_> = points.map(|p| (p.revision, p.clock_ms)).collect();
+            points.dedup();
+            points == stored
         };
         let cut = self.source.cuts.lock().iter().find(is_it).cloned();
         let (cut, times) = cut.ok_or_else(|| format!("no cut had the points {stored:?}"))?;

@@ -1,7 +1,8 @@
 //! Decides what happens at the [points](holdfast_env::buggify) that nodes pass.
 //!
 //! Each run enables its own random half of the points, and each of those fires a few times at most,
-//! so that frequent points do not crowd out rare ones.
+//! so that frequent points do not crowd out rare ones. A run that aims at splits enables all
+//! their steps. Apart from that, a script may wait for a mark, and stop machines right there.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_env::buggify::{Simulator, Variant};
-use holdfast_env::marks::Mark;
+use holdfast_env::marks::{self, Mark};
 use holdfast_env::sim::Random;
 
 use super::machine::Machine;
 use super::options::Options;
+use super::splits::SplitStep;
 use super::trace::Trace;
 
 /// Percentage of the points that a run enables.
@@ -36,9 +38,21 @@ pub(super) enum Hit {
     PowerCut,
 }
 
+/// The machines on which a mark is awaited, and those that stop when it is passed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Trap {
+    /// The machines that count; all if there are none.
+    pub(super) on: Vec<usize>,
+    /// The machines that are paused at once. The caller must then end their processes.
+    pub(super) stops: Vec<usize>,
+    /// Whether their disks also lose power at once.
+    pub(super) cuts_power: bool,
+}
+
 /// The decisions of a run.
 pub(super) struct Buggify {
     is_on: bool,
+    aims_at_splits: bool,
     has_slow_syncs: bool,
     has_tiny_watch_buffers: bool,
     is_brief: bool,
@@ -54,6 +68,11 @@ struct State {
     /// The machines that may be disturbed now.
     exposed: Vec<usize>,
     hits: Vec<(usize, Hit)>,
+    /// The mark that is awaited, and whether it was passed.
+    trap: Option<(Mark, Trap)>,
+    is_sprung: bool,
+    /// The number of children that each machine has seeded.
+    seeds: BTreeMap<usize, u64>,
 }
 
 impl Buggify {
@@ -64,9 +83,18 @@ impl Buggify {
         trace: &Trace,
     ) -> Self {
         let random = Random::new(seed ^ 0xb0_661f);
-        let state = State { random, left: BTreeMap::new(), exposed: Vec::new(), hits: Vec::new() };
+        let state = State {
+            random,
+            left: BTreeMap::new(),
+            exposed: Vec::new(),
+            hits: Vec::new(),
+            trap: None,
+            is_sprung: false,
+            seeds: BTreeMap::new(),
+        };
         Self {
             is_on: options.is_buggified,
+            aims_at_splits: options.aims_at_splits,
             has_slow_syncs: options.audits_disks,
             has_tiny_watch_buffers: options.has_tiny_watch_buffers,
             is_brief: options.is_brief,
@@ -78,7 +106,7 @@ impl Buggify {
 
     /// Lets points fire on `machines`, if the run is buggified, until [`Buggify::take_hits`].
     pub(super) fn expose(&self, machines: impl Iterator<Item = usize>) {
-        if self.is_on {
+        if self.is_on || self.aims_at_splits {
             self.state.borrow_mut().exposed.extend(machines);
         }
     }
@@ -90,6 +118,43 @@ impl Buggify {
         std::mem::take(&mut state.hits)
     }
 
+    /// Returns whether `mark` was passed since the last call. Otherwise sets the trap for it.
+    pub(super) fn await_mark(&self, mark: Mark, trap: impl FnOnce() -> Trap) -> bool {
+        if std::mem::take(&mut self.state.borrow_mut().is_sprung) {
+            return true;
+        }
+        let trap = trap();
+        self.state.borrow_mut().trap = Some((mark, trap));
+        false
+    }
+
+    /// Returns the number of children that a machine has seeded, in a run that counts marks.
+    pub(super) fn seeds(&self, machine: usize) -> u64 {
+        self.state.borrow().seeds.get(&machine).copied().unwrap_or(0)
+    }
+
+    /// Notes a mark that the running machine has passed, and springs the trap if it is for that.
+    fn note(&self, mark: Mark) {
+        let state = &mut *self.state.borrow_mut();
+        let is_seed = mark == marks::CHILD_SEEDED;
+        if !is_seed && state.trap.is_none() {
+            return;
+        }
+        let Some(running) = self.trace.running_machine() else { return };
+        *state.seeds.entry(running).or_default() += u64::from(is_seed);
+        let is_due = |(awaited, trap): &mut (Mark, Trap)| {
+            *awaited == mark && (trap.on.is_empty() || trap.on.contains(&running))
+        };
+        let Some((_, trap)) = state.trap.take_if(is_due) else { return };
+        state.is_sprung = true;
+        for machine in trap.stops.iter().map(|index| &self.machines[*index]) {
+            if trap.cuts_power {
+                machine.disk().cut_power();
+            }
+            machine.pause(Duration::ZERO);
+        }
+    }
+
     /// Returns the running machine and a random delay if `point` fires now.
     fn fires(&self, point: &'static str, times_max: u32) -> Option<(usize, Duration)> {
         let State { random, left, exposed, .. } = &mut *self.state.borrow_mut();
@@ -97,7 +162,11 @@ impl Buggify {
             return None;
         }
         let machine = self.trace.running_machine().filter(|machine| exposed.contains(machine))?;
-        let drawn = || if random.chance(ENABLED_PERCENT) { times_max } else { 0 };
+        let is_aim = self.aims_at_splits && is_of_splits(point);
+        if !self.is_on && !is_aim {
+            return None;
+        }
+        let drawn = || if is_aim || random.chance(ENABLED_PERCENT) { times_max } else { 0 };
         let left = left.entry(point).or_insert_with(drawn);
         if *left == 0 || !random.chance(FIRING_PERCENT) {
             return None;
@@ -107,8 +176,16 @@ impl Buggify {
     }
 }
 
+/// Whether a point is a step of a split, or a stall between two of them.
+fn is_of_splits(point: &str) -> bool {
+    let mut steps = SplitStep::ALL.into_iter().filter_map(SplitStep::mark);
+    steps.any(|mark| mark.name == point)
+        || ["split", "parent", "child"].iter().any(|word| point.contains(word))
+}
+
 impl Simulator for Buggify {
     fn passes(&self, mark: Mark) {
+        self.note(mark);
         let Some((index, delay)) = self.fires(mark.name, FAULTS_MAX) else { return };
         let mut state = self.state.borrow_mut();
         let machine = &self.machines[index];

@@ -47,7 +47,7 @@ const DROPS_MAX: u32 = 100;
 /// Time after which a drop that failed must have shown its effect, if it was proposed anyway.
 const AFTERMATH: Duration = Duration::from_secs(3);
 /// The name of all keyspaces in an audited run.
-const REUSED: &str = "guest";
+pub(super) const REUSED: &str = "guest";
 /// Pause between two requests of the client inside a node, and their deadline.
 const VISIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 

@@ -23,6 +23,7 @@ use super::machine::{Activity, Companion, Machine, MachineState};
 use super::net::SimNet;
 use super::options::Options;
 use super::process::Seeded;
+use super::splits::{Observer, is_empty_child};
 use super::trace::Trace;
 use crate::history::StateHash;
 
@@ -93,6 +94,8 @@ pub struct Cluster {
     _buggifying: Installed,
     /// Present if the disks are audited.
     auditing: Option<Observing>,
+    /// Present if ranges may split.
+    splits: Option<Observer>,
 }
 
 impl fmt::Debug for Cluster {
@@ -145,6 +148,7 @@ impl Cluster {
             _buggifying: buggify::install(buggify.clone()),
             buggify,
             auditing: options.audits_disks.then(|| super::audit::observe(&machines, &trace)),
+            splits: options.splits.map(|_| Observer::default()),
             sim,
             machines,
             clients: Vec::new(),
@@ -253,7 +257,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`Violation`]: a node ended by itself without an [excuse](Self::excuse), a task of the
-    /// simulation failed, or the audit of a disk failed.
+    /// simulation failed, the audit of a disk failed, or an invariant of splits is broken.
     pub fn step(&mut self) -> Result<(), Violation> {
         let elapsed = self.sim.elapsed();
         self.process.set_elapsed(elapsed);
@@ -273,7 +277,20 @@ impl Cluster {
                 super::audit::verdict(machine)?;
             }
         }
-        Ok(())
+        let Some(mut splits) = self.splits.take() else { return Ok(()) };
+        let verdict = splits.look(self);
+        self.splits = Some(splits);
+        verdict
+    }
+
+    /// Returns the observer of splits, if ranges may split.
+    pub(super) fn splits(&self) -> Option<&Observer> {
+        self.splits.as_ref()
+    }
+
+    /// Returns the trace of the run.
+    pub(super) fn trace(&self) -> &Trace {
+        &self.trace
     }
 
     /// Runs `event` before the first step that begins `delay` from now or later.
@@ -640,6 +657,9 @@ impl Cluster {
         for machine in 0..self.nodes() {
             let Some(node) = self.node(machine) else { continue };
             for (range, hosted) in node.registry().hosted().iter() {
+                if is_empty_child(hosted) {
+                    continue;
+                }
                 let reader = hosted.replica.reader();
                 let replica = hosted.replica.options().replica;
                 let index = reader.point().index.0;

@@ -31,6 +31,10 @@ fn difference_at(reader: &Reader, at: At) -> Result<Option<String>> {
     if listed != scanned {
         return Ok(Some(format!("at {at:?} it lists {listed:?}, but holds {scanned:?}")));
     }
+    let config = reader.range_config();
+    if let Some(entry) = scanned.iter().find(|entry| config.is_some_and(|c| !c.owns(&entry.key))) {
+        return Ok(Some(format!("at {at:?} it lists {entry:?}, which is outside {config:?}")));
+    }
     let all = scanned.len();
     for (from, to) in [(0, all), (0, all / 2), (all / 3, all - all / 4)] {
         // Without a key there, the interval is open.

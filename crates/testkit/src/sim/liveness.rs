@@ -5,10 +5,11 @@
 //! with a phase in which a single node fails.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select};
 use holdfast_checkers::liveness::{Faults, Progress, RecentFaults, STALL_MAX, Tenure};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
@@ -47,7 +48,10 @@ const LONG_OUTAGE_SECONDS: (u64, u64) = (20, 60);
 
 /// The probes of all nodes; none if the run promises no progress.
 #[derive(Clone)]
-pub(super) struct Probes(Option<Arc<Mutex<Progress>>>);
+pub(super) struct Probes {
+    progress: Option<Arc<Mutex<Progress>>>,
+    may_split: bool,
+}
 
 /// The checker, with the observations it needs.
 pub(super) struct Liveness {
@@ -75,7 +79,10 @@ impl Liveness {
         let is_replicated = options.spares == 0 && !options.has_bootstrap_faults;
         let has_majority = is_replicated && options.trusts_clocks();
         Self {
-            probes: Probes(has_majority.then(Arc::default)),
+            probes: Probes {
+                progress: has_majority.then(Arc::default),
+                may_split: options.splits.is_some(),
+            },
             checks_terms: options.trusts_clocks(),
             may_fail_one: has_majority && options.is_brief && !options.is_patient,
             has_right_walls: !options.faults.contains(&FaultKind::WallSkew),
@@ -142,7 +149,7 @@ impl Liveness {
     fn check(&mut self, cluster: &Cluster) -> Result<(), Finding> {
         let now = cluster.elapsed();
         let faults = cluster.faults();
-        if let Some(progress) = &self.probes.0 {
+        if let Some(progress) = &self.probes.progress {
             progress.lock().note(now, &faults)?;
         }
         self.recent.note(now, &faults);
@@ -232,7 +239,19 @@ fn leads_probed_range(cluster: &Cluster, machine: usize) -> bool {
 impl Probes {
     /// Keeps sending a write and a read to each range of the clients' keyspace through one node.
     pub(super) async fn run(&self, process: &Process, clock: &dyn Clock) {
-        let Some(progress) = &self.0 else { return };
+        let Some(progress) = &self.progress else { return };
+        loop {
+            self.probe_until_split(progress, process, clock).await;
+        }
+    }
+
+    /// Probes the ranges that the keyspace has now, until one of them splits.
+    async fn probe_until_split(
+        &self,
+        progress: &Mutex<Progress>,
+        process: &Process,
+        clock: &dyn Clock,
+    ) {
         let number = process.name[1..].parse::<usize>().expect("machines are numbered");
         let machine = number - 1;
         progress.lock().pending.retain(|(known, _), _| *known != machine);
@@ -257,7 +276,17 @@ impl Probes {
                 sleep(PROBE_PAUSE).await;
             }
         });
-        join_all(probes).await;
+        let ranges = || process.node.map().load().keyspace(KEYSPACE).map_or(0, |one| one.ranges);
+        let before = ranges();
+        let split = async {
+            if !self.may_split {
+                return std::future::pending().await;
+            }
+            while ranges() <= before {
+                sleep(PROBE_PAUSE).await;
+            }
+        };
+        select(pin!(join_all(probes)), pin!(split)).await;
     }
 }
 

@@ -14,13 +14,14 @@ use parking_lot::Mutex;
 use super::clock::HostClock;
 use super::cluster::{Cluster, Violation};
 use super::options::Options;
+use super::splits::Splitting;
 use super::trace::Trace;
 use crate::history::{History, Outcome, Recorder, Request};
 use crate::kv::{ClientKv, Kv, WatchEnd, WatchStart, Watching};
 use crate::workload::{Kind, Plan, Workload};
 
-/// The keyspace that clients use.
-pub(super) const KEYSPACE: &str = "storm";
+/// The keyspace that the workloads use. No other client may write to it.
+pub const KEYSPACE: &str = "storm";
 /// The prefix of every key.
 const PREFIX: &str = "s/";
 /// Maximum number of records in a run.
@@ -88,6 +89,8 @@ pub(super) struct Load {
     late: Late,
     /// Whether the last client has no sessions.
     has_sessionless: bool,
+    /// Whether some calls have other deadlines than the usual one.
+    has_own_deadlines: bool,
 }
 
 type Late = Arc<Mutex<Option<String>>>;
@@ -118,7 +121,17 @@ impl Load {
         let (at_work, at_watch) = (Arc::default(), Arc::default());
         let late = Late::default();
         let has_sessionless = options.is_audited && Random::new(seed ^ 0x5e55).chance(50);
-        Self { workload, recorder, trace: trace.clone(), at_work, at_watch, late, has_sessionless }
+        Self {
+            workload,
+            recorder,
+            trace: trace.clone(),
+            at_work,
+            at_watch,
+            late,
+            has_sessionless,
+            // A split pauses writes for longer than the shortest ones, and must fail no call.
+            has_own_deadlines: options.splits != Some(Splitting::Scripted),
+        }
     }
 
     pub(super) fn recorder(&self) -> &Recorder {
@@ -135,6 +148,7 @@ impl Load {
                 maker: Arc::new(cluster.client_maker(DEADLINE)),
                 recorder: self.recorder.clone(),
                 late: self.late.clone(),
+                has_own_deadlines: self.has_own_deadlines,
             };
             let traced = (self.trace.clone(), name.clone());
             let at_work = self.at_work.clone();
@@ -215,6 +229,7 @@ struct Impatient {
     maker: Maker,
     recorder: Recorder,
     late: Late,
+    has_own_deadlines: bool,
 }
 
 impl Impatient {
@@ -239,7 +254,7 @@ impl Impatient {
 
     fn draw(&self) -> (Duration, bool) {
         let mut random = self.random.lock();
-        let is_own = random.chance(OWN_DEADLINE_PERCENT);
+        let is_own = random.chance(OWN_DEADLINE_PERCENT) && self.has_own_deadlines;
         let own = DEADLINES[random.below(DEADLINES.len() as u64) as usize];
         (if is_own { own } else { DEADLINE }, random.chance(FRESH_CLIENT_PERCENT))
     }

@@ -460,6 +460,7 @@ impl Machine {
             format!("advertise.client={}", self.client_address()),
             format!("advertise.peer={}", self.peer_address()),
             "node.data_dir=/data".to_owned(),
+            "cluster.splits=never".to_owned(),
             "runtime.reactors=1".to_owned(),
             "runtime.job_threads=1".to_owned(),
         ];

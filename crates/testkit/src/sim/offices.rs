@@ -23,7 +23,7 @@ use super::trace::Trace;
 const NAMES: [&str; 2] = ["o1", "o2"];
 /// The keyspace of the office. It is separate because the checkers judge a keyspace in which only
 /// the workload may write.
-const KEYSPACE: &str = "offices";
+pub(super) const KEYSPACE: &str = "offices";
 /// The name of the office.
 const OFFICE: &str = "president";
 /// Deadline of a call.

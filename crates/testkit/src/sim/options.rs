@@ -5,6 +5,7 @@ use std::time::Duration;
 use holdfast_env::sim::Random;
 
 use super::faults::FaultKind;
+use super::splits::Splitting;
 use super::steps::{self, KillInMove};
 use crate::workload::Kind;
 
@@ -71,6 +72,11 @@ pub struct Options {
     pub kill_in_move: Option<KillInMove>,
     /// Ranges of the keyspace, a power of two, 1 to 16.
     pub ranges: u32,
+    /// The cause of splits; without one, no keyspace may split.
+    pub splits: Option<Splitting>,
+    /// Whether nodes are paused or lose power at the steps of splits, even if the run is not
+    /// buggified.
+    pub aims_at_splits: bool,
     /// Number of clients, each on a machine of its own.
     pub clients: usize,
     /// The kinds of work that clients do.
@@ -351,6 +357,8 @@ impl Options {
             spares: 0,
             kill_in_move: None,
             ranges: 1 << random.below(5),
+            splits: None,
+            aims_at_splits: false,
             clients: 2 + random.below(3) as usize,
             workloads: with_traffic(subset(&mut random, &Kind::ALL)),
             processes: 1 + random.below(3) as u32,

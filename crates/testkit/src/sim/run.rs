@@ -1,10 +1,12 @@
 //! One run: creates a cluster, works under faults, heals, checks that all data is there, and
 //! judges.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_client::{Error, History as Versions, KeyspaceOptions};
+use holdfast_model::Splits;
 use parking_lot::Mutex;
 
 use super::backups::Backups;
@@ -20,6 +22,7 @@ use super::nemesis::Nemesis;
 use super::offices::Offices;
 use super::options::Options;
 use super::process::Seeded;
+use super::splits::{self, Splitter, Splitting, Stage};
 use super::trace::Trace;
 use super::turnover::Turnover;
 use super::verdict;
@@ -79,6 +82,21 @@ pub fn run_with(seed: u64, options: Options) -> Report {
     on_thread(move || Storm::begin(seed, options).report())
 }
 
+/// Runs `seed` with `options`, and with `script` in place of the storm. The script must leave no
+/// process paused; links and machines that are down are repaired after it.
+///
+/// # Panics
+/// If the system cannot create a thread.
+pub fn run_scripted(
+    seed: u64,
+    options: Options,
+    script: impl FnOnce(&mut Stage<'_>) -> Result<(), Violation> + Send + 'static,
+) -> Report {
+    on_thread(move || {
+        Storm { script: Some(Box::new(script)), ..Storm::begin(seed, options) }.report()
+    })
+}
+
 /// Runs `body` on a thread of its own, as [`Seeded`] requires.
 #[allow(clippy::disallowed_methods)] // The runtime's threads have no stack of this size.
 pub(super) fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'static) -> T {
@@ -86,6 +104,8 @@ pub(super) fn on_thread<T: Send + 'static>(body: impl FnOnce() -> T + Send + 'st
     let thread = thread.spawn(body).expect("the system gives a thread");
     thread.join().expect("a run reports its panics")
 }
+
+type Script = Box<dyn FnOnce(&mut Stage<'_>) -> Result<(), Violation>>;
 
 struct Storm {
     seed: u64,
@@ -95,6 +115,8 @@ struct Storm {
     invariants: Invariants,
     ledgers: Option<Ledgers>,
     backups: Option<Backups>,
+    script: Option<Script>,
+    splitter: Option<Splitter>,
     history: History,
     verdicts: check::Report,
 }
@@ -106,9 +128,15 @@ impl Storm {
         let nemesis = if *is_enduring { nemesis.enduring() } else { nemesis };
         let nemesis = if *is_patient { nemesis.patient() } else { nemesis };
         let nemesis = if options.waits_for_all { nemesis.waiting_for_all() } else { nemesis };
+        let script: Option<Script> = match options.splits {
+            Some(Splitting::Under(fault)) => Some(Box::new(move |stage| fault.play(stage, seed))),
+            _ => None,
+        };
         Self {
             seed,
             nemesis,
+            script,
+            splitter: None,
             options,
             trace: Trace::default(),
             invariants: Invariants::default(),
@@ -128,6 +156,9 @@ impl Storm {
         let (violation, elapsed) = trace.listen(self.options.is_deep, || {
             let mut cluster = Cluster::new(self.seed, &self.options, trace.clone(), process);
             let outcome = self.play(&mut cluster);
+            if outcome.is_err() && self.options.splits.is_some() {
+                splits::describe(&cluster);
+            }
             let elapsed = cluster.elapsed();
             (outcome.and(cluster.end()).err(), elapsed)
         });
@@ -160,7 +191,7 @@ impl Storm {
 
     fn play(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
         self.trace.say("", format_args!("seed {}: {:?}", self.seed, self.options));
-        let has_turnover = self.options.spares > 0;
+        let has_turnover = self.options.spares > 0 && self.script.is_none();
         let mut turnover =
             has_turnover.then(|| Turnover::begin(cluster, self.seed, &self.options, &self.trace));
         let is_audited = self.options.is_audited;
@@ -169,7 +200,12 @@ impl Storm {
         if self.options.has_bootstrap_faults {
             super::bootstrap::disturb(cluster, self.seed);
         }
-        found(cluster, &self.trace, self.options.ranges)?;
+        // Half of the operators find a keyspace that was created without splits.
+        let may_split =
+            |splitting: Splitting| !splitting.is_random() || self.seed.is_multiple_of(2);
+        let splits =
+            if self.options.splits.is_some_and(may_split) { Splits::Manual } else { Splits::Never };
+        found_with(cluster, &self.trace, self.options.ranges, splits)?;
         super::bootstrap::recover(cluster)?;
         let load = Load::new(self.seed, &self.options, cluster, &self.trace);
         self.ledgers.as_mut().map_or(Ok(()), |ledgers| ledgers.begin(cluster))?;
@@ -185,6 +221,7 @@ impl Storm {
         let etcd = has_etcd.then(|| Etcd::begin(cluster, self.seed, &self.options, &self.trace));
         let Options { has_backups, storm, .. } = self.options;
         self.backups = has_backups.then(|| Backups::begin(cluster, storm, load.recorder()));
+        self.splitter = Splitter::begin(cluster, self.seed, &self.options, load.recorder());
         let clients = (&load, churn.as_ref(), offices.as_ref(), etcd.as_ref());
         let outcome = self.work_and_heal(cluster, clients, turnover.as_mut());
         for struck in self.nemesis.times() {
@@ -193,6 +230,10 @@ impl Storm {
             let to = nanos(struck.to);
             let name = struck.kind.to_string();
             load.recorder().push(Record::Fault(Fault { name, from, to, installed: true }));
+        }
+        if let Some(observer) = cluster.splits() {
+            let map = splits::newest_map(cluster);
+            load.recorder().note_ranges(&map, KEYSPACE, |child| observer.born_at(child));
         }
         let history = load.recorder().history();
         let full = |dropped| Violation(format!("{dropped} records did not fit"));
@@ -214,8 +255,60 @@ impl Storm {
         (load, churn, offices, etcd): (&Load, Option<&Churn>, Option<&Offices>, Option<&Etcd>),
         mut turnover: Option<&mut Turnover>,
     ) -> Result<(), Violation> {
-        let Self { nemesis, invariants, ledgers, options, seed, .. } = self;
-        if let Some(kill) = options.kill_in_move {
+        self.disturb(cluster, turnover.as_deref_mut())?;
+        self.ledgers.iter().for_each(Ledgers::look_away);
+        self.heal(cluster)?;
+        cluster.run_for(self.options.calm_margin())?;
+        self.backups.iter().for_each(Backups::stop);
+        if let Some(turnover) = &mut turnover {
+            turnover.finish(cluster, &mut self.invariants)?;
+        }
+        self.finish_splits(cluster)?;
+        load.finish(cluster, HEALING_MAX)?;
+        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.finish(cluster))?;
+        churn.map_or(Ok(()), |churn| churn.finish(cluster, 2 * HEALING_MAX))?;
+        offices.map_or(Ok(()), |offices| offices.finish(cluster, 4 * HEALING_MAX))?;
+        etcd.map_or(Ok(()), |etcd| etcd.finish(cluster, 4 * HEALING_MAX))?;
+        load.audit(cluster, 2 * HEALING_MAX)?;
+        self.backups
+            .as_ref()
+            .map_or(Ok(()), |backups| backups.finish(cluster, 20 * HEALING_MAX))?;
+        let out = self.out(cluster);
+        super::remains::settle(cluster, &out)?;
+        // Replicas that were behind have applied their splits only now.
+        self.finish_splits(cluster)?;
+        self.compare(cluster, load)?;
+        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.judge(cluster, &self.options))?;
+        // A damaged replica on a node that answers keeps its range awake.
+        if self.options.must_rest && !out.contains(&true) {
+            super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
+        }
+        if self.options.has_long_outage && !out.contains(&true) {
+            super::liveness::return_after_long_outage(cluster, self.seed)?;
+        }
+        if super::health::is_due(&self.options) && !out.contains(&true) {
+            super::health::compare(cluster, self.seed)?;
+        }
+        if self.options.repeats_bootstrap && !out.contains(&true) {
+            super::bootstrap::repeat_on_wiped_founder(cluster, self.seed)?;
+        }
+        turnover.map_or(Ok(()), |turnover| turnover.stay_calm(cluster, &mut self.invariants))
+    }
+
+    /// Runs the storm, or what takes its place.
+    fn disturb(
+        &mut self,
+        cluster: &mut Cluster,
+        mut turnover: Option<&mut Turnover>,
+    ) -> Result<(), Violation> {
+        let Self { nemesis, invariants, ledgers, options, seed, script, .. } = self;
+        if let Some(script) = script.take() {
+            cluster.run_for(options.calm_margin())?;
+            let mut stage = Stage { cluster, invariants, ledgers: ledgers.as_mut() };
+            // The panic itself is reported with those of the tasks.
+            let played = catch_unwind(AssertUnwindSafe(|| script(&mut stage)));
+            played.unwrap_or_else(|_| Err(Violation("the script panicked".into())))?;
+        } else if let Some(kill) = options.kill_in_move {
             kill.play(cluster, invariants, *seed)?;
         } else if options.faults.is_empty() {
             cluster.run_for(options.storm)?;
@@ -233,40 +326,7 @@ impl Storm {
                 })
             })?;
         }
-        self.ledgers.iter().for_each(Ledgers::look_away);
-        self.heal(cluster)?;
-        cluster.run_for(self.options.calm_margin())?;
-        self.backups.iter().for_each(Backups::stop);
-        if let Some(turnover) = &mut turnover {
-            turnover.finish(cluster, &mut self.invariants)?;
-        }
-        load.finish(cluster, HEALING_MAX)?;
-        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.finish(cluster))?;
-        churn.map_or(Ok(()), |churn| churn.finish(cluster, 2 * HEALING_MAX))?;
-        offices.map_or(Ok(()), |offices| offices.finish(cluster, 4 * HEALING_MAX))?;
-        etcd.map_or(Ok(()), |etcd| etcd.finish(cluster, 4 * HEALING_MAX))?;
-        load.audit(cluster, 2 * HEALING_MAX)?;
-        self.backups
-            .as_ref()
-            .map_or(Ok(()), |backups| backups.finish(cluster, 20 * HEALING_MAX))?;
-        let out = self.out(cluster);
-        super::remains::settle(cluster, &out)?;
-        self.compare(cluster, load)?;
-        self.ledgers.as_ref().map_or(Ok(()), |ledgers| ledgers.judge(cluster, &self.options))?;
-        // A damaged replica on a node that answers keeps its range awake.
-        if self.options.must_rest && !out.contains(&true) {
-            super::idle::rest(cluster, !self.options.check_interval.is_zero())?;
-        }
-        if self.options.has_long_outage && !out.contains(&true) {
-            super::liveness::return_after_long_outage(cluster, self.seed)?;
-        }
-        if super::health::is_due(&self.options) && !out.contains(&true) {
-            super::health::compare(cluster, self.seed)?;
-        }
-        if self.options.repeats_bootstrap && !out.contains(&true) {
-            super::bootstrap::repeat_on_wiped_founder(cluster, self.seed)?;
-        }
-        turnover.map_or(Ok(()), |turnover| turnover.stay_calm(cluster, &mut self.invariants))
+        Ok(())
     }
 
     /// Ends every fault, then waits until all nodes serve.
@@ -286,6 +346,27 @@ impl Storm {
         healed.map_err(|Violation(text)| match problem(cluster) {
             Some(problem) => Violation(format!("{text}: {problem}")),
             None => Violation(text),
+        })
+    }
+
+    /// Stops the operator who splits ranges, and waits until nothing is left of any split.
+    fn finish_splits(&mut self, cluster: &mut Cluster) -> Result<(), Violation> {
+        if self.options.splits.is_none() {
+            return Ok(());
+        }
+        let out = self.out(cluster);
+        // A node that leaves in a turnover has given all its replicas away.
+        let is_whole = match self.splitter.take() {
+            Some(splitter) => {
+                let is_whole = !(0..cluster.nodes()).any(|m| self.nemesis.is_suspect(m));
+                splitter.finish(cluster, is_whole)?;
+                is_whole
+            }
+            None => !out.contains(&true),
+        };
+        splits::settle(cluster, (&out, is_whole), |cluster| {
+            cluster.step()?;
+            self.invariants.look(cluster, |machine| out[machine])
         })
     }
 
@@ -326,6 +407,16 @@ impl Storm {
 
 /// Waits until all nodes are up, creates a cluster of them, and creates the keyspace.
 pub(super) fn found(cluster: &mut Cluster, trace: &Trace, ranges: u32) -> Result<(), Violation> {
+    found_with(cluster, trace, ranges, Splits::Never)
+}
+
+/// Like [`found`], with a setting for the splits of the keyspace. Those of `default` never split.
+pub(super) fn found_with(
+    cluster: &mut Cluster,
+    trace: &Trace,
+    ranges: u32,
+    splits: Splits,
+) -> Result<(), Violation> {
     cluster.run_until("all nodes are up", FOUNDING_MAX, |cluster| {
         let is_up = |machine| cluster.state(machine) == MachineState::Up;
         (0..cluster.nodes()).all(|machine| is_up(machine) || !cluster.belongs(machine))
@@ -336,7 +427,7 @@ pub(super) fn found(cluster: &mut Cluster, trace: &Trace, ranges: u32) -> Result
     let trace = trace.clone();
     cluster.run_client("founder", DEADLINE, move |client| async move {
         for _ in 0..FOUNDING_TRIES {
-            match client.cluster().init(&peers, 0).await {
+            match client.cluster().splits(Splits::Never).init(&peers, 0).await {
                 Ok(founded) => {
                     trace.say("", format_args!("founded {founded:?}"));
                     break;
@@ -348,7 +439,10 @@ pub(super) fn found(cluster: &mut Cluster, trace: &Trace, ranges: u32) -> Result
         for _ in 0..FOUNDING_TRIES {
             let history = Some(Versions::Duration(HISTORY));
             let options = KeyspaceOptions { ranges, history, ..KeyspaceOptions::default() };
-            match client.cluster().create_keyspace_with(KEYSPACE, options).await {
+            // A cluster of an older version knows no such setting.
+            let admin =
+                if splits.may_split() { client.cluster().splits(splits) } else { client.cluster() };
+            match admin.create_keyspace_with(KEYSPACE, options).await {
                 Ok(_) | Err(Error::AlreadyExists(_)) => {
                     *done.lock() = true;
                     return;

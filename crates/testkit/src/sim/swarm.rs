@@ -67,6 +67,10 @@ const MARGIN: Duration = Duration::from_millis(1_500);
 impl Options {
     /// Returns the configuration of `seed` for undirected runs, such as those of a campaign.
     pub fn swarm(seed: u64) -> Self {
+        Self::without_splits(seed).with_random_splits(seed)
+    }
+
+    fn without_splits(seed: u64) -> Self {
         let random = &mut Random::new(seed ^ 0x5a_a2a1);
         let options = Self::narrow(seed, random);
         let options = match random.below(100) {

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_kv::ScanRequest;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_wire::system::v1::{
-    KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord, node_record, replica_record,
+    KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord, SplitRecord, node_record,
+    replica_record,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -36,6 +37,9 @@ pub(super) struct System {
     ranges: BTreeMap<u64, v1::Range>,
     replicas: BTreeMap<u64, ReplicaRecord>,
     moves: BTreeMap<u64, MoveRecord>,
+    splits: BTreeMap<u64, SplitRecord>,
+    /// The number of ranges that was requested for each keyspace in use.
+    ranges_requested: BTreeMap<u64, u32>,
 }
 
 impl System {
@@ -81,13 +85,18 @@ impl System {
             "moves" => {
                 self.moves.insert(id?, MoveRecord::decode(value).ok()?);
             }
+            "splits" => {
+                self.splits.insert(id?, SplitRecord::decode(value).ok()?);
+            }
             "ranges" => {
                 self.ranges.insert(id?, RangeRecord::decode(value).ok()?.range?);
             }
             "keyspaces" => {
                 let record = KeyspaceRecord::decode(value).ok()?;
                 if !record.creating && !record.dropping {
-                    self.keyspaces.insert(record.keyspace?.id);
+                    let keyspace = record.keyspace?;
+                    self.keyspaces.insert(keyspace.id);
+                    self.ranges_requested.insert(keyspace.id, keyspace.ranges_requested);
                 }
             }
             _ => return None,
@@ -159,6 +168,18 @@ impl System {
     /// Returns the first replica that the planned move of `range` adds, if there is one.
     pub(super) fn newcomer(&self, range: RangeId) -> Option<ReplicaId> {
         self.moves.get(&range.0)?.add.first().map(|replica| ReplicaId(replica.id))
+    }
+
+    /// Describes a planned split, or else one that is only requested if `with_requests`.
+    pub(super) fn open_split(&self, with_requests: bool) -> Option<String> {
+        let mut splits = self.splits.iter();
+        if let Some((id, split)) = splits.find(|(_, one)| with_requests || one.child.is_some()) {
+            return Some(format!("range {id} still splits: {split:?}"));
+        }
+        let count = |id| self.ranges.values().filter(|range| range.keyspace_id == id).count();
+        let mut requested = self.ranges_requested.iter().filter(|_| with_requests);
+        let (id, due) = requested.find(|(id, due)| count(**id) < **due as usize)?;
+        Some(format!("keyspace {id} has {} of {due} requested ranges", count(*id)))
     }
 
     /// Whether `replica` has a record without evidence against it.

@@ -19,6 +19,8 @@ const LATE_CALM_MS: u64 = 500;
 const LATE_MS: u64 = 15_000;
 /// Longest time until a put is answered in runs in which nothing happens, in milliseconds.
 const PUT_CALM_MAX_MS: u64 = 1_000;
+/// The same if ranges split.
+const PUT_IN_SPLIT_MAX_MS: u64 = 3_000;
 /// Longest time without an answer about a key, in milliseconds, if one fault at a time strikes a
 /// minority.
 const SILENCE_MAX_MS: u64 = 20_000;
@@ -45,9 +47,10 @@ pub(super) fn judge_run(history: &History, options: &Options) -> Report {
     if options.has_backups {
         checkers.push(Box::new(Cuts));
     }
+    let put_max_ms = if options.splits.is_some() { PUT_IN_SPLIT_MAX_MS } else { PUT_CALM_MAX_MS };
     checkers.push(Box::new(Service {
         silence_max_ms: if options.is_enduring { SILENCE_MAX_MS } else { u64::MAX },
-        put_max_ms: if is_calm && options.spares == 0 { PUT_CALM_MAX_MS } else { u64::MAX },
+        put_max_ms: if is_calm && options.spares == 0 { put_max_ms } else { u64::MAX },
         event_late_max_ms: if options.is_enduring { LATE_MS } else { u64::MAX },
         had_full_disk: options.faults.contains(&FaultKind::DiskFull),
     }));

@@ -13,7 +13,7 @@ use holdfast_backup::create::{Created, Job};
 use holdfast_backup::format::Scope;
 use holdfast_backup::restore::{self, Selection};
 use holdfast_backup::store::{Listing, MemoryStore, Store, StoreError, Stored};
-use holdfast_client::{Client, History};
+use holdfast_client::{Client, History, Splits};
 use holdfast_runtime::sleep;
 use holdfast_testkit::check::CUT_PROCESS;
 use holdfast_testkit::sim::{MachineState, Options, run_with, scheduled};
@@ -123,7 +123,7 @@ fn play(scene: impl AsyncFnOnce(Shop) + Send + 'static) {
         let is_done = Arc::new(AtomicBool::new(false));
         let done = is_done.clone();
         cluster.run_client("operator", Duration::from_secs(30), move |client| async move {
-            client.cluster().init(&peers, 0).await.unwrap();
+            client.cluster().splits(Splits::Never).init(&peers, 0).await.unwrap();
             let history = Some(History::Duration(Duration::from_secs(1)));
             client.cluster().create_keyspace(SHOP, 1, 0, history).await.unwrap();
             let disk = Arc::new(Disk::default());

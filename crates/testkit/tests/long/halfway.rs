@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_client::{Error, KeyspaceOptions};
+use holdfast_client::{Error, KeyspaceOptions, Splits};
 use holdfast_replica::{Hosted, MembershipInfo};
 use holdfast_runtime::sleep;
 use holdfast_testkit::sim::{Cluster, MachineState, Options, Violation};
@@ -91,7 +91,7 @@ fn found(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     let peers = cluster.peer_addresses();
     cluster.run_client("founder", CALL_MAX, move |client| async move {
-        while client.cluster().init(&peers, 0).await.is_err() {
+        while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
             sleep(PAUSE).await;
         }
         let options = KeyspaceOptions { ranges: 1, ..KeyspaceOptions::default() };

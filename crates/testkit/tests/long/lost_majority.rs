@@ -8,8 +8,14 @@ use holdfast_testkit::sim::{MajorityLoss, MovePhase, RecoveryStep, lose_majority
 
 use crate::runs::for_each;
 
-const TWO_OF_THREE: MajorityLoss =
-    MajorityLoss { nodes: 3, lost: 2, in_move: None, interrupted_at: None, awaits_repair: false };
+const TWO_OF_THREE: MajorityLoss = MajorityLoss {
+    nodes: 3,
+    lost: 2,
+    in_move: None,
+    in_split: None,
+    interrupted_at: None,
+    awaits_repair: false,
+};
 const TWO_OF_FIVE: MajorityLoss = MajorityLoss { nodes: 5, ..TWO_OF_THREE };
 
 /// Runs the loss that `of` returns for each seed.

@@ -12,4 +12,6 @@ mod runs;
 mod scheduled;
 mod sectors;
 mod sim;
+#[allow(clippy::unwrap_used)]
+mod splits;
 mod turnover;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use holdfast_client::{Client, Error, ReadLevel};
+use holdfast_client::{Client, Error, ReadLevel, Splits};
 use holdfast_model::RangeId;
 use holdfast_node::versions::NEWEST;
 use holdfast_testkit::sim::{Cluster, LinkState, MachineState, Options, Violation};
@@ -61,7 +61,7 @@ pub fn bootstrap(cluster: &mut Cluster, version: u32) -> Result<(), Violation> {
     })?;
     let peers = cluster.peer_addresses();
     let filled = ask(cluster, &all, async move |client| {
-        while client.cluster().init(&peers, 0).await.is_err() {
+        while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
             holdfast_runtime::sleep(Duration::from_secs(1)).await;
         }
         client.cluster().create_keyspace(NAME, 1, 3, None).await?;

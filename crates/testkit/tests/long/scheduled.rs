@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_client::{Client, Error};
+use holdfast_client::{Client, Error, Splits};
 use holdfast_env::Disk;
 use holdfast_env::sim::{Effect, Fault, FaultId, Operation};
 use holdfast_model::{NodeId, RangeId, ReplicaId};
@@ -65,7 +65,7 @@ fn found(cluster: &mut Cluster) -> Result<(), Violation> {
     })?;
     let peers = cluster.peer_addresses();
     cluster.run_client("founder", CALL_MAX, move |client| async move {
-        while client.cluster().init(&peers, 0).await.is_err() {
+        while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
             holdfast_runtime::sleep(Duration::from_secs(1)).await;
         }
     });
@@ -472,7 +472,7 @@ fn a_node_cut_off_while_the_cluster_is_founded_keeps_its_replicas() {
         })?;
         let peers = cluster.peer_addresses();
         cluster.run_client("founder", CALL_MAX, move |client| async move {
-            while client.cluster().init(&peers, 0).await.is_err() {
+            while client.cluster().splits(Splits::Never).init(&peers, 0).await.is_err() {
                 holdfast_runtime::sleep(Duration::from_secs(1)).await;
             }
         });

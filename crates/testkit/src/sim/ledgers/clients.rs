@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join4;
-use holdfast_checkers::replay::mix::{self, LOCKS, Write, key, pick, recent};
+use holdfast_checkers::replay::mix::{self, Write, pick, recent};
 use holdfast_checkers::replay::{
     Fate, Freshness, Logged, Proposal, Read, Renewal, Sample, Shown, Watch,
 };
@@ -49,16 +49,61 @@ const PROGRESS_AFTER: Duration = Duration::from_millis(200);
 const MEMBERSHIP_TAG: u8 = 0;
 
 impl Range {
-    fn hosted(&self, node: &Node) -> Option<Arc<Hosted>> {
+    /// Returns the replica on `node` of the range that the keyspace was created with.
+    fn parent(&self, node: &Node) -> Option<Arc<Hosted>> {
         let range = node.map().peek().lookup(&self.keyspace, 0).ok()?.id;
         node.registry().hosted().get(&range).cloned()
     }
 
+    /// Returns the replica on `node` of the child, if it has its state.
+    fn seeded(&self, node: &Node) -> Option<Arc<Hosted>> {
+        let hosted = self.may_split.then(|| node.registry().hosted())?;
+        let mut own = hosted.values().filter(|hosted| hosted.descriptor.keyspace == self.keyspace);
+        own.find(|hosted| hosted.replica.reader().lineage().birth.is_some()).cloned()
+    }
+
+    /// Returns the replica on `node` that has the keys.
+    fn hosted(&self, node: &Node) -> Option<Arc<Hosted>> {
+        self.seeded(node).or_else(|| self.parent(node).filter(|hosted| !has_split(&hosted.replica)))
+    }
+
+    /// Returns a term of `range`, counted so that those of the child follow those of the parent.
+    fn term(&self, range: RangeId, term: u64) -> u64 {
+        let birth = self.ledger.birth.filter(|_| self.child == Some(range));
+        let before = birth.and_then(|index| self.ledger.log.range(..=index).next_back());
+        term + before.map_or(0, |(_, logged)| logged.term)
+    }
+
+    /// Whether a response of `replica` at `index` may be about an entry of the parent after its
+    /// split, which is not recorded.
+    fn is_left_behind(&self, replica: &Replica, index: u64) -> bool {
+        let is_parent = replica.reader().lineage().birth.is_none();
+        is_parent && has_split(replica) && self.ledger.birth.is_none_or(|birth| index > birth)
+    }
+
     /// Records the entries that the replica on `node` has applied, if its log still has them.
     pub(super) fn record_log(&mut self, node: &Node, seen: Duration) {
-        let Some(hosted) = self.hosted(node) else { return };
+        let child = self.seeded(node);
+        if let Some(child) = &child {
+            self.child = Some(child.group.range);
+            self.ledger.birth = child.replica.reader().lineage().birth.map(|birth| birth.index.0);
+        }
+        if let Some(parent) = self.parent(node) {
+            // Without a child, a node does not know at which entry its parent has split.
+            let unknown = if has_split(&parent.replica) { 0 } else { u64::MAX };
+            self.record_entries(&parent, self.ledger.birth.unwrap_or(unknown), seen);
+        }
+        if let Some(child) = child
+            && self.ledger.birth.is_some_and(|birth| self.ledger.log.contains_key(&birth))
+        {
+            self.record_entries(&child, u64::MAX, seen);
+        }
+    }
+
+    /// Records the entries up to `last` that a replica has applied.
+    fn record_entries(&mut self, hosted: &Hosted, last: u64, seen: Duration) {
         let next = self.ledger.log.last_key_value().map_or(1, |(index, _)| index + 1);
-        let applied = hosted.replica.reader().point().index.0;
+        let applied = hosted.replica.reader().point().index.0.min(last);
         if applied < next {
             return;
         }
@@ -68,7 +113,8 @@ impl Range {
                 None | Some(&MEMBERSHIP_TAG) => Envelope::default(),
                 Some(_) => Envelope::decode(entry.payload).expect("an applied entry is valid"),
             };
-            let logged = Logged { term: entry.position.term, seen, envelope };
+            let term = self.term(hosted.group.range, entry.position.term);
+            let logged = Logged { term, seen, envelope };
             self.ledger.log.insert(entry.position.index, logged);
         }
     }
@@ -90,8 +136,8 @@ impl Range {
             node: node.gateway().node().0,
             index: point.index.0,
             revision: point.revision.0,
-            keys: keys.map(key).map(entry).collect::<Option<_>>()?,
-            locks: LOCKS.into_iter().map(Bytes::from).map(lock).collect::<Option<_>>()?,
+            keys: keys.map(|number| self.mix.key(number)).map(entry).collect::<Option<_>>()?,
+            locks: self.mix.locks().into_iter().map(lock).collect::<Option<_>>()?,
         });
         Some(())
     }
@@ -109,14 +155,18 @@ impl Range {
         (from < oldest).then(|| format!("history from {from} is served, but begins at {oldest}"))
     }
 
-    /// Whether the replica on `node` knows for certain that it does not vote.
-    fn is_outside(&self, node: &Node) -> bool {
-        self.hosted(node).is_some_and(|hosted| {
+    /// Returns the range of the replica on `node` if that knows for certain that it does not vote.
+    fn outside_of(&self, node: &Node) -> Option<RangeId> {
+        self.hosted(node).and_then(|hosted| {
             let membership = hosted.replica.membership();
             let votes = membership.voters.iter().any(|set| set.contains(&hosted.group.replica));
-            membership.committed && !votes
+            (membership.committed && !votes).then_some(hosted.group.range)
         })
     }
+}
+
+fn has_split(replica: &Replica) -> bool {
+    replica.reader().lineage().child.is_some()
 }
 
 /// The clients inside one node.
@@ -228,6 +278,7 @@ impl Clients {
         self.with(range, |range, _| {
             range.record_log(&self.process.node, back);
             range.ledger.proposals[number].fate = match response {
+                Ok(late) if range.is_left_behind(replica, late.point.index.0) => Fate::Unknown,
                 Ok(committed) => {
                     let (index, revision) = (committed.point.index.0, committed.point.revision.0);
                     range.mix.note(&command, &committed.outcomes, revision);
@@ -274,12 +325,12 @@ impl Clients {
         let get = self.with(range, |range, random| request(range, kind, random));
         let Get { keyspace, key, read: options, revision } = get.clone();
         let gateway = self.process.node.gateway();
-        let is_outside = || self.with(range, |range, _| range.is_outside(&self.process.node));
-        let was_outside = is_outside();
+        let outside_of = || self.with(range, |range, _| range.outside_of(&self.process.node));
+        let was_outside_of = outside_of();
         let deadline = Deadline::after(REQUEST_MAX);
         let context = Call { identity: Identity::system(), deadline, direct: true };
         let (header, shown, now_ms, staleness) = if kind == mix::Read::Lock {
-            let name = self.with(range, |_, random| Bytes::from(pick(random, &LOCKS)));
+            let name = self.with(range, |range, random| range.mix.lock(random));
             let lock =
                 gateway.inspect(&context, &keyspace, name.clone(), options.clone()).await.ok()?;
             (lock.header, Shown::Lock(name, lock.value), None, None)
@@ -300,19 +351,27 @@ impl Clients {
                 is_clock_based: staleness.is_some_and(|staleness| staleness.clock_based),
             },
         };
+        let back = self.now().await;
+        let term = self.with(range, |range, _| {
+            // The response may be the first sign of the child.
+            if range.may_split {
+                range.record_log(&self.process.node, back);
+            }
+            range.term(header.range, header.term.0)
+        });
         let read = Read {
             node: header.node.0,
             call,
-            back: self.now().await,
+            back,
             freshness,
             at_least: options.min_points.first().map_or(0, |(_, point)| point.revision.0),
             revision: header.revision.0,
             clock_ms: header.clock_ms,
-            term: header.term.0,
+            term,
             leader_now_ms: now_ms.filter(|_| header.leader == Some(header.node)),
             shown,
         };
-        if was_outside && is_outside() {
+        if [was_outside_of, outside_of()] == [Some(header.range); 2] {
             let text = format!("a replica that does not vote has responded: {read:?}");
             self.shared.lock().violation.get_or_insert(text);
         }
@@ -378,7 +437,8 @@ fn request(range: &Range, kind: mix::Read, random: &mut Random) -> Get {
         }
         mix::Read::Past => revision = Revision(recent(random, newest, 1 + newest / 2)),
     }
-    Get { keyspace: range.keyspace.clone(), key: key(random.below(range.mix.keys)), read, revision }
+    let key = range.mix.key(random.below(range.mix.keys));
+    Get { keyspace: range.keyspace.clone(), key, read, revision }
 }
 
 fn note(watch: &mut Watch, item: HubItem) {

@@ -4,6 +4,9 @@
 //! mix, the others narrow ones, since some bugs show only if nothing else happens in the range.
 //! Their clients run [inside every node](clients), so a node is asked even while it is cut off, or
 //! does not know yet that it was deposed.
+//!
+//! In a run with random splits the first range may split once. All its keys then go to the child,
+//! and the record follows them.
 
 mod clients;
 
@@ -20,6 +23,7 @@ use holdfast_client::{Client, Error, History, KeyspaceOptions};
 use holdfast_env::Clock;
 use holdfast_env::sim::Random;
 use holdfast_gateway::api::ReadLevel;
+use holdfast_model::RangeId;
 use holdfast_runtime::sleep;
 use parking_lot::Mutex;
 
@@ -30,6 +34,7 @@ use super::liveness::Liveness;
 use super::machine::{Companion, Process};
 use super::options::Options;
 use super::run::HEALING_MAX;
+use super::splits::Splitting;
 use crate::check::Verdict;
 use clients::Clients;
 
@@ -50,6 +55,15 @@ struct Range {
     keyspace: String,
     mix: Mix,
     ledger: Ledger,
+    /// Whether it may split.
+    may_split: bool,
+    /// The child, once it has split.
+    child: Option<RangeId>,
+}
+
+/// Returns the keyspace of the recorded range with this number.
+pub(super) fn keyspace(number: usize) -> String {
+    format!("ledger-{number}")
 }
 
 /// The state that the clients of all nodes share.
@@ -85,8 +99,10 @@ impl Ledgers {
                 RANGES => Mix::expiring(&mut random, options.is_enduring),
                 _ => Mix::draw(&mut random, number == 0, options.is_enduring),
             };
+            let may_split = number == 0 && options.splits.is_some_and(Splitting::is_random);
+            let mix = if may_split { mix.in_upper_half() } else { mix };
             let ledger = Ledger { history: mix.history, ..Ledger::default() };
-            Range { keyspace: format!("ledger-{number}"), mix, ledger }
+            Range { keyspace: keyspace(number), mix, ledger, may_split, child: None }
         };
         let ranges = (0..RANGES).map(range).collect();
         let drifts = options.faults.contains(&FaultKind::ClockRate);

@@ -13,6 +13,7 @@ use super::clients::{History, KEY_BYTES, PREFIX};
 use super::replicas;
 use crate::sim::cluster::{Cluster, Violation};
 use crate::sim::load::KEYSPACE;
+use crate::sim::splits::newest_map;
 
 /// Revisions from this one on were handed out after a recovery, which continues at the wall time.
 pub(super) const RECOVERED_FROM: Revision = Revision(1 << 40);
@@ -22,21 +23,30 @@ pub(super) struct Evidence {
     spans: BTreeMap<RangeId, Span>,
     /// The end of each range's newest log, and the keys that this replica has applied or logged.
     newest: BTreeMap<RangeId, (Option<LogPosition>, BTreeSet<String>)>,
+    /// The span that was being split. Either half may have lost writes, whatever the other kept.
+    splitting: Option<Span>,
 }
 
 impl Evidence {
-    pub(super) fn collect(cluster: &Cluster, remaining: &[usize]) -> Result<Self, Violation> {
-        let mut evidence = Self { spans: BTreeMap::new(), newest: BTreeMap::new() };
+    pub(super) fn collect(
+        cluster: &Cluster,
+        remaining: &[usize],
+        splitting: Option<Span>,
+    ) -> Result<Self, Violation> {
+        let mut evidence = Self { spans: BTreeMap::new(), newest: BTreeMap::new(), splitting };
+        let map = newest_map(cluster);
+        let ranges = map.ranges_of(KEYSPACE).unwrap_or_default();
+        evidence.spans.extend(ranges.iter().map(|range| (range.id, range.span)));
         for node in remaining.iter().filter_map(|machine| cluster.node(*machine)) {
-            let map = node.map().load();
-            let ranges = map.ranges_of(KEYSPACE).unwrap_or_default();
-            evidence.spans.extend(ranges.iter().map(|range| (range.id, range.span)));
             let hosted = node.registry().hosted();
             for hosted in hosted.values().filter(|h| h.descriptor.keyspace == KEYSPACE) {
                 let last = hosted.journal.log_state(hosted.group).last;
                 let newest = evidence.newest.entry(hosted.group.range).or_default();
                 if last > newest.0 {
-                    *newest = (last, keys_of(hosted)?);
+                    // An entry after a split may name a key that its range no longer has.
+                    let is_split =
+                        splitting.is_some_and(|span| span.contains(hosted.range.span.start));
+                    *newest = (last, keys_of(hosted, !is_split)?);
                 }
             }
         }
@@ -67,7 +77,7 @@ impl Evidence {
         let mut revisions = BTreeSet::new();
         let mut lost = 0;
         for (key, revision) in &history.writes {
-            let range = self.range_of(key);
+            let range = owner(cluster, key)?;
             if !revisions.insert((range, *revision)) {
                 return Err(Violation(format!("{range} has handed out {revision:?} twice")));
             }
@@ -76,15 +86,19 @@ impl Evidence {
                 let applied = planned.survivor.map(|survivor| survivor.revision);
                 planned.is_lossless || Some(*revision) <= applied || *revision >= RECOVERED_FROM
             });
+            let is_split = self.splitting.is_some_and(|s| s.contains(position(key.as_bytes())));
+            let is_kept = if is_split { *revision >= RECOVERED_FROM } else { is_kept };
             let found = revision_of(cluster, range, key)?;
             if found != Some(*revision) && (is_kept || found.is_some()) {
                 return Err(Violation(format!("{key} of {revision:?} is {found:?}: {planned:?}")));
             }
             lost += usize::from(found.is_none());
         }
-        for range in plan.ranges.iter().map(|planned| planned.range) {
-            for key in self.newest.get(&range).iter().flat_map(|(_, keys)| keys) {
-                if revision_of(cluster, range, key)?.is_none() {
+        for (range, (_, keys)) in &self.newest {
+            let is_forced = plan.ranges.iter().any(|planned| planned.range == *range);
+            // The child of a split that is not published is in no map.
+            for key in keys.iter().filter(|_| is_forced || !self.spans.contains_key(range)) {
+                if revision_of(cluster, owner(cluster, key)?, key)?.is_none() {
                     return Err(Violation(format!("{key} was in the newest log of {range}")));
                 }
             }
@@ -95,8 +109,17 @@ impl Evidence {
     }
 }
 
-/// Returns the keys that a replica has applied, and those in the rest of its log.
-fn keys_of(hosted: &Hosted) -> Result<BTreeSet<String>, Violation> {
+/// Returns the range that has `key` now. A child has it as soon as it is seeded.
+fn owner(cluster: &Cluster, key: &str) -> Result<RangeId, Violation> {
+    let (map, position) = (newest_map(cluster), position(key.as_bytes()));
+    let range = map.lookup(KEYSPACE, position).map_err(|error| Violation(error.to_string()))?;
+    let is_seeded = |id| replicas(cluster, id).any(|hosted| hosted.range_config().is_some());
+    let child = range.child.as_ref().filter(|c| c.span.contains(position) && is_seeded(c.id));
+    Ok(child.map_or(range.id, |child| child.id))
+}
+
+/// Returns the keys that a replica has applied, and those in the rest of its log if `with_log`.
+fn keys_of(hosted: &Hosted, with_log: bool) -> Result<BTreeSet<String>, Violation> {
     let failed = |error: &dyn std::fmt::Display| Violation(format!("{hosted:?}: {error}"));
     let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
     let reader = hosted.replica.reader();
@@ -108,7 +131,7 @@ fn keys_of(hosted: &Hosted) -> Result<BTreeSet<String>, Violation> {
         request = page.resume.map(|start| ScanRequest::new(start, "x"));
     }
     let last = hosted.journal.log_state(hosted.group).last.map_or(0, |last| last.index);
-    for index in reader.point().index.0 + 1..=last {
+    for index in (reader.point().index.0 + 1..=last).filter(|_| with_log) {
         let read = hosted.journal.read(hosted.group, index..index + 1, 1);
         for entry in read.map_err(|error| failed(&error))? {
             let logged = entry.payload.windows(KEY_BYTES);

@@ -16,20 +16,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_client::{Error, Unrecoverable};
+use holdfast_env::marks;
 use holdfast_env::sim::Random;
-use holdfast_model::RangeId;
+use holdfast_model::{RangeId, Span, Splits};
 use holdfast_replica::{Hosted, MembershipInfo};
 use holdfast_runtime::sleep;
 
 use self::clients::Clients;
 use self::evidence::Evidence;
+use super::buggify::Trap;
 use super::cluster::{Cluster, LinkState, Violation};
 use super::invariants::Invariants;
 use super::load::KEYSPACE;
 use super::machine::MachineState;
 use super::options::{COARSE_TICK, Options};
-use super::run::found;
+use super::run::found_with;
 use super::scheduled::scheduled;
+use super::splits::{self, SplitStep};
 use super::system::System;
 use super::trace::Trace;
 use super::turnover::{id_of, machine_of};
@@ -71,6 +74,8 @@ pub struct MajorityLoss {
     pub lost: usize,
     /// The step that a move of that range has reached, if there is one. It needs five nodes.
     pub in_move: Option<MovePhase>,
+    /// The step that a split of that range has reached, if there is one.
+    pub in_split: Option<SplitStep>,
     /// The step of the recovery at which a remaining node loses power, if any does.
     pub interrupted_at: Option<RecoveryStep>,
     /// Whether the run lasts until all ranges have three voters again, which takes over a minute.
@@ -95,16 +100,18 @@ pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, T
     };
     scheduled(seed, options, move |cluster| {
         let mut random = Random::new(seed ^ 0x10_57ed);
-        found(cluster, &Trace::default(), RANGES)?;
+        let _marks = loss.in_split.map(|_| marks::listen());
+        let splits = if loss.in_split.is_some() { Splits::Manual } else { Splits::Never };
+        found_with(cluster, &Trace::default(), RANGES, splits)?;
         settle(cluster, true)?;
         let clients = Clients::start(cluster);
         cluster.run_for(Duration::from_millis(1_000 + random.below(1_000)))?;
-        let lost = choose_victims(cluster, loss, &mut random)?;
+        let (lost, splitting) = choose_victims(cluster, loss, &mut random)?;
         let ids: Vec<u64> = lost.iter().filter_map(|machine| id_of(cluster, *machine)).collect();
         let remaining: Vec<usize> = (0..loss.nodes).filter(|one| !lost.contains(one)).collect();
         let is_off = lose(cluster, &lost, &remaining, &mut random)?;
         cluster.run_for(DEAD_AFTER)?;
-        let evidence = Evidence::collect(cluster, &remaining)?;
+        let evidence = Evidence::collect(cluster, &remaining, splitting)?;
         let without_survivor =
             if loss.lost < 3 { Unrecoverable::Refuse } else { Unrecoverable::Empty };
         let order = recovering::Order { ids, remaining, without_survivor };
@@ -119,6 +126,10 @@ pub fn lose_majority(seed: u64, loss: MajorityLoss) -> (Result<(), Violation>, T
             cluster.take_in(spare);
         }
         let mut invariants = settle(cluster, loss.awaits_repair)?;
+        if loss.in_split.is_some() {
+            let out: Vec<bool> = (0..cluster.nodes()).map(|m| !cluster.belongs(m)).collect();
+            splits::settle(cluster, (&out, loss.awaits_repair), Cluster::step)?;
+        }
         clients.finish(cluster)?;
         conclude(cluster, &mut invariants)?;
         evidence.check(cluster, &plan, &clients.history())
@@ -169,12 +180,13 @@ fn settle(cluster: &mut Cluster, is_whole: bool) -> Result<Invariants, Violation
     Ok(invariants)
 }
 
-/// Chooses a range, moves it if `loss` says so, and returns the machines of the voters to lose.
+/// Chooses a range, and moves or splits it if `loss` says so. Returns the machines of the voters to
+/// lose, and the span that is being split.
 fn choose_victims(
     cluster: &mut Cluster,
     loss: MajorityLoss,
     random: &mut Random,
-) -> Result<Vec<usize>, Violation> {
+) -> Result<(Vec<usize>, Option<Span>), Violation> {
     let nodes = members(cluster).filter_map(|machine| cluster.node(machine));
     let mut ranges = BTreeSet::new();
     for hosted in nodes.map(|node| node.registry().hosted()) {
@@ -187,6 +199,7 @@ fn choose_victims(
     if let Some(phase) = loss.in_move {
         move_until(cluster, range, phase, random)?;
     }
+    let splitting = loss.in_split.map(|step| split_until(cluster, range, step)).transpose()?;
     let membership = led(cluster, range).ok_or_else(|| Violation("the leader is gone".into()))?;
     let set = &membership.voters[random.below(membership.voters.len() as u64) as usize];
     let voters = set.iter().filter_map(|voter| machine_of(cluster, membership.members[voter]));
@@ -195,7 +208,18 @@ fn choose_victims(
         lost.remove(random.below(lost.len() as u64) as usize);
     }
     cluster.say(format_args!("{range} loses the machines {lost:?} of {membership:?}"));
-    Ok(lost)
+    Ok((lost, splitting))
+}
+
+/// Has an operator split `range`, and returns its span as soon as the split has reached `step`.
+fn split_until(cluster: &mut Cluster, range: RangeId, step: SplitStep) -> Result<Span, Violation> {
+    let span = splits::newest_map(cluster).ranges.get(&range).map(|known| known.span);
+    let span = span.ok_or_else(|| Violation(format!("the map lacks {range}")))?;
+    splits::request_split(cluster, KEYSPACE, span.start)?;
+    cluster.run_until("the split reaches its step", PATIENCE, |cluster| {
+        step.is_reached(cluster, range, |_| Trap::default())
+    })?;
+    Ok(span)
 }
 
 /// Has an operator move a replica of `range`, and returns as soon as the move has reached `phase`.

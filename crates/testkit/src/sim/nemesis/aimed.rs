@@ -114,7 +114,8 @@ impl Nemesis {
         }
         let disk = cluster.disk(machine);
         let after = 1 + self.random.below(CHUNKS_MAX);
-        if self.random.chance(50) {
+        // The seed of a child is staged like a snapshot, but a node may exit if that fails.
+        if self.random.chance(50) && cluster.splits().is_none() {
             let planted = disks::refuse_snapshot(&disk, after);
             let end = Action::EndDisk(machine, planted, FaultKind::SnapshotCut);
             return self.plan(cluster, fault, TRANSFER_WITHIN, end);
