@@ -1,7 +1,7 @@
 //! Writes whose condition refers to a revision of one particular range.
 //!
 //! Revisions start again when a keyspace is dropped and created again. Range ids never do. The
-//! child of a split continues the revisions of its parent, so a condition of the parent holds there.
+//! child of a split continues the revisions of its parent, so conditions carry over to it.
 
 use holdfast_kv as kv;
 use holdfast_model::{RangeId, position};

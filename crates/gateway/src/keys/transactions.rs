@@ -6,7 +6,7 @@
 use holdfast_kv as kv;
 use holdfast_kv::command::{Txn, TxnOperation};
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
-use holdfast_model::position;
+use holdfast_model::{hashed_part, position};
 
 use super::KvService;
 use crate::api::{Answer, ApiError, Call, SessionTag};
@@ -76,22 +76,27 @@ impl KvService {
         let map = self.topology.routes();
         let range = map.lookup(keyspace, at).ok();
         let may_split = map.keyspace(keyspace).is_ok_and(|of| of.splits.may_split());
+        let has_split = range.is_some_and(|range| range.epoch.0 > 1);
+        let is_outside =
+            |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
+        // After a split, the interval of a `{tag}` in the other half must not turn out empty.
+        let tagged = named.tagged.iter().filter(|_| has_split);
+        if let Some(other) = tagged.chain(&named.keys).find(|key| is_outside(key)) {
+            let parted_at = has_split.then_some(at);
+            return Err(Unplaced { error: apart(first, other, "are in"), parted_at });
+        }
         let (mut low, mut high) = (at, at);
         for other in keys.iter().skip(1) {
             let other_at = position(other);
-            let is_outside = range.is_some_and(|range| !range.span.contains(other_at));
-            if is_outside || may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
-                let why = if is_outside { "are in" } else { "can be split into" };
-                let error = ApiError::Invalid(format!(
-                    "transaction keys {} and {} {why} different ranges; give them the same {{tag}}",
-                    quoted(first),
-                    quoted(other)
-                ));
-                let has_split = range.is_some_and(|range| range.epoch.0 > 1);
-                let is_parted = has_split && is_outside && !named.keys.is_empty();
-                return Err(Unplaced { error, parted_at: is_parted.then_some(at) });
-            }
-            (low, high) = (low.min(other_at), high.max(other_at));
+            let why = if range.is_some_and(|range| !range.span.contains(other_at)) {
+                "are in"
+            } else if may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
+                "can be split into"
+            } else {
+                (low, high) = (low.min(other_at), high.max(other_at));
+                continue;
+            };
+            return Err(Unplaced { error: apart(first, other, why), parted_at: None });
         }
         Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
     }
@@ -103,6 +108,8 @@ struct Named<'a> {
     keys: Vec<&'a [u8]>,
     /// The first keys of intervals.
     intervals: Vec<&'a [u8]>,
+    /// Those of the intervals that lie within one `{tag}`.
+    tagged: Vec<&'a [u8]>,
 }
 
 impl<'a> Named<'a> {
@@ -122,10 +129,30 @@ impl<'a> Named<'a> {
     fn add(&mut self, keys: Keys<'a>) {
         match keys {
             Keys::One(key) => self.keys.push(key.as_ref()),
-            Keys::Interval { start, .. } => self.intervals.push(start.as_ref()),
+            Keys::Interval { start, end } => {
+                self.intervals.push(start.as_ref());
+                self.tagged.extend(is_within_tag(start, end).then_some(start.as_ref()));
+            }
             Keys::None => {}
         }
     }
+}
+
+/// Whether all keys of `[start, end)` begin with the same text up to the end of a `{tag}`.
+fn is_within_tag(start: &[u8], end: &[u8]) -> bool {
+    let tag = hashed_part(start);
+    let open = start.iter().position(|byte| *byte == b'{').filter(|_| tag.len() < start.len());
+    let after_tag = open.and_then(|open| end.strip_prefix(start.get(..=open + tag.len())?));
+    // `~` follows `}`, so it ends the interval of all keys with the tag.
+    matches!(after_tag, Some([b'}', ..] | [b'~']))
+}
+
+/// Returns the error for two keys that no range is certain to hold together.
+fn apart(first: &[u8], other: &[u8], why: &str) -> ApiError {
+    let (first, other) = (quoted(first), quoted(other));
+    ApiError::Invalid(format!(
+        "transaction keys {first} and {other} {why} different ranges; give them the same {{tag}}"
+    ))
 }
 
 /// Formats a key for an error message, truncated to [`QUOTED_BYTES_MAX`].

@@ -9,7 +9,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
-use holdfast_kv::command::{Put, Txn, TxnOperation, TxnStep};
+use holdfast_kv::command::{Put, RangeRead, Txn, TxnOperation, TxnStep};
 use holdfast_model::{
     ClientId, ClusterMap, NodeId, RangeDescriptor, RangeEpoch, RangeId, Revision, Span, Splits,
     position,
@@ -422,4 +422,16 @@ async fn parted_transaction_is_refused_unless_an_earlier_attempt_ran() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interval_of_a_tag_in_the_other_half_is_refused_at_once() {
+    let tag = String::from_utf8(keys_in(7).next().unwrap().to_vec()).unwrap();
+    let (start, end) = (format!("{{{tag}}}").into(), format!("{{{tag}~").into());
+    let read = TxnOperation::Range(RangeRead { start, end, limit: 1, ..RangeRead::default() });
+    let mut write = transaction(keys_in(0));
+    let kv::Operation::Txn(txn) = &mut write.operation else { panic!("it is a transaction") };
+    txn.success.push(TxnStep { operation: Some(read) });
+    let error = beside(&split_node(), Shown::Planned).write(&call(), write).await.unwrap_err();
+    assert!(error.to_string().contains("are in different ranges"), "{error}");
 }

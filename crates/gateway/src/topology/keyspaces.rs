@@ -32,8 +32,8 @@ impl Topology {
         match ranges.as_slice() {
             [_] if keyspace_of(&map, keyspace)?.splits.may_split() => {
                 Err(ApiError::Invalid(format!(
-                    "this request needs a keyspace with one range, but the ranges of {keyspace:?} may \
-                 split; use a keyspace with `--ranges 1 --splits never`"
+                    "this request needs a keyspace with one range, but the ranges of {keyspace:?} \
+                     may split; use a keyspace with `--ranges 1 --splits never`"
                 )))
             }
             [range] => Ok(Locator::Part { keyspace, part: Part::of(range, Subject::Span) }),
