@@ -200,7 +200,7 @@ pub(crate) struct LeaseMerge<'a> {
 impl<'a> LeaseMerge<'a> {
     pub fn new(layers: &'a [Layer], span: Span) -> Self {
         let readers = |layer: &'a Layer| {
-            let runs = layer.spans.iter().rev().filter(|run| overlap(run.span(), span).is_some());
+            let runs = overlapping(layer, span).iter().rev();
             (layer, runs.map(|run| layer.objects.leases(run, FRAME_BYTES)).collect())
         };
         Self { layers: layers.iter().map(readers).collect(), previous: 0 }
@@ -240,6 +240,12 @@ pub(crate) fn overlap(a: Span, b: Span) -> Option<Span> {
     Span::new(a.start.max(b.start), end)
 }
 
+/// Returns the spans of `layer` that overlap `span`. Cost: two binary searches.
+pub(crate) fn overlapping(layer: &Layer, span: Span) -> &[SpanBackup] {
+    let up_to = |position: u64| layer.spans.partition_point(|run| run.start <= position);
+    &layer.spans[up_to(span.start).saturating_sub(1)..up_to(span.end.wrapping_sub(1))]
+}
+
 /// Returns the number of versions that a merge of `span` reads.
 pub(crate) fn versions(layers: &[Layer], span: Span) -> u64 {
     runs(layers, span).map(|(_, _, run)| run.versions.records).sum()
@@ -263,7 +269,7 @@ pub(crate) fn out_of_order(layer: &Layer) -> Error {
 /// Returns the spans with versions that overlap `span`, each with its layer and the index of that.
 fn runs(layers: &[Layer], span: Span) -> impl Iterator<Item = (usize, &Layer, &SpanBackup)> {
     layers.iter().enumerate().flat_map(move |(index, layer)| {
-        let runs = layer.spans.iter().filter(move |run| overlap(run.span(), span).is_some());
+        let runs = overlapping(layer, span).iter();
         runs.filter(|run| run.versions.records > 0).map(move |run| (index, layer, run))
     })
 }

@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_model::Span;
+use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_wire::v1::{KeyVersion, Keyspace, SavedAuthRecord};
 
 use crate::catalog::{Catalog, Layer, Moment, Resolved};
 use crate::format::{FRAME_BYTES, RunReader, SpanPoint};
-use crate::merge::{
-    self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, Memory, Merge, Merged, overlap,
-};
+use crate::merge::{self, FRAMES_BYTES_MAX, LeaseMerge, MERGES_MAX, Memory, Merge, Merged};
 use crate::{Digest, Error, Result};
 
 /// The keys of one keyspace at one cut.
@@ -75,8 +74,10 @@ impl Snapshot {
             }
             let manifest = catalog.manifest(&backup.summary.id).await?;
             let Some(keyspace) = manifest.keyspace(found.id) else { continue };
-            let [span] = keyspace.spans.as_slice() else {
-                ranges = keyspace.spans.len();
+            // A range that splits while it is read leaves several spans with the same revisions.
+            let count = keyspace.points(backup.summary.wall_ms()).map_or(0, |points| points.len());
+            let Some(span) = keyspace.spans.first().filter(|_| count == 1) else {
+                ranges = count;
                 continue;
             };
             if span.upto < revision {
@@ -208,14 +209,26 @@ impl Snapshot {
     pub(crate) fn sources(&self) -> Vec<Span> {
         let mut sources = Vec::new();
         for base in self.layers().iter().take(1).flat_map(|layer| &layer.spans) {
-            if merge::frames_bytes(self.layers(), base.span()) <= FRAMES_BYTES_MAX {
-                sources.push(base.span());
-            } else {
-                let parts = self.last_layer().spans.iter();
-                sources.extend(parts.filter_map(|part| overlap(part.span(), base.span())));
+            let mut pending = vec![base.span()];
+            while let Some(span) = pending.pop() {
+                let parts = merge::overlapping(self.last_layer(), span);
+                if parts.len() < 2 || merge::frames_bytes(self.layers(), span) <= FRAMES_BYTES_MAX {
+                    sources.push(span);
+                } else {
+                    let middle = parts[parts.len() / 2].start;
+                    pending.extend([Span { start: middle, ..span }, Span { end: middle, ..span }]);
+                }
             }
         }
         sources
+    }
+
+    /// Returns the highest number of equal ranges that a new keyspace can have such that none of
+    /// the ranges at the cut is divided, which could part a lease from its keys.
+    pub(crate) fn undivided_ranges(&self) -> u32 {
+        let widest = self.points().iter().map(|point| point.span.width()).max();
+        let count = Span::ALL.width() / widest.unwrap_or(Span::ALL.width());
+        1 << count.ilog2().min(RANGES_PER_KEYSPACE_MAX.ilog2())
     }
 
     pub(crate) async fn merge(&self, span: Span) -> Result<Merge<'_>> {

@@ -217,7 +217,7 @@ impl Chain {
         Snapshot::open(&catalog, Moment { backup, cut }, KEYSPACE_ID).await.unwrap()
     }
 
-    fn split(&mut self) {
+    pub fn split(&mut self) {
         let index = self.random.below(self.points.len() as u64) as usize;
         let left = self.points[index];
         let middle = left.span.start + left.span.end.wrapping_sub(left.span.start + 1) / 2 + 1;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_client::{Client, Condition, Entry, Operation, ReadPoint, ScanBuilder};
 use holdfast_model::limits::{BATCH_OPERATIONS_MAX, KEY_BYTES_MAX, TTL_MAX, TTL_MIN};
-use holdfast_model::{ClusterMap, KeyspaceId, LeaseId, RangeId, Span};
+use holdfast_model::{ClusterMap, KeyspaceId, LeaseId, RangeId, Span, position};
 use holdfast_runtime::sleep;
 use holdfast_wire::v1::{BackupReadRequest, KeyVersion};
 use parking_lot::Mutex;
@@ -265,6 +265,9 @@ impl<'a> Undelete<'a> {
                 reached.map(|point| at(point.range, BTreeSet::from([*revision]))).collect()
             }
             Selection::After(revisions) => {
+                let mut revisions = revisions.clone();
+                let inherited = inherited(&self.spans, &revisions, &points);
+                revisions.extend(inherited);
                 revisions.iter().map(|(range, since)| all(*range, Some(*since), 0)).collect()
             }
             Selection::Since(age) => {
@@ -302,7 +305,9 @@ impl<'a> Undelete<'a> {
         }
         // The survey may begin where the history is about to end. The second pass needs less.
         let since = first.map(|first| first - 1);
-        let request = BackupReadRequest { since, cursor: Bytes::new(), ..pages.request };
+        let (start, end) = (part.request.start, part.request.end);
+        let request =
+            BackupReadRequest { start, end, since, cursor: Bytes::new(), ..pages.request };
         Ok(first.map(|_| Part { request, ..part }))
     }
 
@@ -434,6 +439,23 @@ fn check_reached(points: &[ReadPoint], range: RangeId, revisions: &BTreeSet<u64>
     }
 }
 
+/// Returns the ranges of `points` that were split off since `revisions` were noted, each with the
+/// revision of its ancestor. A range keeps its start, so that is the nearest one below it.
+fn inherited(
+    spans: &BTreeMap<RangeId, Span>,
+    revisions: &BTreeMap<RangeId, u64>,
+    points: &[ReadPoint],
+) -> Vec<(RangeId, u64)> {
+    let noted = revisions.iter().filter_map(|(range, at)| Some((spans.get(range)?.start, *at)));
+    let noted: BTreeMap<u64, u64> = noted.collect();
+    let new = points.iter().filter(|point| !revisions.contains_key(&point.range));
+    let inherited = new.filter_map(|point| {
+        let (_, revision) = noted.range(..spans.get(&point.range)?.start).next_back()?;
+        Some((point.range, *revision))
+    });
+    inherited.collect()
+}
+
 fn changed(range: RangeId) -> Error {
     Error::Invalid(format!("range {} has changed meanwhile; run the command again", range.0))
 }
@@ -455,6 +477,14 @@ struct Finder {
 }
 
 impl Finder {
+    /// Returns the finder for the keys in `upper`, which this one no longer gets.
+    fn split_off(&mut self, upper: Span) -> Self {
+        match self.previous.as_ref().is_some_and(|last| upper.contains(position(&last.key))) {
+            true => std::mem::take(self),
+            false => Self::default(),
+        }
+    }
+
     /// Takes the next version. Returns the deletion of the previous key if that is complete.
     fn push(&mut self, version: KeyVersion, revisions: Option<&BTreeSet<u64>>) -> Option<Deleted> {
         let previous = self.previous.take().filter(|previous| previous.key == version.key);
@@ -475,22 +505,32 @@ struct Pages<'a> {
     part: &'a Part,
     request: BackupReadRequest,
     finder: Finder,
+    /// The upper halves that were split off during the read, which continue from the same key.
+    later: Vec<(BackupReadRequest, Finder)>,
     is_done: bool,
 }
 
 impl<'a> Pages<'a> {
     fn new(client: &'a Client, part: &'a Part) -> Self {
         let request = part.request.clone();
-        Self { client, part, request, finder: Finder::default(), is_done: false }
+        Self { client, part, request, finder: Finder::default(), later: Vec::new(), is_done: false }
     }
 
     async fn next(&mut self) -> Result<Option<Vec<Deleted>>> {
         if self.is_done {
-            return Ok(None);
+            let Some(next) = self.later.pop() else { return Ok(None) };
+            (self.request, self.finder) = next;
         }
         let page = self.client.backups().read(self.request.clone()).await?;
         if page.end != self.request.end {
-            return Err(changed(self.part.range));
+            // Only a revision from before the split means the same in both halves.
+            if self.request.upto.is_none() {
+                return Err(changed(self.part.range));
+            }
+            let upper = BackupReadRequest { start: page.end, ..self.request.clone() };
+            let finder = self.finder.split_off(Span { start: upper.start, end: upper.end });
+            self.later.push((upper, finder));
+            self.request.end = page.end;
         }
         self.is_done = page.next.is_empty();
         let request = &mut self.request;

@@ -129,6 +129,7 @@ fn creation(name: &str, like: &v1::Keyspace, is_suspended: bool) -> v1::CreateKe
         quota_bytes: like.quota_bytes,
         limits: like.limits,
         suspended: is_suspended,
+        ..v1::CreateKeyspaceRequest::default()
     }
 }
 

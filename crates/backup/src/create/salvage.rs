@@ -132,6 +132,24 @@ impl Survey {
         ranges
     }
 
+    /// Returns the nodes to ask for the keys of `range` from the position `start` on, best first.
+    fn sources(&self, range: &Range, start: u64) -> Vec<u64> {
+        let child = range.child.as_deref().filter(|_| start != range.start);
+        // A node that lacks the split has the keys in the parent, or in an earlier ancestor.
+        let ancestors = self.map.ranges.iter().rev().filter(|other| {
+            let is_before = other.keyspace_id == range.keyspace_id && other.start < range.start;
+            range.epoch > 1 && is_before && may_have_included(other.start, range.start)
+        });
+        let mut nodes = Vec::new();
+        for node in child.into_iter().chain([range]).chain(ancestors).flat_map(|r| self.holders(r))
+        {
+            if !nodes.contains(&node) {
+                nodes.push(node);
+            }
+        }
+        nodes
+    }
+
     /// Returns the nodes that have data of a range, best first. Only committed entries are applied,
     /// so the indexes of different replicas can be compared.
     fn holders(&self, range: &Range) -> Vec<u64> {
@@ -145,6 +163,11 @@ impl Survey {
         holders.sort_unstable();
         holders.into_iter().map(|holder| holder.2).collect()
     }
+}
+
+/// Whether a span that began at `start` can have included `position` before it was halved.
+fn may_have_included(start: u64, position: u64) -> bool {
+    (start ^ position).checked_shr(start.trailing_zeros()).unwrap_or(0) == 0
 }
 
 async fn salvage_keyspace(
@@ -173,41 +196,56 @@ async fn salvage_keyspace(
     Ok(KeyspaceBackup { spans, cuts, ..empty.clone() })
 }
 
+/// Copies the span that the map gives `range`. That takes several ranges if it has split since.
 async fn salvage_range(
     copier: &Copier<'_>,
     survey: &Survey,
     keyspace: &KeyspaceBackup,
     range: &Range,
 ) -> Result<Vec<(SpanBackup, SpanPoint)>> {
-    let name = format!("range {} of keyspace {:?}", range.id, keyspace.settings.name);
-    let missing = SpanBackup { start: range.start, end: range.end, ..SpanBackup::default() };
-    let mut found = (vec![SpanBackup { is_missing: true, ..missing.clone() }], 0);
-    for salvage_node_id in survey.holders(range) {
+    let mut found = Vec::new();
+    let mut start = range.start;
+    loop {
+        let rest = SpanBackup { start, end: range.end, ..SpanBackup::default() };
+        let (spans, clock_ms) = salvage_first(copier, survey, keyspace, range, rest).await?;
+        // The clock of a range without a leader stands still, which must not prolong TTLs.
+        let clock_ms = clock_ms.max(survey.cut.wall_ms);
+        start = spans.iter().max_by_key(|span| span.start).map_or(range.end, |span| span.end);
+        for span in spans {
+            let point = SpanPoint { span: span.span(), revision: span.upto, clock_ms };
+            found.push((span, point));
+        }
+        if start == range.end {
+            return Ok(found);
+        }
+    }
+}
+
+/// Copies the first part of `span` from the best node that has it, or returns all as missing.
+async fn salvage_first(
+    copier: &Copier<'_>,
+    survey: &Survey,
+    keyspace: &KeyspaceBackup,
+    range: &Range,
+    span: SpanBackup,
+) -> Result<(Vec<SpanBackup>, u64)> {
+    let part = if span.start == range.start { "" } else { "a part that was split from " };
+    let name = format!("{part}range {} of keyspace {:?}", range.id, keyspace.settings.name);
+    for salvage_node_id in survey.sources(range, span.start) {
         let origin = Origin { salvage_node_id, ..Origin::of(keyspace) };
-        match salvage_replica(copier, origin, missing.clone()).await {
-            Ok(copied) => {
-                found = copied;
-                break;
-            }
+        match salvage_replica(copier, origin, span.clone()).await {
             Err(Error::Cluster(error)) => {
                 copier.job.warn(format!("node {salvage_node_id} cannot provide {name}: {error}"));
             }
-            Err(error) => return Err(error),
+            copied => return copied,
         }
     }
-    if found.0.iter().any(|span| span.is_missing) {
-        copier.job.warn(format!("{name} is missing from the backup: no reachable node has it"));
-    }
-    // The clock of a range without a leader stands still, which must not prolong TTLs.
-    let clock_ms = found.1.max(survey.cut.wall_ms);
-    let with_point = |span: SpanBackup| {
-        let point = SpanPoint { span: span.span(), revision: span.upto, clock_ms };
-        (span, point)
-    };
-    Ok(found.0.into_iter().map(with_point).collect())
+    copier.job.warn(format!("{name} is missing from the backup: no reachable node has it"));
+    Ok((vec![SpanBackup { is_missing: true, ..span }], 0))
 }
 
-/// Copies `span` at the newest revision of one replica, and returns it with the replica's clock.
+/// Copies as much of `span` as one replica has, at its newest revision, and returns that with the
+/// replica's clock.
 async fn salvage_replica(
     copier: &Copier<'_>,
     origin: Origin,
@@ -224,5 +262,7 @@ async fn salvage_replica(
     };
     let page = copier.read(probe).await?;
     let (upto, clock_ms) = (page.upto, page.header.map_or(0, |header| header.clock_ms));
-    Ok((copier.span(origin, SpanBackup { since: upto, upto, ..span }).await?, clock_ms))
+    let is_shorter = page.end != span.start && span.span().contains(page.end);
+    let end = if is_shorter { page.end } else { span.end };
+    Ok((copier.span(origin, SpanBackup { since: upto, upto, end, ..span }).await?, clock_ms))
 }

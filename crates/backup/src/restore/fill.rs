@@ -197,7 +197,7 @@ impl Fill<'_> {
             version.key.escape_ascii(),
             self.snapshot.settings().name,
             LeaseId(version.lease_id),
-            self.snapshot.settings().ranges
+            self.snapshot.undivided_ranges()
         ))
     }
 }

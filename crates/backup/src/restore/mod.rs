@@ -39,7 +39,8 @@ pub struct Options {
     pub point: Point,
     /// One keyspace, or `None` for all keyspaces and the users.
     pub selection: Option<Selection>,
-    /// The number of ranges of each native keyspace, or `None` for as many as it had.
+    /// The number of ranges of each native keyspace, or `None` for as many as it had. One that has
+    /// split gets ranges as wide as its widest one, and at most 256.
     pub ranges: Option<u32>,
     /// Whether keyspaces that have data are replaced. They are kept under another name.
     pub replace: bool,

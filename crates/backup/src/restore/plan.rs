@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use holdfast_client::{Backups, Client};
 use holdfast_env::Clock;
 use holdfast_model::limits::{NAME_BYTES_MAX, RANGES_PER_KEYSPACE_MAX};
-use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span};
+use holdfast_model::{NodeId, SYSTEM_KEYSPACE, Span, Splits};
 use holdfast_wire::v1::{Keyspace, KeyspaceKind, MapResponse};
 
 use super::cursor::RestoreId;
@@ -176,8 +176,9 @@ impl Plan {
                 let text = format!("etcd keyspace {name:?} must have 1 range, not {ranges}");
                 return Err(Error::Invalid(text));
             }
-            _ => source.ranges,
+            _ => snapshot.undivided_ranges(),
         };
+        self.warn_of_fewer_ranges(snapshot, &name, ranges);
         let replicas_requested = match source.replication_factor_requested {
             // Two replicas are only a step on the way to three.
             0 if source.replication_factor == 2 => 3,
@@ -207,6 +208,18 @@ impl Plan {
             above: 0,
             source,
         })
+    }
+
+    fn warn_of_fewer_ranges(&mut self, snapshot: &Snapshot, name: &str, ranges: u32) {
+        let had = snapshot.points().len();
+        let splits = Splits::from(snapshot.settings().splits());
+        if self.options.ranges.is_none() && had > ranges as usize && splits != Splits::Auto {
+            let allow = if splits.may_split() { "" } else { " --splits manual" };
+            self.warnings.push(format!(
+                "keyspace {name:?} had {had} ranges after splits, and starts with {ranges}; split \
+                 it again with `holdfast keyspace alter {name} --ranges {had}{allow}`"
+            ));
+        }
     }
 
     async fn find_occupants(&mut self, survey: &Survey<'_>) -> Result<()> {
@@ -274,10 +287,12 @@ fn sizes(snapshot: &Snapshot) -> (u64, u64) {
         layers.iter().flat_map(|layer| &layer.spans).map(|span| of(&span.versions)).sum()
     };
     let (base, increments) = snapshot.layers().split_at(1);
-    let keys = total(base, |run| run.records);
+    // The parts of a range that split while it was read share their first records.
+    let keys = total(base, |run| run.records.saturating_sub(run.shared_records));
     let left = keys.saturating_sub(total(increments, |run| run.records));
     let bytes_min = u128::from(total(base, stored_bytes)) * u128::from(left);
-    (total(snapshot.layers(), stored_bytes), (bytes_min / u128::from(keys.max(1))) as u64)
+    let records = total(base, |run| run.records).max(1);
+    (total(snapshot.layers(), stored_bytes), (bytes_min / u128::from(records)) as u64)
 }
 
 /// Opens the keys that a plan restores into one keyspace.

@@ -260,6 +260,9 @@ fn creation(keyspace: &KeyspacePlan) -> CreateKeyspaceRequest {
         quota_bytes: source.quota_bytes,
         limits: source.limits,
         suspended: true,
+        splits: source.splits,
+        range_bytes: source.range_bytes,
+        splits_optional: false,
     }
 }
 

@@ -236,6 +236,24 @@ async fn ranges_that_would_part_a_lease_from_its_keys_are_refused() {
 }
 
 #[tokio::test]
+async fn keyspace_that_has_split_is_restored_into_ranges_as_wide_as_its_widest() {
+    for (ranges, splits, expected) in [(8, 0, 8), (1, 1, 2), (4, 3, 4), (4_096, 0, 256)] {
+        let mut chain = Chain::new(1, ranges);
+        chain.change(20);
+        chain.back_up().await;
+        (0..splits).for_each(|_| chain.split());
+        chain.change(20);
+        chain.back_up().await;
+        let cut = chain.cuts.last().unwrap();
+        let snapshot = chain.snapshot(cut).await;
+        assert_eq!(snapshot.undivided_ranges(), expected);
+        let cluster = Cluster::new(Span::split_ring(expected), cut);
+        cluster.fill(&snapshot, 100, true).await.unwrap();
+        cluster.assert_restored(cut, 0, &format!("{ranges} ranges and {splits} splits"));
+    }
+}
+
+#[tokio::test]
 async fn time_selects_the_last_cut_at_or_before_it() {
     let chain = Chain::random(3).await;
     let catalog = chain.catalog().await;

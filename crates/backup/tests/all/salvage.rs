@@ -57,3 +57,29 @@ async fn salvage_of_a_range_that_loses_its_history_continues_at_a_later_revision
     let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
     assert_eq!(found["jobs"].len(), 41);
 }
+
+#[tokio::test(start_paused = true)]
+async fn salvage_reads_each_half_of_a_split_that_its_map_lacks_at_its_own_revision() {
+    let mut world = World::new();
+    world.job.scope.keyspaces = vec!["jobs".into()];
+    world.with(|state| {
+        state.nodes.insert(1, BTreeMap::from([(200, 3)]));
+        state.before_read = Some(Box::new(|state, _| {
+            let jobs = state.keyspace("jobs");
+            if jobs.ranges.len() == 1 {
+                jobs.split(1 << 63);
+                // The old revision of the upper half can still be read.
+                let revision = jobs.ranges[1].revision;
+                jobs.ranges[1].marks.push(("other".into(), 1, revision));
+                let keys = (0..).map(|number| format!("late/{number}"));
+                let upper = keys.filter(|key| position(key.as_bytes()) >= 1 << 63);
+                upper.take(3).for_each(|key| jobs.write(&key, Some("new")));
+            }
+            Ok(())
+        }));
+    });
+    let salvage = world.job.salvage(pending()).await.unwrap().summary;
+    let catalog = world.catalog().await;
+    let found = restored(&catalog, catalog.backup(&salvage.id).unwrap().moment()).await;
+    assert_eq!(found["jobs"], world.with(|state| state.keyspace("jobs").keys_at(|_| u64::MAX)));
+}
