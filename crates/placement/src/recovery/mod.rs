@@ -13,8 +13,10 @@
 
 mod fate;
 mod mend;
+mod spans;
 mod step;
 
 pub use fate::{Condition, EntryId, Fate, RangeRemains, Remnant, Survivor};
 pub use mend::{mended_records, next_unused};
+pub use spans::{Holding, KnownRange, Portion, divide_ring};
 pub use step::{NodeFence, RecoveryStep, Situation, recovery_step};

@@ -1,0 +1,208 @@
+//! The division of the ring among the ranges of a keyspace that has split.
+//!
+//! The remaining nodes can disagree about it: a replica may lack a split that range 0 shows, and
+//! range 0 may have forgotten one that replicas have applied. A range keeps the start of its span
+//! through all splits, and every span is a half of a wider one. So the ring is halved again
+//! wherever a split is known to have happened.
+//!
+//! Invariants:
+//! * The spans cover the ring exactly once.
+//! * A range with data keeps a span, and gets no position that its data lacks.
+//! * A split is undone only if the parent's survivor has the last remaining copy of the upper half.
+//! * The epoch of a range never decreases, and rises whenever its span changes.
+
+use holdfast_model::{RangeEpoch, RangeId, Span};
+
+/// The data that remains of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holding {
+    /// None that is usable.
+    Nothing,
+    /// All that it has committed, so it applies every split that has happened.
+    Everything,
+    /// That of a survivor, which has applied this span.
+    Survivor(Span),
+}
+
+/// A range in the newest state that any remaining node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KnownRange {
+    /// Its ID.
+    pub id: RangeId,
+    /// Its span at `epoch`.
+    pub span: Span,
+    /// Its highest epoch.
+    pub epoch: RangeEpoch,
+    /// Whether it is only known as the child of a planned split, which may never have happened.
+    pub is_planned: bool,
+    /// Its data.
+    pub holding: Holding,
+}
+
+/// A span of the keyspace after the recovery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Portion {
+    /// The span.
+    pub span: Span,
+    /// Its range; `None` if no remaining node has heard of that.
+    pub range: Option<RangeId>,
+    /// The epoch of the range.
+    pub epoch: RangeEpoch,
+    /// Whether it includes ranges that had been split from it.
+    pub is_rejoined: bool,
+}
+
+/// Returns the spans of a keyspace by position; `None` if no series of splits explains `ranges`.
+pub fn divide_ring(mut ranges: Vec<KnownRange>) -> Option<Vec<Portion>> {
+    // Of several children with one span, all but the last were void.
+    ranges.sort_by_key(|one| (one.span.start, one.has_data(), !one.is_planned, one.id));
+    let mut portions = Vec::new();
+    divide(Span::ALL, &ranges, &mut portions)?;
+    Some(portions)
+}
+
+impl KnownRange {
+    fn has_data(&self) -> bool {
+        self.holding != Holding::Nothing
+    }
+}
+
+/// Divides `span`, in which `ranges` start. The depth is at most 32, as for [`Span::halves`].
+fn divide(span: Span, ranges: &[KnownRange], portions: &mut Vec<Portion>) -> Option<()> {
+    if let Some(portion) = undivided(span, ranges) {
+        portions.push(portion);
+        return Some(());
+    }
+    let (lower, upper) = span.halves()?;
+    let (below, above) =
+        ranges.split_at(ranges.partition_point(|one| one.span.start < upper.start));
+    divide(lower, below, portions)?;
+    divide(upper, above, portions)
+}
+
+/// Returns the portion of `span`, unless it has to be divided.
+fn undivided(span: Span, ranges: &[KnownRange]) -> Option<Portion> {
+    let owner = ranges.iter().take_while(|one| one.span.start == span.start).last();
+    if ranges.iter().any(|one| one.has_data() && Some(one) != owner) {
+        return None;
+    }
+    let parts = ranges.iter().filter(|one| !one.is_planned && !one.span.covers(span));
+    let newest_part = parts.map(|one| one.epoch).max();
+    let Some(owner) = owner else {
+        let unknown = Portion { span, range: None, epoch: RangeEpoch(1), is_rejoined: false };
+        return newest_part.is_none().then_some(unknown);
+    };
+    let portion = |epoch, is_rejoined| Portion { span, range: Some(owner.id), epoch, is_rejoined };
+    match (newest_part, owner.holding) {
+        (None, _) => {
+            let splits = owner.span.width().ilog2().saturating_sub(span.width().ilog2());
+            Some(portion(RangeEpoch(owner.epoch.0 + u64::from(splits)), false))
+        }
+        // Only a recovery gives a range a higher epoch than its parts.
+        (Some(part), _) if owner.span == span && owner.epoch > part => {
+            Some(portion(owner.epoch, true))
+        }
+        (Some(part), Holding::Survivor(held)) if held.covers(span) => {
+            Some(portion(RangeEpoch(part.max(owner.epoch).0 + 1), true))
+        }
+        (Some(_), _) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the span of the quarters `from..to`.
+    fn quarters(from: u64, to: u64) -> Span {
+        Span { start: from << 62, end: (to % 4) << 62 }
+    }
+
+    fn known(id: u64, span: Span, epoch: u64, holding: Holding) -> KnownRange {
+        KnownRange { id: RangeId(id), span, epoch: RangeEpoch(epoch), is_planned: false, holding }
+    }
+
+    /// Returns all that the remaining nodes can know of a range that has had `spans`.
+    fn states(id: u64, first_epoch: u64, spans: &[Span]) -> Vec<Option<KnownRange>> {
+        let planned = known(id, spans[0], first_epoch, Holding::Nothing);
+        let mut states = vec![None, Some(KnownRange { is_planned: true, ..planned })];
+        for (at, span) in spans.iter().enumerate() {
+            let survivors = spans[..=at].iter().map(|applied| Holding::Survivor(*applied));
+            let holdings = survivors.chain([Holding::Nothing]);
+            let holdings = holdings.chain((at + 1 == spans.len()).then_some(Holding::Everything));
+            let epoch = first_epoch + at as u64;
+            states.extend(holdings.map(|holding| Some(known(id, *span, epoch, holding))));
+        }
+        states
+    }
+
+    fn check(ranges: &[KnownRange]) {
+        let portions = divide_ring(ranges.to_vec()).unwrap();
+        let end = portions.iter().fold(0, |end, portion| {
+            assert_eq!(portion.span.start, end, "{ranges:?}");
+            portion.span.end
+        });
+        assert_eq!(end, 0);
+        let mut recovered = ranges.to_vec();
+        for range in &mut recovered {
+            let Some(own) = portions.iter().find(|portion| portion.range == Some(range.id)) else {
+                assert!(!range.has_data(), "{ranges:?}");
+                continue;
+            };
+            assert!(
+                own.epoch >= range.epoch && (own.span == range.span || own.epoch > range.epoch)
+            );
+            match range.holding {
+                Holding::Survivor(held) => assert!(held.covers(own.span), "{ranges:?}"),
+                Holding::Everything => assert_eq!(own.span, range.span, "{ranges:?}"),
+                Holding::Nothing => {}
+            }
+            let is_alone = |held: Span| {
+                let mut others = ranges.iter().filter(|other| other.id != range.id);
+                !others.any(|other| other.has_data() && held.contains(other.span.start))
+            };
+            if let Holding::Survivor(held) = range.holding
+                && is_alone(held)
+            {
+                assert_eq!(own.span, held, "the only copy of some keys is discarded: {ranges:?}");
+            }
+            *range = known(range.id.0, own.span, own.epoch.0, Holding::Everything);
+        }
+        let outline = |one: &Portion| (one.span, one.range, one.epoch);
+        let again = divide_ring(recovered).unwrap();
+        assert!(again.iter().map(outline).eq(portions.iter().map(outline)), "{ranges:?}");
+    }
+
+    #[test]
+    fn any_remains_of_three_splits_cover_the_ring_and_keep_their_data() {
+        let first = states(1, 1, &[quarters(0, 4), quarters(0, 2), quarters(0, 1)]);
+        for first in first {
+            for second in states(2, 2, &[quarters(2, 4), quarters(2, 3)]) {
+                for third in states(3, 3, &[quarters(1, 2)]) {
+                    for fourth in states(4, 3, &[quarters(3, 4)]) {
+                        let ranges = [first, second, third, fourth].into_iter().flatten();
+                        check(&ranges.collect::<Vec<_>>());
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn planned_child_names_a_span_but_does_not_prove_a_split() {
+        let planned =
+            |id| KnownRange { is_planned: true, ..known(id, quarters(2, 4), 2, Holding::Nothing) };
+        let owners = |parent| {
+            let portions = divide_ring(vec![planned(3), planned(2), parent]).unwrap();
+            portions.iter().map(|one| (one.range.unwrap().0, one.epoch.0)).collect::<Vec<_>>()
+        };
+        assert_eq!(owners(known(1, Span::ALL, 1, Holding::Everything)), [(1, 1)]);
+        assert_eq!(owners(known(1, quarters(0, 2), 2, Holding::Everything)), [(1, 2), (3, 2)]);
+    }
+
+    #[test]
+    fn two_ranges_with_data_at_one_position_are_refused() {
+        let twins = [1, 2].map(|id| known(id, Span::ALL, 2, Holding::Everything));
+        assert_eq!(divide_ring(twins.to_vec()), None);
+    }
+}
