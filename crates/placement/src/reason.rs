@@ -9,6 +9,11 @@ use holdfast_model::{NodeId, ReplicaId};
 const STALLED_REMEDY: &str = "its replica cannot be moved; free up disk space on it, or add a node \
                               if most other voters are healthy";
 
+/// The sentence for [`Reason::NoMajority`].
+const NO_MAJORITY: &str = "a majority of the voters is unavailable; bring their nodes back, or if \
+                           they are permanently lost, see `holdfast cluster recover` and \
+                           `holdfast backup create --salvage`";
+
 /// A reason to wait. Its text is a sentence for people; it names the remedy if they have to act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
@@ -153,11 +158,7 @@ impl fmt::Display for Reason {
             Self::ThirdNodeIsMissing => {
                 "the second replica becomes a voter once there is a third; add a node"
             }
-            Self::NoMajority => {
-                "a majority of the voters is unavailable; bring their nodes back, or if they are \
-                 permanently lost, see `holdfast cluster recover` and `holdfast backup create \
-                 --salvage`"
-            }
+            Self::NoMajority => NO_MAJORITY,
             Self::NoOtherNode => "no other node can take the replica; add a node",
             Self::NoRoomAnywhere => {
                 "no node has enough disk space for the range; add a node or a larger disk"
