@@ -28,7 +28,7 @@ impl ClusterAdmin for Admin {
     }
 
     fn moves(&self) -> v1::MovesResponse {
-        self.0.moves.list()
+        v1::MovesResponse { splits: self.0.splits.list(), ..self.0.moves.list() }
     }
 
     fn check(&self, range: RangeId) -> Items<v1::CheckResponse> {
@@ -43,6 +43,17 @@ impl ClusterAdmin for Admin {
         Box::pin(async move {
             let planned = self.0.commands.move_replica(request, call.deadline).await?;
             Ok(v1::MoveReplicaResponse { wished: Some(planned) })
+        })
+    }
+
+    fn split_range<'a>(
+        &'a self,
+        call: &'a Call,
+        request: v1::SplitRangeRequest,
+    ) -> Reply<'a, v1::SplitRangeResponse> {
+        Box::pin(async move {
+            let split = self.0.split_commands.split_range(request, call.deadline).await?;
+            Ok(v1::SplitRangeResponse { split: Some(split) })
         })
     }
 

@@ -52,6 +52,8 @@ pub struct SystemDeps {
     pub registry: Arc<dyn LocalReplicas>,
     /// The same replicas, for a recovery.
     pub recovering: Arc<dyn RecoveringReplicas>,
+    /// The load of the node's reactors and ranges.
+    pub loads: Arc<dyn Loads>,
     /// The node's copy of the cluster map.
     pub map: Arc<MapCache>,
     /// Threads that may wait for a disk.
@@ -168,6 +170,27 @@ pub trait RecoveringReplicas: Send + Sync + 'static {
 
     /// Destroys a replica and notes it as removed, whether or not it exists.
     fn discard(&self, group: GroupId) -> BoxFuture<'_, Result<(), String>>;
+}
+
+/// The load of this node in the last minute, on which splits by load are decided. Shares are in
+/// thousandths. Both methods are called for each report, about once a second, and must not block.
+pub trait Loads: Send + Sync + 'static {
+    /// Returns the busy share of the least busy reactor; `None` before a whole minute has passed.
+    fn idlest_busy_milli(&self) -> Option<u32>;
+
+    /// Returns the load of the ranges that got requests.
+    fn ranges(&self) -> BTreeMap<RangeId, RangeLoad>;
+}
+
+/// The load of one range in the last minute, in thousandths.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RangeLoad {
+    /// The busy share of the reactor that runs its replica.
+    pub reactor_busy_milli: u32,
+    /// Its share of the requests to all ranges of that reactor.
+    pub reactor_share_milli: u32,
+    /// The share of a sample of its requests that is in the upper half; `None` if unknown.
+    pub upper_requests_milli: Option<u32>,
 }
 
 /// The room for data on this node.

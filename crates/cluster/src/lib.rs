@@ -1,5 +1,5 @@
 //! Range 0 and the control loops that carry out what it says: bootstrap, nodes, keyspaces, leaders,
-//! moves, consistency checks, quotas, upgrades, users.
+//! moves, splits, consistency checks, quotas, upgrades, users.
 //!
 //! Owns: the records under `sys/`, who writes them and when; the node's part in keeping ranges as
 //! range 0 wants them, through [`LocalReplicas`], [`NodeFiles`] and [`OtherNodes`].
@@ -48,6 +48,7 @@ mod quotas;
 mod recovery;
 mod shared;
 mod skew;
+mod splits;
 mod system;
 mod system_range;
 mod upgrade;
@@ -60,8 +61,8 @@ pub use backups::BackupSchedules;
 pub use bootstrap::{BOOTSTRAP_NODES_MAX, Bootstrap};
 pub use consistency::Verdicts;
 pub use deps::{
-    Asked, CertificateExpiry, CheckOptions, Digests, LocalReplicas, NodeFiles, OtherNodes, Reach,
-    RecoveringReplicas, Slots, Space, SystemDeps, SystemHandler,
+    Asked, CertificateExpiry, CheckOptions, Digests, Loads, LocalReplicas, NodeFiles, OtherNodes,
+    RangeLoad, Reach, RecoveringReplicas, Slots, Space, SystemDeps, SystemHandler,
 };
 pub use health::{Health, RangeView};
 pub use leaders::Transfers;
@@ -72,6 +73,7 @@ pub use shared::fitness::Fitness;
 pub use shared::own_node::{OwnNode, Phase};
 pub use shared::voters::other_voters;
 pub use skew::ClockSkew;
+pub use splits::{SplitFigures, SplitStatus};
 pub use system::System;
 pub use upgrade::Upgrades;
 pub use users::Users;

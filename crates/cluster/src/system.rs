@@ -27,6 +27,7 @@ use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::rounds::RoundTimer;
+use crate::splits::{KeySampler, SplitCommands, SplitExecutor, SplitPlanner, SplitStatus};
 use crate::system_range::map_discovery::MapDiscovery;
 use crate::system_range::map_file::MapSaver;
 use crate::upgrade::{Upgrades, VersionFollower};
@@ -55,6 +56,8 @@ pub struct System {
     pub participant: Arc<Participant>,
     /// The status of moves.
     pub moves: Arc<MoveStatus>,
+    /// The status of splits.
+    pub splits: Arc<SplitStatus>,
     /// The results of consistency checks.
     pub verdicts: Arc<Verdicts>,
     /// The status and the readiness of this node.
@@ -64,6 +67,7 @@ pub struct System {
     pub(crate) cuts: Cuts,
     pub(crate) recovery: Coordinator,
     pub(crate) commands: MoveCommands,
+    pub(crate) split_commands: SplitCommands,
     pub(crate) checker: Arc<Checker>,
     creator: Arc<ReplicaCreator>,
     replacements: Arc<ReplacementProblems>,
@@ -80,6 +84,7 @@ impl System {
         let (deps, shared) = (&all_deps, &services);
         let waits = Arc::new(Waits::default());
         let moves = Arc::new(MoveStatus::new(deps, shared, &waits));
+        let splits = Arc::new(SplitStatus::new(deps, shared));
         let participant = Arc::new(Participant::new(deps, shared));
         let replacements = Arc::new(ReplacementProblems::default());
         let digests = Arc::new(DigestReader::new(deps));
@@ -94,15 +99,17 @@ impl System {
             backups: BackupSchedules::new(deps, shared),
             cuts: Cuts::new(deps, shared),
             transfers: Arc::new(Transfers::new(deps, shared)),
-            health: Health::new(deps, shared, &moves, &verdicts, &quotas, &replacements),
+            health: Health::new(deps, shared, &moves, &splits, &verdicts, &quotas, &replacements),
             admission: NodeAdmission::new(deps, shared),
             keyspaces: Keyspaces::new(deps, shared),
             recovery: Coordinator::new(deps, shared, &participant),
             commands: MoveCommands::new(deps, shared),
+            split_commands: SplitCommands::new(deps, shared),
             checker: Arc::new(Checker::new(deps, shared, &digests, &verdicts)),
             creator: Arc::new(ReplicaCreator::new(deps, shared)),
             quotas,
             moves,
+            splits,
             participant,
             verdicts,
             digests,
@@ -144,6 +151,9 @@ impl System {
         tasks.spawn(CheckScheduler::new(deps, shared, &self.checker).run(stop()));
         tasks.spawn(LiveDataCounter::new(deps, shared).run(stop()));
         tasks.spawn(Joiner::new(deps, shared, &self.bootstrap).run(stop()));
+        tasks.spawn(SplitPlanner::new(deps, shared, &self.splits).run(stop()));
+        tasks.spawn(SplitExecutor::new(deps, shared, &self.creator, &self.splits).run(stop()));
+        tasks.spawn(KeySampler::new(deps, shared).run(stop()));
         if !deps.founders.is_empty() {
             tasks.spawn_until_stop(self.bootstrap.clone().follow_founders());
         }

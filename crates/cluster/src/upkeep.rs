@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_kv::command::{Condition, Configure};
 use holdfast_kv::{Command, Operation};
-use holdfast_model::{History, RangeId};
+use holdfast_model::{History, RangeId, Splits};
 use holdfast_replica::{Hosted, LeaderInfo};
 use holdfast_runtime::{Deadline, Stop};
 use holdfast_wire::system::v1::RangeRecord;
@@ -28,9 +29,9 @@ use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::rounds::Rounds;
 use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
-use crate::system_range::layout::{self, Records, is_older};
+use crate::system_range::layout::{self, Records, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, put};
-use crate::versions::Versions;
+use crate::versions::{APPLY_SPLITS, Versions};
 
 /// The shortest pause between two rounds, even if many changes arrive.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -40,6 +41,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The loop that maintains the ranges that this node leads.
 pub(crate) struct RangeUpkeep {
     registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
     versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
@@ -60,6 +62,7 @@ impl RangeUpkeep {
     ) -> Self {
         Self {
             registry: deps.registry.clone(),
+            map: deps.map.clone(),
             versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
@@ -137,23 +140,25 @@ impl RangeUpkeep {
     /// for which the cluster's version allows newer apply behaviour.
     async fn configure(&self, hosted: &Hosted, records: &Records) {
         let range = &hosted.range;
-        let keyspace = records
-            .keyspaces
-            .values()
-            .filter_map(|r| r.value.keyspace.as_ref())
-            .find(|k| k.id == range.keyspace.0);
+        let keyspace = records.keyspace_with_id(range.keyspace.0).map(|(_, keyspace)| keyspace);
         let wanted = keyspace.and_then(|k| k.history).or(hosted.descriptor.history);
         let wanted = wanted.and_then(|h| History::try_from(h).ok()).unwrap_or_default();
-        let apply_version = self.versions.apply_version();
-        let (span, epoch) = match hosted.range_config() {
-            Some(config) if config.history == wanted && config.apply_version >= apply_version => {
-                return;
-            }
+        let config = hosted.range_config();
+        let given = config.map_or(0, |config| config.apply_version);
+        let apply_version = self.versions.apply_version().max(given);
+        let may_split = apply_version >= APPLY_SPLITS && self.may_split(hosted, records);
+        let settings = (wanted, apply_version, may_split);
+        // After a split in the meantime, the range refuses the command: its epoch is an older one.
+        let (span, epoch) = match config {
+            Some(now) if (now.history, now.apply_version, now.may_split) == settings => return,
             Some(config) => (config.span, config.epoch),
+            // A child gets its configuration with the data of its parent.
+            None if hosted.descriptor.parent_range_id != 0 => return,
             None => (range.span, range.epoch),
         };
         let configure = Configure::new(range.id, range.keyspace, span, epoch, wanted)
-            .with_apply_version(apply_version);
+            .with_apply_version(apply_version)
+            .with_may_split(may_split);
         let command = Command::single(Operation::Configure(configure));
         self.rounds.go_on();
         let proposed = hosted.replica.propose(&command, Deadline::after(PROPOSAL_TIMEOUT)).await;
@@ -162,7 +167,26 @@ impl RangeUpkeep {
         }
     }
 
-    /// Publishes the state of led ranges if the copy in range 0 differs.
+    /// Whether a range should accept splits. One that is planned finishes whatever the setting is.
+    fn may_split(&self, hosted: &Hosted, records: &Records) -> bool {
+        let range = &hosted.range;
+        if let Some((_, keyspace)) = records.keyspace_with_id(range.keyspace.0) {
+            let splits = Splits::from(keyspace.splits());
+            return splits.may_split() || records.planned_child(range.id).is_some();
+        }
+        // Range 0 has not been read yet. The map of a bootstrap has its keyspaces before that.
+        match hosted.range_config().filter(|config| config.apply_version >= APPLY_SPLITS) {
+            Some(config) => config.may_split,
+            None => self
+                .map
+                .peek()
+                .keyspace_with_id(range.keyspace)
+                .is_some_and(|k| k.splits.may_split()),
+        }
+    }
+
+    /// Publishes the state of led ranges if the copy in range 0 differs. The halves of a split are
+    /// left to the leader of the child, which has no record before.
     async fn publish_copies(&self, records: &Records) -> Result<(), ApiError> {
         if records.cluster.is_none() {
             return Ok(());
@@ -173,7 +197,7 @@ impl RangeUpkeep {
             let Some(known) = records.ranges.get(&hosted.group.range) else { continue };
             let Some(range) = hosted.copy(node) else { continue };
             let old = known.value.range.clone().unwrap_or_default();
-            if range == old || is_older(&range, &old) {
+            if range == old || !may_publish(&range, &old) {
                 continue;
             }
             let record = RangeRecord { range: Some(range) }.encode_to_vec();

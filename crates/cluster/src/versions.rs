@@ -13,7 +13,8 @@
 //! | 4 | as 3, and the record of the cluster's users, and limits of keyspaces besides their quota |
 //! | 5 | as 4, and one record per user and role, and locks and leases that name their user |
 //!
-//! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]).
+//! From version 5 on, engines also write format 3 of tables ([`SUMMARIES`]), and ranges have apply
+//! behaviour 3, with which they can split.
 //!
 //! Invariants:
 //! * A node writes to its own files only what the version it is at allows, and to other nodes only
@@ -50,6 +51,10 @@ pub(crate) const REACHED_RECORD: u32 = 5;
 pub(crate) const AGREEMENTS: u32 = 5;
 /// The first version whose nodes all reach it while they take part in a bootstrap.
 pub(crate) const REACHED_IN_BOOTSTRAP: u32 = 5;
+/// The first version in which ranges split.
+pub(crate) const SPLITS: u32 = 5;
+/// The first apply behaviour with which a range can split.
+pub(crate) const APPLY_SPLITS: u32 = 3;
 /// The first version in which tables have sums and outlines. Snapshots are copies of tables, so all
 /// nodes must have reached it.
 pub const SUMMARIES: u32 = 5;
@@ -121,7 +126,11 @@ impl Versions {
 
     /// The newest apply behaviour that a range may be given (`kv::command::APPLY_VERSION`).
     pub fn apply_version(&self) -> u32 {
-        if self.common() < 2 { 1 } else { 2 }
+        match self.common() {
+            ..2 => 1,
+            2..SPLITS => 2,
+            SPLITS.. => APPLY_SPLITS,
+        }
     }
 
     /// Records that the node has reached `version`.

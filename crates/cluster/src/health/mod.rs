@@ -1,6 +1,7 @@
 //! The health of this node: its status, its readiness and its problems.
 
 mod certificates;
+mod halves;
 mod ranges;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::voters::votes;
+use crate::splits::SplitStatus;
 use crate::system_range::SystemRange;
 use crate::versions::{VERSION, Versions};
 
@@ -50,6 +52,7 @@ pub struct Health {
     roles: Arc<Roles>,
     fitness: Arc<Fitness>,
     moves: Arc<MoveStatus>,
+    splits: Arc<SplitStatus>,
     replacements: Arc<ReplacementProblems>,
     verdicts: Arc<Verdicts>,
     quotas: Arc<Quotas>,
@@ -65,6 +68,7 @@ impl Health {
         deps: &SystemDeps,
         shared: &Shared,
         moves: &Arc<MoveStatus>,
+        splits: &Arc<SplitStatus>,
         verdicts: &Arc<Verdicts>,
         quotas: &Arc<Quotas>,
         replacements: &Arc<ReplacementProblems>,
@@ -80,6 +84,7 @@ impl Health {
             roles: shared.roles.clone(),
             fitness: shared.fitness.clone(),
             moves: moves.clone(),
+            splits: splits.clone(),
             replacements: replacements.clone(),
             verdicts: verdicts.clone(),
             quotas: quotas.clone(),
@@ -105,7 +110,7 @@ impl Health {
             disk_full: self.fitness.is_disk_full(),
             room_bytes: self.registry.space().room_bytes.unwrap_or_default(),
             problems: self.problems(),
-            waits: self.moves.waiting(),
+            waits: [self.moves.waiting(), self.splits.waiting()].concat(),
             backups: describe_all(&self.system_range.peek(), self.clock.wall()),
             format_version: current,
             cluster_version: current,
@@ -131,7 +136,7 @@ impl Health {
             missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
             ..hosted.status(&connected)
         });
-        let stopped = self.registry.not_running().into_iter();
+        let stopped = self.stopped().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
             range_id: group.range.0,
             replica_id: group.replica.0,
@@ -261,12 +266,13 @@ impl Health {
             self.hang(),
             self.fitness.poor_connection(),
             self.silence(),
+            self.unfinished_split(),
             self.moves.unfinished_change(),
             self.transport.clock_skew().and_then(|skew| skew.problem()),
             certificates::expired(&(self.certificates)(), certificates::PEERS, self.clock.wall()),
         ];
         let mut unfit = self.registry.unreadable();
-        unfit.extend(self.registry.not_running());
+        unfit.extend(self.stopped());
         let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });
@@ -327,9 +333,11 @@ impl Health {
     }
 
     /// Returns the replicas here that have a vote. The others may be without a leader for long: a
-    /// newcomer until its turn comes, one that was removed until it is destroyed.
+    /// newcomer until its turn comes, one that was removed until it is destroyed, a child until
+    /// its parent has split.
     fn voters(&self) -> Vec<Arc<Hosted>> {
-        self.registry.hosted().values().filter(|hosted| votes(hosted)).cloned().collect()
+        let counts = |hosted: &&Arc<Hosted>| votes(hosted) && !self.is_unpublished(hosted);
+        self.registry.hosted().values().filter(counts).cloned().collect()
     }
 
     fn count(&self, is_so: impl Fn(&Hosted) -> bool) -> usize {

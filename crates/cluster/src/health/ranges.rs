@@ -97,6 +97,9 @@ impl Health {
         let Some(leader) = leader(hosted).filter(|_| replica.is_led()) else {
             return Availability::NoQuorum;
         };
+        if self.leaderless_half(hosted).is_some() {
+            return Availability::NoQuorum;
+        }
         match view.led_by(leader, &voter_nodes(hosted)) {
             Availability::Writable if replica.is_commit_stalled() => Availability::Stalled,
             // The system range accepts writes in any case, since they may be needed to free space.
@@ -185,6 +188,10 @@ fn leader(hosted: &Hosted) -> Option<NodeId> {
 /// Returns the nodes of each set of voters of a range.
 fn voter_nodes(hosted: &Hosted) -> Vec<BTreeSet<NodeId>> {
     let membership = hosted.replica.membership();
+    if membership.position.is_none() && hosted.descriptor.parent_range_id != 0 {
+        // An empty child learns its members only with its data.
+        return vec![voters(&hosted.range).collect()];
+    }
     let nodes = |ids: &BTreeSet<_>| {
         ids.iter().filter_map(|id| membership.members.get(id).copied()).collect()
     };

@@ -78,8 +78,10 @@ impl Balancer {
         if self.cut_pause.is_active() {
             return;
         }
+        // A new leader would have to confirm the children of a split again.
         let may_go = misplaced
             .into_iter()
+            .filter(|(h, _)| records.planned_child(h.group.range).is_none())
             .filter(|(h, _)| !self.transfers.is_changing(h) && h.is_fully_replicated(&connected))
             .map(|(h, target)| (h.group.range, target));
         for (range, target) in may_go.take(TRANSFERS_PER_ROUND).collect::<Vec<_>>() {
@@ -195,6 +197,7 @@ mod tests {
                 membership_log: (1, 1),
                 replicas: (0..3).map(replica).collect(),
                 leader: None,
+                child: None,
             });
         }
         map

@@ -14,7 +14,8 @@ use holdfast_wire::system::v1::{FoundingPlan, KnownNode, RemovedReplica, Replica
 use holdfast_wire::v1::{MapResponse, Node};
 
 use crate::deps::{
-    Asked, Digests, LocalReplicas, NodeFiles, OtherNodes, RecoveringReplicas, Slots, Space,
+    Asked, Digests, Loads, LocalReplicas, NodeFiles, OtherNodes, RangeLoad, RecoveringReplicas,
+    Slots, Space,
 };
 
 /// The cluster of the other nodes.
@@ -190,6 +191,16 @@ impl OtherNodes for Network {
 
 /// The replicas of a node whose loops must not need any.
 pub(super) struct NoReplicas;
+
+impl Loads for NoReplicas {
+    fn idlest_busy_milli(&self) -> Option<u32> {
+        None
+    }
+
+    fn ranges(&self) -> BTreeMap<RangeId, RangeLoad> {
+        BTreeMap::new()
+    }
+}
 
 impl LocalReplicas for NoReplicas {
     fn create(&self, replicas: Vec<ReplicaDescriptor>) -> BoxFuture<'_, Result<(), String>> {

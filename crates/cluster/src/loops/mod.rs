@@ -43,6 +43,7 @@ fn started(files: Arc<Files>, network: Arc<Network>) -> Arc<System> {
         transport: network,
         registry: Arc::new(NoReplicas),
         recovering: Arc::new(NoReplicas),
+        loads: Arc::new(NoReplicas),
         map: Arc::new(MapCache::new(ClusterMap::default())),
         pool: Pool::inline(),
         balance_leaders: false,

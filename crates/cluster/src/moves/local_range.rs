@@ -28,7 +28,7 @@ use super::executor::{Change, LeaderView, MoveExecutor, MovingRange};
 use crate::shared::cluster_view::ROOM_UNKNOWN;
 use crate::shared::rounds::{CALM, LOOK, ReplicaProgress, progress};
 use crate::system_range::convert;
-use crate::system_range::layout::{self, forget_plan, is_older};
+use crate::system_range::layout::{self, forget_plan, may_publish};
 use crate::system_range::store::{ACCESS_TIMEOUT, at_revision, put_step};
 
 /// Time a node has to create a replica, per attempt.
@@ -410,6 +410,9 @@ fn newcomer(
         replica_id: replica.0,
         node_id: node.0,
         founder: false,
+        // It gets its data by a snapshot, even if the leader got its own by a split.
+        parent_range_id: 0,
+        parent_replica_id: 0,
         ..leader.clone()
     }
 }
@@ -448,12 +451,13 @@ pub(crate) fn evidence(
 }
 
 /// Publishes `range` and deletes its planned move, if both records are still as in `known`. `None`
-/// if one is missing, or if a later leader has published newer members.
+/// if one is missing, if a later leader has published newer members, or if the range has split and
+/// its child is not published yet.
 fn end(known: &layout::Records, range: v1::Range) -> Option<Writes> {
     let id = RangeId(range.id);
     let planned_move = known.moves.get(&id)?;
     let published = known.ranges.get(&id)?;
-    if published.value.range.as_ref().is_some_and(|old| is_older(&range, old)) {
+    if published.value.range.as_ref().is_some_and(|old| !may_publish(&range, old)) {
         return None;
     }
     let move_key = layout::move_key(id);
@@ -603,6 +607,8 @@ mod tests {
         assert!(records.moves.is_empty());
         assert_eq!(end(&records, range(14)), None, "no move is planned");
         assert_eq!(end(&self::records(), range(11)), None, "newer members are published");
+        let lower = v1::Range { epoch: 1, end: 1 << 63, ..range(12) };
+        assert_eq!(end(&self::records(), lower), None, "the map would lack the upper half");
     }
 
     #[test]
@@ -611,6 +617,8 @@ mod tests {
             replica_id: 1_001,
             node_id: 1,
             founder: true,
+            parent_range_id: 3,
+            parent_replica_id: 900,
             keyspace: "a".into(),
             ..ReplicaDescriptor::default()
         };
@@ -618,6 +626,7 @@ mod tests {
         let created = newcomer(&leader, range, NEWCOMER, NodeId(4));
         assert_eq!((created.replica_id, created.node_id, created.founder), (NEWCOMER.0, 4, false));
         assert_eq!(created.keyspace, "a");
+        assert_eq!((created.parent_range_id, created.parent_replica_id), (0, 0));
         let listed = created.range.unwrap().replicas;
         assert_eq!(
             listed.iter().map(|r| (r.id, r.voter)).collect::<Vec<_>>(),

@@ -136,6 +136,7 @@ impl MovePlanner {
 
     async fn plan_once(&self, tenure: &mut Tenure) {
         self.reporter.gather(&self.system_range.load(), &mut tenure.heard).await;
+        tenure.heard.forget_split_facts();
         // Answers may take a while, and a plan on old members is void.
         let records = self.system_range.load();
         let now = self.clock.monotonic();

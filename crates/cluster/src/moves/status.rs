@@ -87,7 +87,7 @@ fn moves(records: &Records) -> v1::MovesResponse {
             .map(|(range, planned_move)| describe_move(records, range, &planned_move))
             .collect(),
         nodes: records.nodes.iter().map(standing).collect(),
-        cancelled: Vec::new(),
+        ..v1::MovesResponse::default()
     }
 }
 

@@ -51,6 +51,15 @@ impl NodeReports {
         });
     }
 
+    /// Drops the facts on which only splits are decided. Those about load differ in each report, so
+    /// an idle cluster would never seem unchanged.
+    pub(crate) fn forget_split_facts(&mut self) {
+        for report in self.reports.values_mut() {
+            report.idlest_busy_milli = None;
+            report.led.iter_mut().for_each(|range| range.split = None);
+        }
+    }
+
     /// Whether a node that answers still reaches `node`.
     pub(super) fn is_heard_by_others(&self, node: NodeId) -> bool {
         let answering = self.reports.iter().filter(|(id, _)| !self.silences.contains_key(*id));
@@ -59,7 +68,7 @@ impl NodeReports {
     }
 
     /// Returns the latest leaders of the ranges, with their reports.
-    fn leaders(&self) -> BTreeMap<RangeId, (NodeId, &LedRange)> {
+    pub(crate) fn leaders(&self) -> BTreeMap<RangeId, (NodeId, &LedRange)> {
         let mut leaders: BTreeMap<RangeId, (NodeId, &LedRange)> = BTreeMap::new();
         for (node, report) in &self.reports {
             for leading in &report.led {
@@ -153,6 +162,7 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
     };
     let retired = reported(|report| &report.damaged_replica_ids);
     let unreadable = reported(|report| &report.unreadable_replica_ids);
+    let foreign = reported(|report| &report.foreign_replica_ids);
     let mut ranges = BTreeMap::new();
     for (id, record) in &records.ranges {
         // A plan has no leader; the one that is elected publishes itself.
@@ -188,6 +198,9 @@ fn ranges(records: &Records, heard: &NodeReports) -> BTreeMap<RangeId, Range> {
             wrong,
             unreadable: copy.members.keys().copied().filter(|id| unreadable.contains(id)).collect(),
             is_doubtful,
+            is_splitting: records.planned_child(*id).is_some(),
+            has_split: published.epoch > 1,
+            foreign: copy.members.keys().copied().filter(|id| foreign.contains(id)).collect(),
             records: of_range,
             caught_up: caught_up.iter().copied().map(ReplicaId).collect(),
             copy,

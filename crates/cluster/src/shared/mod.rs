@@ -9,6 +9,8 @@ pub(crate) mod own_node;
 pub(crate) mod preferences;
 pub(crate) mod reports;
 pub(crate) mod rounds;
+pub(crate) mod samples;
+pub(crate) mod splits;
 pub(crate) mod succession;
 pub(crate) mod voters;
 

@@ -1,19 +1,24 @@
 //! The reports of nodes to each other, on which decisions about replicas rest.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
 use holdfast_model::{NodeId, ReplicaId};
+use holdfast_placement::split::is_overloaded;
 use holdfast_replica::Hosted;
-use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest};
+use holdfast_wire::peer::v1::{LedRange, NodeReport, ReportRequest, SplitReport};
 
 use super::cluster_view::{NodeReports, ROOM_UNKNOWN};
 use super::own_node::OwnNode;
+use super::samples::Samples;
 use super::succession::superseded;
-use crate::deps::{LocalReplicas, OtherNodes, Slots, SystemDeps};
+use crate::deps::{Loads, LocalReplicas, OtherNodes, RangeLoad, Slots, SystemDeps};
 use crate::system_range::layout::Records;
 
 /// Longest wait for the report of a node.
@@ -24,8 +29,14 @@ pub(crate) struct Reporter {
     clock: Arc<dyn Clock>,
     transport: Arc<dyn OtherNodes>,
     registry: Arc<dyn LocalReplicas>,
+    loads: Arc<dyn Loads>,
+    map: Arc<MapCache>,
     dead_after: Duration,
     own: Arc<OwnNode>,
+    /// The samples of keys that the reports of this node quote.
+    pub(crate) samples: Samples,
+    /// Whether the reports that were gathered last had a range that may be due for a split.
+    has_candidates: AtomicBool,
 }
 
 impl Reporter {
@@ -35,7 +46,11 @@ impl Reporter {
             transport: deps.transport.clone(),
             registry: deps.registry.clone(),
             dead_after: deps.dead_after,
+            loads: deps.loads.clone(),
+            map: deps.map.clone(),
             own: own.clone(),
+            samples: Samples::default(),
+            has_candidates: AtomicBool::new(false),
         }
     }
 
@@ -53,16 +68,69 @@ impl Reporter {
                 hosted.get(&group.range).is_some_and(|hosted| hosted.replica.failure().is_some())
             });
         let damaged = self.registry.retired().into_iter().chain(stopped);
+        let loads = LazyCell::new(|| self.loads.ranges());
+        let led = leading.map(|hosted| {
+            let load = || loads.get(&hosted.group.range).copied().unwrap_or_default();
+            self.led_range(hosted, &connected, load)
+        });
+        let foreign = hosted.values().filter(|hosted| has_foreign_tables(hosted));
         NodeReport {
             room_bytes: reported_room(space.room_bytes),
             stalled_ms: u64::try_from(space.logs_stand_still_for.as_millis()).unwrap_or(u64::MAX),
             damaged_replica_ids: damaged.map(|group| group.replica.0).collect(),
             unreadable_replica_ids: unreadable.iter().map(|group| group.replica.0).collect(),
-            led: leading.map(|hosted| led_range(hosted, &connected)).collect(),
+            led: led.collect(),
             connected_node_ids: connected.into_iter().map(|node| node.0).collect(),
             free_incoming: incoming,
             free_outgoing: outgoing,
+            idlest_busy_milli: self.loads.idlest_busy_milli(),
+            foreign_replica_ids: foreign.map(|hosted| hosted.group.replica.0).collect(),
         }
+    }
+
+    fn led_range(
+        &self,
+        hosted: &Hosted,
+        connected: &BTreeSet<NodeId>,
+        load: impl FnOnce() -> RangeLoad,
+    ) -> LedRange {
+        let status = hosted.status(connected);
+        let membership = hosted.replica.membership();
+        let votes = |id: &ReplicaId| membership.voters.iter().any(|voters| voters.contains(id));
+        let learners = membership.members.iter().filter(|(id, _)| !votes(id));
+        let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
+        // A split that is planned on other members than the current ones would be void at once.
+        let is_published = || {
+            let copy = self.map.peek().ranges.get(&hosted.group.range).map(|r| r.membership_log.1);
+            copy == membership.position.map(|position| position.index.0)
+        };
+        let config = hosted.range_config().filter(|config| config.may_split && is_published());
+        let split = config.map(|config| {
+            let load = load();
+            SplitReport {
+                epoch: config.epoch.0,
+                stored_bytes: hosted.stored_bytes(),
+                behind_node_ids: status.behind_node_ids.clone(),
+                loose_attachments: hosted.replica.reader().loose_attachments(),
+                upper_keys_milli: self.samples.upper_milli(hosted.group.range, config.epoch),
+                upper_requests_milli: load.upper_requests_milli,
+                reactor_busy_milli: load.reactor_busy_milli,
+                reactor_share_milli: load.reactor_share_milli,
+            }
+        });
+        LedRange {
+            range_id: status.range_id,
+            term: status.term,
+            bytes: status.data_bytes,
+            caught_up_replica_ids: caught_up.map(|(id, _)| id.0).collect(),
+            split,
+        }
+    }
+
+    /// Whether the reports that were gathered last had a range that is large or busy enough to
+    /// split by itself. The planner of moves gathers them every second.
+    pub(crate) fn has_split_candidates(&self) -> bool {
+        self.has_candidates.load(Ordering::Relaxed)
     }
 
     /// Asks `node` for its report; `None` if it does not answer now.
@@ -87,6 +155,9 @@ impl Reporter {
         let reports = join_all(asked).await;
         heard.reports.extend(reports.into_iter().flatten());
         heard.forget_removed(records);
+        let led = heard.reports.values().flat_map(|report| &report.led);
+        let has_candidates = led.filter_map(|range| range.split.as_ref()).any(is_candidate);
+        self.has_candidates.store(has_candidates, Ordering::Relaxed);
         let silence = |node: &NodeId| Some((*node, self.transport.silence(*node)?));
         heard.silences = nodes.iter().filter_map(silence).collect();
         heard.now = self.clock.wall();
@@ -101,18 +172,15 @@ fn reported_room(room_bytes: Option<u64>) -> u64 {
     room_bytes.unwrap_or(ROOM_UNKNOWN)
 }
 
-fn led_range(hosted: &Hosted, connected: &BTreeSet<NodeId>) -> LedRange {
-    let status = hosted.status(connected);
-    let membership = hosted.replica.membership();
-    let votes = |id: &ReplicaId| membership.voters.iter().any(|voters| voters.contains(id));
-    let learners = membership.members.iter().filter(|(id, _)| !votes(id));
-    let caught_up = learners.filter(|(_, node)| !status.behind_node_ids.contains(&node.0));
-    LedRange {
-        range_id: status.range_id,
-        term: status.term,
-        bytes: status.data_bytes,
-        caught_up_replica_ids: caught_up.map(|(id, _)| id.0).collect(),
-    }
+fn has_foreign_tables(hosted: &Hosted) -> bool {
+    // The tables of a range that has never split need not be looked at.
+    hosted.range_config().is_some_and(|config| config.epoch.0 > 1) && hosted.foreign_bytes() > 0
+}
+
+/// Whether a range may be due for a split. Keys are sampled only in ranges that are large enough.
+fn is_candidate(report: &SplitReport) -> bool {
+    report.upper_keys_milli.is_some()
+        || is_overloaded(report.reactor_busy_milli, report.reactor_share_milli)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //!  sys/ranges/<id>        RangeRecord: the published copy of a range
 //!  sys/replicas/<id>      ReplicaRecord: active, or removed (the evidence for destroying it)
 //!  sys/moves/<range>      MoveRecord: a planned change of the replicas of one range
+//!  sys/splits/<range>     SplitRecord: a requested or planned split of one range
 //!  sys/divergences/<id>   DivergenceRecord: a range whose replicas differ
 //!  sys/unfilled/<id>      empty; a recovery has created the range again, to be filled
 //!  sys/backups/<name>     BackupScheduleRecord: interval and last success of a backup schedule
@@ -25,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use holdfast_env::defect;
 use holdfast_model::{
     ClusterId, ClusterMap, KeyspaceDescriptor, KeyspaceId, NodeDescriptor, NodeId, RangeDescriptor,
     RangeId, ReplicaId, Revision, SYSTEM_KEYSPACE,
@@ -35,7 +37,7 @@ use holdfast_replica::GroupId;
 use holdfast_wire::system::v1::{
     AuthRecord, BackupRunnerRecord, BackupScheduleRecord, Cluster, ClusterVersion,
     DivergenceRecord, KeyspaceRecord, MoveRecord, NodeRecord, RangeRecord, ReplicaRecord,
-    replica_record,
+    SplitRecord, replica_record,
 };
 use holdfast_wire::v1;
 use prost::Message;
@@ -66,6 +68,7 @@ const RANGES: &str = "sys/ranges/";
 const REPLICAS: &str = "sys/replicas/";
 const UNFILLED: &str = "sys/unfilled/";
 const MOVES: &str = "sys/moves/";
+const SPLITS: &str = "sys/splits/";
 const DIVERGENCES: &str = "sys/divergences/";
 /// First id given to a replica.
 pub(crate) const REPLICA_ID_MIN: u64 = 1_000;
@@ -110,6 +113,10 @@ pub(crate) fn move_key(range: RangeId) -> Bytes {
     numbered(MOVES, range.0)
 }
 
+pub(crate) fn split_key(parent: RangeId) -> Bytes {
+    numbered(SPLITS, parent.0)
+}
+
 pub(crate) fn divergence_key(range: RangeId) -> Bytes {
     numbered(DIVERGENCES, range.0)
 }
@@ -140,6 +147,8 @@ pub(crate) struct Records {
     pub(crate) replicas: BTreeMap<ReplicaId, Versioned<ReplicaRecord>>,
     pub(crate) unfilled: BTreeSet<RangeId>,
     pub(crate) moves: BTreeMap<RangeId, Versioned<MoveRecord>>,
+    /// The requested and the planned splits, by the range that splits.
+    pub(crate) splits: BTreeMap<RangeId, Versioned<SplitRecord>>,
     pub(crate) divergences: BTreeMap<RangeId, Versioned<DivergenceRecord>>,
 }
 
@@ -163,6 +172,7 @@ enum Name<'a> {
     Replica(ReplicaId),
     Unfilled(RangeId),
     Move(RangeId),
+    Split(RangeId),
     Divergence(RangeId),
     /// Settings, which other modules read.
     Other,
@@ -212,6 +222,9 @@ fn name(key: &[u8]) -> Option<Name<'_>> {
     }
     if let Some(id) = key.strip_prefix(MOVES) {
         return number(id).map(|id| Name::Move(RangeId(id)));
+    }
+    if let Some(id) = key.strip_prefix(SPLITS) {
+        return number(id).map(|id| Name::Split(RangeId(id)));
     }
     if let Some(id) = key.strip_prefix(DIVERGENCES) {
         return number(id).map(|id| Name::Divergence(RangeId(id)));
@@ -277,6 +290,9 @@ impl Records {
             Name::Move(id) => {
                 self.moves.insert(id, Versioned { value: decode(key, value)?, revision });
             }
+            Name::Split(id) => {
+                self.splits.insert(id, Versioned { value: decode(key, value)?, revision });
+            }
             Name::Divergence(id) => {
                 self.divergences.insert(id, Versioned { value: decode(key, value)?, revision });
             }
@@ -301,13 +317,15 @@ impl Records {
             Name::Replica(id) => drop(self.replicas.remove(id)),
             Name::Unfilled(id) => _ = self.unfilled.remove(id),
             Name::Move(id) => drop(self.moves.remove(id)),
+            Name::Split(id) => drop(self.splits.remove(id)),
             Name::Divergence(id) => drop(self.divergences.remove(id)),
             Name::Other => {}
         }
     }
 
     /// Builds the map from these records. It has the nodes that were not removed, and the keyspaces
-    /// that serve and are not dropped. The ranges of dropped keyspaces are left out.
+    /// that serve and are not dropped. The ranges of dropped keyspaces are left out. A range with a
+    /// planned split has its child as a hint.
     pub(crate) fn map(&self) -> Result<ClusterMap, Unreadable> {
         let unreadable = |e: holdfast_wire::WireError| Unreadable(e.to_string());
         let cluster = self.cluster.as_ref().map(|c| c.value.cluster_id.clone());
@@ -322,11 +340,13 @@ impl Records {
                 .map_err(unreadable)?;
             map.nodes.insert(node.id, node);
         }
+        let counts = self.range_counts();
         for record in self.keyspaces.values().map(|r| &r.value) {
             if record.creating || record.dropping {
                 continue;
             }
             let mut keyspace = record.keyspace.clone().unwrap_or_default();
+            keyspace.ranges = keyspace.ranges.max(counts.get(&keyspace.id).copied().unwrap_or(0));
             if keyspace.name != SYSTEM_KEYSPACE && self.allows_moves() {
                 // It grows with the number of nodes.
                 let most = u32::try_from(map.nodes.len()).unwrap_or(u32::MAX).max(1);
@@ -341,7 +361,9 @@ impl Records {
         for record in self.ranges.values() {
             let range = record.value.range.clone().unwrap_or_default();
             if !dropped.contains(&range.keyspace_id) {
-                map.put_range(RangeDescriptor::try_from(range).map_err(unreadable)?);
+                let mut range = RangeDescriptor::try_from(range).map_err(unreadable)?;
+                range.child = self.child_hint(&range);
+                map.put_range(range);
             }
         }
         Ok(map)
@@ -396,6 +418,9 @@ pub(crate) fn system_keyspace(replication_factor: u32) -> v1::Keyspace {
         quota_bytes: 0,
         limits: None,
         suspended: false,
+        splits: v1::Splits::Unspecified.into(),
+        range_bytes: 0,
+        ranges_requested: 0,
     }
 }
 
@@ -433,6 +458,17 @@ pub(crate) fn forget_plan(record: &mut KeyspaceRecord) {
 pub(crate) fn is_older(new: &v1::Range, old: &v1::Range) -> bool {
     let order = |r: &v1::Range| (r.epoch, r.membership_term, r.membership_index);
     order(new) < order(old)
+}
+
+/// Whether `new` has another span than `old`. Such a copy is published only together with the
+/// other half, or the map would have a hole.
+fn is_half_of(new: &v1::Range, old: &v1::Range) -> bool {
+    new.epoch > old.epoch && (new.start, new.end) != (old.start, old.end)
+}
+
+/// Whether the leader of a range may replace the published copy `old` by `new`, and nothing else.
+pub(crate) fn may_publish(new: &v1::Range, old: &v1::Range) -> bool {
+    !is_older(new, old) && (!is_half_of(new, old) || defect!(PARENT_PUBLISHED_ALONE))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub(crate) mod layout;
 pub(crate) mod map_discovery;
 pub(crate) mod map_file;
 pub(crate) mod past;
+mod splits;
 pub(crate) mod store;
 pub(crate) mod transaction;
 mod user_records;

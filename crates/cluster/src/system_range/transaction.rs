@@ -53,6 +53,11 @@ impl Transaction {
         self.steps.push(delete_step(key));
     }
 
+    /// Requires that a record which is not written is still at `revision`; 0 = there is none.
+    pub(crate) fn require(&mut self, key: Bytes, revision: u64) {
+        self.compares.push(at_revision(key, revision));
+    }
+
     /// Writes the record of a node.
     pub(crate) fn put_node(&mut self, records: &Records, id: u64, record: &NodeRecord) {
         self.put(layout::node_key(id), revision_of(records.nodes.get(&id)), record);
@@ -87,6 +92,7 @@ impl Transaction {
         let own = &mut self.cluster;
         let new = &other.cluster;
         own.next_replica_id = own.next_replica_id.max(new.next_replica_id);
+        own.next_range_id = own.next_range_id.max(new.next_range_id);
         own.next_node_id = own.next_node_id.max(new.next_node_id);
         self.compares.extend(other.compares);
         self.steps.extend(other.steps);

@@ -226,6 +226,7 @@ impl World {
                 term: group.term,
                 bytes: 1 << 20,
                 caught_up_replica_ids: group.caught_up.iter().map(|id| id.0).collect(),
+                split: None,
             });
             let connected_node_ids = up().map(|(other, _)| other.0).filter(|id| *id != node.0);
             let report = NodeReport {

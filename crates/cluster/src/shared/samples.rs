@@ -1,0 +1,67 @@
+//! The latest samples of the keys of ranges that are led here.
+//!
+//! A sample reads from the disk, and a report must not wait for that. So samples are taken in the
+//! background, and reports quote them.
+
+use std::collections::BTreeMap;
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::{RangeEpoch, RangeId};
+
+/// A sample is taken again once the size of its range has changed by more than this part.
+const CHANGE_DIVISOR: u64 = 16;
+
+/// The result of one sample, and the state of the range at that time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) epoch: RangeEpoch,
+    pub(crate) stored_bytes: u64,
+    /// The share of the keys in the upper half, in thousandths.
+    pub(crate) upper_milli: u32,
+}
+
+/// The samples, by range.
+#[derive(Debug, Default)]
+pub(crate) struct Samples(Mutex<BTreeMap<RangeId, Sample>>);
+
+impl Samples {
+    /// Returns the share of the keys in the upper half of a range, if it was sampled at `epoch`.
+    pub(crate) fn upper_milli(&self, range: RangeId, epoch: RangeEpoch) -> Option<u32> {
+        let sample = self.0.lock().get(&range).copied();
+        sample.filter(|sample| sample.epoch == epoch).map(|sample| sample.upper_milli)
+    }
+
+    /// Whether the range has a sample from this epoch and about this size.
+    pub(crate) fn is_current(&self, range: RangeId, epoch: RangeEpoch, stored_bytes: u64) -> bool {
+        self.0.lock().get(&range).is_some_and(|sample| {
+            let change = sample.stored_bytes.abs_diff(stored_bytes);
+            sample.epoch == epoch && change <= sample.stored_bytes / CHANGE_DIVISOR
+        })
+    }
+
+    /// Stores a sample in place of the previous one.
+    pub(crate) fn put(&self, range: RangeId, sample: Sample) {
+        self.0.lock().insert(range, sample);
+    }
+
+    /// Forgets the samples of all ranges that are not `is_wanted`.
+    pub(crate) fn retain(&self, is_wanted: impl Fn(RangeId) -> bool) {
+        self.0.lock().retain(|range, _| is_wanted(*range));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_lasts_until_its_range_splits_or_changes_its_size() {
+        let (samples, range, epoch) = (Samples::default(), RangeId(4), RangeEpoch(1));
+        samples.put(range, Sample { epoch, stored_bytes: 1_600, upper_milli: 480 });
+        let sizes = [1_499, 1_500, 1_700, 1_701].map(|size| samples.is_current(range, epoch, size));
+        assert_eq!(sizes, [false, true, true, false]);
+        assert!(!samples.is_current(range, RangeEpoch(2), 1_600));
+        assert_eq!(samples.upper_milli(range, epoch), Some(480));
+        assert_eq!(samples.upper_milli(range, RangeEpoch(2)), None);
+    }
+}

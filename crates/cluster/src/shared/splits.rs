@@ -1,0 +1,33 @@
+//! The end of a split that can never happen.
+
+use holdfast_model::{RangeId, ReplicaId};
+use holdfast_wire::system::v1::{ReplicaRecord, replica_record};
+
+use crate::system_range::layout::{self, Records};
+use crate::system_range::transaction::Transaction;
+
+/// Adds the writes that void the split of `parent`, if it has a record: the record is deleted, and
+/// the replicas of the child are marked as removed.
+///
+/// The caller must know that the split can never be applied, or that both halves are dropped.
+pub(crate) fn void(records: &Records, parent: RangeId, transaction: &mut Transaction) {
+    if let Some(record) = records.splits.get(&parent) {
+        transaction.delete(layout::split_key(parent), record.revision);
+        condemn_child(records, parent, transaction);
+    }
+}
+
+/// Adds the writes that mark the replicas of the planned child of `parent` as removed.
+pub(crate) fn condemn_child(records: &Records, parent: RangeId, transaction: &mut Transaction) {
+    for replica in records.planned_child(parent).iter().flat_map(|child| &child.replicas) {
+        let id = ReplicaId(replica.id);
+        // A record that is gone belonged to a replica that is destroyed.
+        let active = records.replicas.get(&id).filter(|known| !layout::is_removed(&known.value));
+        if let Some(known) = active {
+            // Without a position, as for a dropped keyspace: no membership counts any more.
+            let state = replica_record::State::Removed.into();
+            let removed = ReplicaRecord { state, ..known.value };
+            transaction.put(layout::replica_key(id), known.revision, &removed);
+        }
+    }
+}

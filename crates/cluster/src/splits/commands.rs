@@ -1,0 +1,154 @@
+//! The request of an operator to split one range. Any node can record it.
+
+use std::sync::Arc;
+
+use holdfast_env::Clock;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
+use holdfast_model::{RangeId, Span, Splits};
+use holdfast_placement::split::SplitWait;
+use holdfast_runtime::Deadline;
+use holdfast_wire::system::v1::SplitRecord;
+use holdfast_wire::system::v1::split_record::Cause;
+use holdfast_wire::v1;
+
+use super::status::describe;
+use super::writes::is_manual;
+use crate::deps::SystemDeps;
+use crate::shared::Shared;
+use crate::shared::own_node::OwnNode;
+use crate::system_range::layout::{self, Records};
+use crate::system_range::transaction::{Transaction, revision_of};
+use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
+use crate::versions::{OLD_VERSION, SPLITS};
+
+/// Serves the command that splits a range.
+pub(crate) struct SplitCommands {
+    clock: Arc<dyn Clock>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+}
+
+impl SplitCommands {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+        }
+    }
+
+    /// Records that a range is to split, unless it has done so since the epoch of the request.
+    ///
+    /// # Errors
+    /// [`ApiError::UnknownRange`]; [`ApiError::FailedPrecondition`]: why it cannot split, with the
+    /// remedy. If the outcome is unknown, a request with an epoch can be repeated.
+    pub(crate) async fn split_range(
+        &self,
+        request: v1::SplitRangeRequest,
+        deadline: Deadline,
+    ) -> Result<v1::Split, ApiError> {
+        if let Some(recovery) = self.own.unfinished_recovery() {
+            return Err(ApiError::NotReady(recovery));
+        }
+        let (range, mut epoch) = (RangeId(request.range_id), request.epoch);
+        let now_ms = u64::try_from(self.clock.wall().as_millis()).unwrap_or(u64::MAX);
+        for _ in 0..ATTEMPTS_MAX {
+            let records = self.system_range.current_records(true, deadline).await?;
+            let (transaction, split) = record_request(&records, range, epoch, now_ms)?;
+            // If the range splits before the next attempt, the request is fulfilled.
+            epoch = split.epoch;
+            let Transaction { compares, steps, .. } = transaction;
+            if steps.is_empty()
+                || self.system_range.store()?.transact(compares, steps, deadline).await?
+            {
+                return Ok(split);
+            }
+        }
+        Err(ApiError::FailedPrecondition(BUSY.into()))
+    }
+}
+
+/// Returns the writes that request the split of range `id` at `epoch` (0: the published one), and
+/// that split. There are none if it is requested already or has happened.
+pub(super) fn record_request(
+    records: &Records,
+    id: RangeId,
+    epoch: u64,
+    now_ms: u64,
+) -> Result<(Transaction, v1::Split), ApiError> {
+    let refused = |why: String| {
+        ApiError::FailedPrecondition(format!("range {} cannot be split: {why}", id.0))
+    };
+    let unknown = || match records.parent_of(id) {
+        Some(RangeId(parent)) => refused(format!(
+            "wait until the split of range {parent}, which creates it, has finished"
+        )),
+        None => ApiError::UnknownRange(format!("range {} does not exist", id.0)),
+    };
+    if id == RangeId(0) {
+        return Err(refused("it is the system range".into()));
+    }
+    if records.cluster_version() < SPLITS {
+        return Err(refused(OLD_VERSION.into()));
+    }
+    let range = records.published(id).ok_or_else(unknown)?;
+    let owner = records.keyspace_with_id(range.keyspace_id);
+    let owner = owner.filter(|(record, _)| !record.value.creating && !record.value.dropping);
+    let (record, keyspace) = owner.ok_or_else(unknown)?;
+    let epoch = if epoch == 0 { range.epoch } else { epoch };
+    let cause = Cause::Manual.into();
+    let requested = SplitRecord { epoch, cause, since_ms: now_ms, ..SplitRecord::default() };
+    let mut transaction = Transaction::new(records);
+    if epoch < range.epoch {
+        return Ok((transaction, describe(records, id, &requested)));
+    }
+    if epoch > range.epoch {
+        return Err(refused(format!(
+            "its epoch in the cluster map is {}, not {epoch}; wait until its previous split \
+             has finished",
+            range.epoch
+        )));
+    }
+    let known = records.splits.get(&id);
+    let current = known.map(|known| &known.value).filter(|r| r.epoch == epoch || r.child.is_some());
+    if let Some(why) = obstacle(records, keyspace, range, current.is_some()) {
+        return Err(refused(why));
+    }
+    // A split with another cause becomes a manual one, which is planned again if it turns out void.
+    let next = current.map_or(requested, |current| SplitRecord { cause, ..current.clone() });
+    if !current.is_some_and(is_manual) {
+        transaction.put(layout::split_key(id), revision_of(known), &next);
+        transaction.require(layout::range_key(id), revision_of(records.ranges.get(&id)));
+        transaction.require(layout::keyspace_key(&keyspace.name), record.revision);
+    }
+    Ok((transaction, describe(records, id, &next)))
+}
+
+/// Returns why waiting would not let `range` split. `is_recorded` says whether its split is one of
+/// those that count towards the limit already.
+fn obstacle(
+    records: &Records,
+    keyspace: &v1::Keyspace,
+    range: &v1::Range,
+    is_recorded: bool,
+) -> Option<String> {
+    let name = &keyspace.name;
+    let is_own =
+        |id: &&RangeId| records.published(**id).is_some_and(|r| r.keyspace_id == keyspace.id);
+    let ranges = records.ranges.keys().chain(records.splits.keys()).filter(is_own).count();
+    if keyspace.kind() == v1::KeyspaceKind::Etcd {
+        Some(format!("{name:?} is an etcd keyspace, which always has one range"))
+    } else if !Splits::from(keyspace.splits()).may_split() {
+        Some(format!(
+            "keyspace {name:?} does not allow splits; run `holdfast keyspace alter {name} --splits \
+             manual` first"
+        ))
+    } else if Span::new(range.start, range.end).and_then(Span::halves).is_none() {
+        Some(SplitWait::TooNarrow.to_string())
+    } else if !is_recorded && ranges >= RANGES_AFTER_SPLITS_MAX as usize {
+        Some(format!("keyspace {name:?} has reached the limit of {RANGES_AFTER_SPLITS_MAX} ranges"))
+    } else {
+        None
+    }
+}

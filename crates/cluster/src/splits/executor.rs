@@ -1,0 +1,387 @@
+//! The executor: takes the steps of the planned splits whose parent or child is led here.
+//!
+//! [`parent_step`] says what comes next. A step that fails is simply chosen again, and a leader's
+//! memory of a split only saves work: the next leader asks the nodes again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use holdfast_env::lock::Mutex;
+use holdfast_env::{Clock, sometimes};
+use holdfast_gateway::MapCache;
+use holdfast_kv::LogPosition;
+use holdfast_model::{LogIndex, NodeId, RangeDescriptor, RangeEpoch, RangeId};
+use holdfast_placement::split::{Parent, ParentStep, SplitWait, may_publish, parent_step};
+use holdfast_replica::Hosted;
+use holdfast_runtime::{Deadline, Stop, sleep, stall_point, timeout};
+use holdfast_wire::peer::v1::CreateReplicaRequest;
+use holdfast_wire::system::v1::ReplicaDescriptor;
+use holdfast_wire::v1;
+
+use super::status::SplitStatus;
+use super::writes;
+use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
+use crate::keyspaces::ReplicaCreator;
+use crate::shared::Shared;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::rounds::Rounds;
+use crate::system_range::layout::Records;
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::transaction::Transaction;
+use crate::system_range::{POLL, SystemRange};
+
+/// Pause of a split whose last step has failed.
+const RETRY: Duration = Duration::from_millis(500);
+/// Pause after a write to range 0, in which this node's copy usually gets its result.
+const AFTER_WRITE: Duration = Duration::from_millis(100);
+/// Time a node has to create a child, per attempt.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which steps fail before operators are told: many fail only while the leader changes.
+const TOLD_AFTER: Duration = Duration::from_secs(2);
+
+/// The two leaders that act on a split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Parent,
+    Child,
+}
+
+/// A planned split, by the ID of its child, and the side of it that is led here.
+type Task = (RangeId, Side);
+
+/// The memory of one leader about a split.
+#[derive(Debug, Default)]
+struct Memory {
+    /// The nodes that have confirmed that their child exists.
+    created: BTreeSet<NodeId>,
+    /// The latest problem, and the time of the first one since the split last made progress.
+    problem: Option<(String, Duration)>,
+}
+
+/// One step of one side.
+struct Turn {
+    records: Arc<Records>,
+    parent: RangeId,
+    /// The replica that leads this side.
+    hosted: Arc<Hosted>,
+    memory: Arc<Mutex<Memory>>,
+}
+
+/// The loop that takes the steps of splits for the ranges that this node leads.
+pub(crate) struct SplitExecutor {
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn OtherNodes>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    creator: Arc<ReplicaCreator>,
+    status: Arc<SplitStatus>,
+}
+
+impl SplitExecutor {
+    pub(crate) fn new(
+        deps: &SystemDeps,
+        shared: &Shared,
+        creator: &Arc<ReplicaCreator>,
+        status: &Arc<SplitStatus>,
+    ) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            transport: deps.transport.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            creator: creator.clone(),
+            status: status.clone(),
+        }
+    }
+
+    /// Takes steps until the node stops. Each side of each split has turns of its own, so that none
+    /// waits for another.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut changes = self.map.watch();
+        let mut rounds = self.rounds.follow();
+        let mut turns: FuturesUnordered<BoxFuture<'_, Task>> = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
+        let mut memories: BTreeMap<Task, Arc<Mutex<Memory>>> = BTreeMap::new();
+        while !stop.is_wanted() {
+            let is_involved = self.is_involved();
+            let woken = async {
+                if is_involved {
+                    return sleep(POLL).await;
+                }
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {}
+                    () = rounds.due() => {}
+                }
+            };
+            let mut woken = pin!(stop.or(woken));
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(task) = turns.next() => drop(busy.remove(&task)),
+                    _ = &mut woken => break,
+                }
+            }
+            let records = self.system_range.load();
+            let led = self.led(&records);
+            memories.retain(|task, _| led.contains_key(task));
+            let mut problems = BTreeMap::new();
+            for (task, (parent, hosted)) in led {
+                let memory = memories.entry(task).or_default().clone();
+                problems.extend(self.lasting_problem(&memory).map(|problem| (parent, problem)));
+                if busy.insert(task) {
+                    let turn = Turn { records: records.clone(), parent, hosted, memory };
+                    turns.push(Box::pin(self.take_turn(task.1, turn).map(move |()| task)));
+                }
+            }
+            self.status.set_failing(problems);
+        }
+    }
+
+    /// Whether this node has a replica of the parent or the child of a planned split.
+    fn is_involved(&self) -> bool {
+        let (records, hosted) = (self.system_range.peek(), self.registry.hosted());
+        let mut ranges = records.planned_splits().flat_map(|(id, child)| [id, RangeId(child.id)]);
+        ranges.any(|range| hosted.contains_key(&range))
+    }
+
+    /// Returns the sides of planned splits that are led here, each with the parent and its leader.
+    fn led(&self, records: &Records) -> BTreeMap<Task, (RangeId, Arc<Hosted>)> {
+        let mut led = BTreeMap::new();
+        if self.own.phase() != Phase::Serving || self.own.recoveries().is_none() {
+            return led;
+        }
+        let hosted = self.registry.hosted();
+        for (parent, child) in records.planned_splits() {
+            let child = RangeId(child.id);
+            for (side, range) in [(Side::Parent, parent), (Side::Child, child)] {
+                if let Some(hosted) = hosted.get(&range).filter(|hosted| hosted.leads()) {
+                    led.insert((child, side), (parent, hosted.clone()));
+                }
+            }
+        }
+        led
+    }
+
+    fn failing_for(&self, memory: &Memory) -> Duration {
+        let since = memory.problem.as_ref().map(|(_, since)| *since);
+        since.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+    }
+
+    fn lasting_problem(&self, memory: &Mutex<Memory>) -> Option<String> {
+        let memory = memory.lock();
+        let problem = memory.problem.as_ref().filter(|_| self.failing_for(&memory) >= TOLD_AFTER);
+        problem.map(|(problem, _)| problem.clone())
+    }
+
+    async fn take_turn(&self, side: Side, turn: Turn) {
+        let stepped = match side {
+            Side::Parent => self.advance(&turn).await,
+            Side::Child => self.publish(&turn).await,
+        };
+        let Err(problem) = stepped else { return };
+        {
+            let mut memory = turn.memory.lock();
+            let (last, since) =
+                memory.problem.take().unwrap_or_else(|| (String::new(), self.clock.monotonic()));
+            if last != problem {
+                tracing::info!(range = %turn.parent, problem, "split cannot continue yet");
+            }
+            memory.problem = Some((problem, since));
+        }
+        drop(turn);
+        sleep(RETRY).await;
+    }
+
+    /// Takes the next step of the parent's leader. An error is a text for operators.
+    async fn advance(&self, turn: &Turn) -> Result<(), String> {
+        let Some(record) = turn.records.splits.get(&turn.parent) else { return Ok(()) };
+        let Some(child) = &record.value.child else { return Ok(()) };
+        let replica = &turn.hosted.replica;
+        let (position, _) = replica.membership_position();
+        // In this order: a membership that follows the split must not be seen with the old epoch.
+        let applied_membership = replica.applied_membership_index();
+        let (Some(config), Some(position)) = (turn.hosted.range_config(), position) else {
+            return Ok(());
+        };
+        let step = {
+            let memory = turn.memory.lock();
+            let nodes = child.replicas.iter().map(|replica| NodeId(replica.node_id));
+            parent_step(&Parent {
+                planned_epoch: RangeEpoch(record.value.epoch),
+                planned_on: LogIndex(record.value.planned_on),
+                applied_membership,
+                epoch: config.epoch,
+                last_membership: Some(position.index),
+                may_split: config.may_split,
+                node: self.own.id(),
+                unconfirmed: nodes.filter(|node| !memory.created.contains(node)).collect(),
+                failing_for: self.failing_for(&memory),
+            })
+        };
+        match step {
+            ParentStep::Rest => Ok(()),
+            ParentStep::Create(nodes) => self.create(turn, child, nodes).await,
+            ParentStep::Propose => propose(turn, child, config.epoch, position).await,
+            ParentStep::Fence => fence(turn, position).await,
+            ParentStep::Void => self.void(turn).await,
+        }
+    }
+
+    /// Has `nodes` create their empty replicas of `child`.
+    async fn create(
+        &self,
+        turn: &Turn,
+        child: &v1::Range,
+        nodes: BTreeSet<NodeId>,
+    ) -> Result<(), String> {
+        stall_point("parent creates its children").await;
+        let members = turn.hosted.replica.membership().members;
+        let wanted = members.iter().filter(|(_, node)| nodes.contains(node));
+        let asked = wanted.map(|(id, node)| async move {
+            let descriptor = empty_child(&turn.hosted.descriptor, child, *node, id.0);
+            let descriptor = descriptor.ok_or("the split has no replica for it")?;
+            self.create_on(*node, descriptor).await?;
+            turn.memory.lock().created.insert(*node);
+            Ok::<(), String>(())
+        });
+        let results = join_all(asked).await;
+        let mut memory = turn.memory.lock();
+        match nodes.iter().find(|node| !memory.created.contains(node)) {
+            Some(NodeId(node)) => {
+                let problem = results.into_iter().find_map(Result::err);
+                let problem = problem.unwrap_or_else(|| "it has no replica of the range".into());
+                Err(format!("node {node} has not created the new range: {problem}"))
+            }
+            None => {
+                memory.problem = None;
+                drop(memory);
+                sometimes!(CHILDREN_CREATED);
+                Ok(())
+            }
+        }
+    }
+
+    async fn create_on(&self, node: NodeId, replica: ReplicaDescriptor) -> Result<(), String> {
+        let creating = async {
+            if node == self.own.id() {
+                return self.creator.create_here(vec![replica]).await;
+            }
+            if !self.transport.is_connected(node) {
+                return Err("it is unreachable".into());
+            }
+            let cluster_id = replica.cluster_id.clone();
+            let request =
+                CreateReplicaRequest { cluster_id, replicas: vec![replica], from_node: 0 };
+            self.transport.create_replicas(node, request)?.await
+        };
+        // The node continues after a timeout, and the next attempt finds the replica.
+        let created = timeout(CREATE_TIMEOUT, creating).await;
+        created.unwrap_or_else(|_| Err("the request timed out".into()))
+    }
+
+    async fn void(&self, turn: &Turn) -> Result<(), String> {
+        let transaction = writes::end_void(&turn.records, turn.parent);
+        if self.write(transaction, "parent voids its split").await? {
+            tracing::info!(range = %turn.parent, "cancelled the split: the members have changed");
+            self.status.count_void();
+            sometimes!(SPLIT_VOID);
+        }
+        sleep(AFTER_WRITE).await;
+        Ok(())
+    }
+
+    /// Publishes both halves, as the leader of the child, once that is safe.
+    async fn publish(&self, turn: &Turn) -> Result<(), String> {
+        let child = &turn.hosted;
+        if !may_publish(child.leads(), child.replica.has_committed_since_birth()) {
+            return Ok(());
+        }
+        let copy = child.copy(self.own.id());
+        let Some(transaction) = copy.and_then(|copy| writes::publish(&turn.records, copy)) else {
+            return Ok(());
+        };
+        if self.write(transaction, "child publishes its split").await? {
+            tracing::info!(range = %turn.parent, child = %child.group.range, "split the range");
+            self.status.count_published();
+            sometimes!(SPLIT_PUBLISHED);
+        }
+        sleep(AFTER_WRITE).await;
+        Ok(())
+    }
+
+    /// Runs a transaction that takes no IDs, and so need not compete with decisions. Returns false
+    /// if its records have changed, or a recovery has begun.
+    async fn write(&self, transaction: Transaction, step: &'static str) -> Result<bool, String> {
+        let recoveries = self.own.recoveries();
+        stall_point(step).await;
+        if recoveries.is_none() || self.own.recoveries() != recoveries {
+            return Ok(false);
+        }
+        let Transaction { compares, steps, .. } = transaction;
+        let deadline = Deadline::after(ACCESS_TIMEOUT);
+        let written =
+            async { self.system_range.store()?.transact(compares, steps, deadline).await };
+        written
+            .await
+            .map_err(|error| format!("cannot write to the system range (range 0): {error}"))
+    }
+}
+
+/// Proposes the split, and waits until it is applied here.
+async fn propose(
+    turn: &Turn,
+    child: &v1::Range,
+    epoch: RangeEpoch,
+    planned_on: LogPosition,
+) -> Result<(), String> {
+    let replica = &turn.hosted.replica;
+    // These have come since the plan. The range would refuse the entry.
+    if let count @ 1.. = replica.reader().loose_attachments() {
+        return Err(SplitWait::LooseAttachments(count).to_string());
+    }
+    let child = RangeDescriptor::try_from(child.clone()).map_err(|error| error.to_string())?;
+    stall_point("parent proposes its split").await;
+    replica.split(&child, epoch, planned_on).await.map_err(|error| error.to_string())?;
+    turn.memory.lock().problem = None;
+    Ok(())
+}
+
+/// Proposes the current voters again. Once that is applied, the split is void.
+async fn fence(turn: &Turn, planned_on: LogPosition) -> Result<(), String> {
+    let replica = &turn.hosted.replica;
+    let voters = replica.membership().voters.pop().unwrap_or_default();
+    stall_point("parent fences its split").await;
+    replica.change_voters(voters, planned_on).await.map_err(|error| error.to_string())
+}
+
+/// Returns the descriptor of the replica of `child` on `node`, where `parent_replica_id` seeds it.
+/// `leader` is the descriptor of any replica of the parent.
+pub(super) fn empty_child(
+    leader: &ReplicaDescriptor,
+    child: &v1::Range,
+    node: NodeId,
+    parent_replica_id: u64,
+) -> Option<ReplicaDescriptor> {
+    let replica = child.replicas.iter().find(|replica| replica.node_id == node.0)?;
+    Some(ReplicaDescriptor {
+        range: Some(child.clone()),
+        replica_id: replica.id,
+        node_id: node.0,
+        founder: false,
+        parent_range_id: leader.range.as_ref()?.id,
+        parent_replica_id,
+        ..leader.clone()
+    })
+}

@@ -1,0 +1,201 @@
+//! The planner of splits: on the node that leads range 0, it decides which ranges split.
+//!
+//! It asks the nodes for reports only while a split is requested or planned, or after the reports
+//! that the planner of moves gathers anyway have shown a large or busy range. So it costs an idle
+//! cluster of small ranges nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_env::Clock;
+use holdfast_gateway::MapCache;
+use holdfast_gateway::api::ApiError;
+use holdfast_model::{KeyspaceDescriptor, RangeId};
+use holdfast_placement::split::{ROUND_PAUSE, SplitCause};
+use holdfast_runtime::{Deadline, Pool, Stop, sleep, timeout};
+
+use super::status::SplitStatus;
+use super::{view, writes};
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::cluster_view::NodeReports;
+use crate::shared::own_node::{OwnNode, Phase};
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
+use crate::system_range::layout::Records;
+use crate::system_range::store::ACCESS_TIMEOUT;
+use crate::system_range::transaction::Transaction;
+use crate::versions::SPLITS;
+
+/// The shortest pause between two plans.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause while a split is requested. It is reached if range 0 does not change.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The shortest pause between two plans that only look for automatic splits.
+const AUTOMATIC_PAUSE: Duration = Duration::from_secs(4);
+
+/// The times of the latest rounds of automatic splits, by the ID of the keyspace. A new leader of
+/// range 0 does not know them, and may begin one round early.
+#[derive(Debug, Default)]
+struct AutomaticRounds(BTreeMap<u64, Duration>);
+
+impl AutomaticRounds {
+    /// Returns the keyspaces whose next round is not due yet.
+    fn resting(&mut self, now: Duration) -> BTreeSet<u64> {
+        self.0.retain(|_, at| now.saturating_sub(*at) < ROUND_PAUSE);
+        self.0.keys().copied().collect()
+    }
+
+    /// Notes the keyspaces with automatic splits that were `planned`. The round of a keyspace
+    /// continues while some are `left` for the next transaction.
+    fn note(&mut self, planned: &BTreeSet<u64>, left: &BTreeSet<u64>, now: Duration) {
+        self.0.extend(planned.difference(left).map(|keyspace| (*keyspace, now)));
+    }
+}
+
+/// The loop that plans the splits of all ranges.
+pub(crate) struct SplitPlanner {
+    clock: Arc<dyn Clock>,
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    pool: Pool,
+    own: Arc<OwnNode>,
+    system_range: Arc<SystemRange>,
+    rounds: Arc<Rounds>,
+    reporter: Arc<Reporter>,
+    status: Arc<SplitStatus>,
+    automatic: AutomaticRounds,
+}
+
+impl SplitPlanner {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared, status: &Arc<SplitStatus>) -> Self {
+        Self {
+            clock: deps.clock.clone(),
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            pool: deps.pool.clone(),
+            own: shared.own.clone(),
+            system_range: shared.system_range.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+            status: status.clone(),
+            automatic: AutomaticRounds::default(),
+        }
+    }
+
+    /// Plans splits while this node leads range 0.
+    pub(crate) async fn run(mut self, stop: Stop) {
+        let mut changes = self.map.watch();
+        let mut rounds = self.rounds.follow();
+        let mut next_look = Deadline::after(Duration::ZERO);
+        // The wait for the next plan, if one is needed whether or not anything changes here.
+        let mut pause: Option<Duration> = None;
+        loop {
+            let woken = async {
+                match pause {
+                    Some(pause) => timeout(pause, changes.changed()).await.is_ok(),
+                    None => tokio::select! {
+                        biased;
+                        _ = changes.changed() => true,
+                        () = rounds.due() => false,
+                    },
+                }
+            };
+            let Some(has_changed) = stop.or(woken).await else { return };
+            let is_planner = self.is_planner();
+            let longer = pause.filter(|_| !has_changed).map_or(PAUSE_MIN, |pause| 2 * pause);
+            pause = (is_planner && self.has_requests()).then_some(longer.min(PAUSE_MAX));
+            if pause.is_none() && !(is_planner && self.reporter.has_split_candidates()) {
+                self.status.set_waiting(BTreeMap::new());
+                continue;
+            }
+            if pause.is_none() && !next_look.has_passed() {
+                continue;
+            }
+            next_look =
+                Deadline::after(if pause.is_none() { AUTOMATIC_PAUSE } else { Duration::ZERO });
+            let planned = async {
+                if let Err(error) = self.plan_once().await {
+                    tracing::debug!(%error, "splits are not planned now");
+                }
+                sleep(PAUSE_MIN).await;
+            };
+            if stop.or(planned).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Whether this node leads range 0, as far as it knows, and ranges can split.
+    fn is_planner(&self) -> bool {
+        self.own.phase() == Phase::Serving
+            && self.own.recoveries().is_some()
+            && self.system_range.peek().cluster_version() >= SPLITS
+            && self.registry.hosted().get(&RangeId(0)).is_some_and(|hosted| hosted.leads())
+    }
+
+    /// Whether a split is requested or planned, or a keyspace lacks requested ranges.
+    fn has_requests(&self) -> bool {
+        let lacks =
+            |one: &KeyspaceDescriptor| one.splits.may_split() && one.ranges < one.ranges_requested;
+        !self.system_range.peek().splits.is_empty() || self.map.peek().keyspaces.values().any(lacks)
+    }
+
+    /// Deletes stale records and plans as many splits as one transaction takes.
+    async fn plan_once(&mut self) -> Result<(), ApiError> {
+        // The reports come second, so that they show the foreign tables of every published half.
+        let records = self.system_range.load();
+        let mut heard = NodeReports::default();
+        self.reporter.gather(&records, &mut heard).await;
+        let now_ms = u64::try_from(heard.now.as_millis()).unwrap_or(u64::MAX);
+        let (known, resting) = (records.clone(), self.automatic.resting(self.clock.monotonic()));
+        // It takes a while with many ranges, and clients are served on this thread.
+        let planned = self.pool.run(move || view::plan(&known, &heard, &resting));
+        let Ok(plan) = planned.await else { return Ok(()) };
+        self.status.set_waiting(plan.waiting);
+        let mut all = Transaction::new(&records);
+        for stale in records.splits.keys().filter_map(|id| writes::delete_stale(&records, *id)) {
+            if !all.append(stale) {
+                break;
+            }
+        }
+        let (begun, left) =
+            plan.splits.split_at(writes::plan(&records, &plan.splits, now_ms, &mut all));
+        if all.is_empty() {
+            return Ok(());
+        }
+        holdfast_runtime::stall_point("driver plans splits").await;
+        if !self.system_range.commit(&records, all, Deadline::after(ACCESS_TIMEOUT)).await? {
+            tracing::debug!("range 0 has changed since the plan of splits");
+            return Ok(());
+        }
+        let now = self.clock.monotonic();
+        self.automatic.note(&automatic(&records, begun), &automatic(&records, left), now);
+        for (range, cause) in begun {
+            tracing::info!(%range, ?cause, "splitting the range");
+            holdfast_env::sometimes!(SPLIT_PLANNED);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the IDs of the keyspaces for which `splits` has an automatic one.
+fn automatic(records: &Records, splits: &[(RangeId, SplitCause)]) -> BTreeSet<u64> {
+    let automatic = splits.iter().filter(|(_, cause)| cause.is_automatic());
+    automatic.filter_map(|(range, _)| Some(records.published(*range)?.keyspace_id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyspace_rests_for_a_minute_once_its_whole_round_is_planned() {
+        let (mut rounds, second) = (AutomaticRounds::default(), Duration::from_secs(1));
+        rounds.note(&[1, 2].into(), &[2, 3].into(), second);
+        assert_eq!(rounds.resting(60 * second), [1].into());
+        assert_eq!(rounds.resting(61 * second), BTreeSet::new());
+    }
+}

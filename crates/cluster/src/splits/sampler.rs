@@ -1,0 +1,79 @@
+//! Samples the keys of the ranges led here that are large enough to split by themselves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use holdfast_gateway::MapCache;
+use holdfast_model::{ClusterMap, RangeEpoch, Splits};
+use holdfast_placement::split::size_to_sample;
+use holdfast_replica::Hosted;
+use holdfast_runtime::{Deadline, Stop};
+
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::shared::reports::Reporter;
+use crate::shared::rounds::Rounds;
+use crate::shared::samples::Sample;
+
+/// Shortest pause between two looks at the sizes of the ranges.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// The loop that keeps the samples current which this node reports.
+pub(crate) struct KeySampler {
+    registry: Arc<dyn LocalReplicas>,
+    map: Arc<MapCache>,
+    rounds: Arc<Rounds>,
+    reporter: Arc<Reporter>,
+}
+
+impl KeySampler {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            map: deps.map.clone(),
+            rounds: shared.rounds.clone(),
+            reporter: shared.reporter.clone(),
+        }
+    }
+
+    /// Takes samples, one at a time, until the node stops.
+    pub(crate) async fn run(self, stop: Stop) {
+        let mut rounds = self.rounds.follow();
+        let mut pause = Deadline::after(Duration::ZERO);
+        while stop.or(rounds.due()).await.is_some() {
+            if pause.has_passed() {
+                stop.or(self.sample()).await;
+                pause = Deadline::after(PAUSE);
+            }
+        }
+    }
+
+    async fn sample(&self) {
+        let (hosted, map) = (self.registry.hosted(), self.map.load());
+        let large =
+            hosted.iter().filter_map(|(id, hosted)| Some((*id, (hosted, large(hosted, &map)?))));
+        let large: BTreeMap<_, _> = large.collect();
+        let samples = &self.reporter.samples;
+        samples.retain(|range| large.contains_key(&range));
+        for (range, (hosted, (epoch, stored_bytes))) in large {
+            if !samples.is_current(range, epoch, stored_bytes)
+                && let Some(upper_milli) = hosted.upper_keys_milli().await
+            {
+                samples.put(range, Sample { epoch, stored_bytes, upper_milli });
+            }
+        }
+    }
+}
+
+/// Returns the epoch and the size of a range that is led here and may be due for a split.
+fn large(hosted: &Hosted, map: &ClusterMap) -> Option<(RangeEpoch, u64)> {
+    let keyspace = map.keyspace_with_id(hosted.range.keyspace)?;
+    if keyspace.splits != Splits::Auto || !hosted.leads() {
+        return None;
+    }
+    let has_other_nodes = map.nodes.len() > map.ranges.get(&hosted.group.range)?.replicas.len();
+    let (epoch, stored_bytes) = (hosted.range_config()?.epoch, hosted.stored_bytes());
+    let is_large = stored_bytes > size_to_sample(keyspace.range_bytes, has_other_nodes);
+    (is_large && hosted.foreign_bytes() == 0).then_some((epoch, stored_bytes))
+}

@@ -1,0 +1,134 @@
+//! Splits as this node knows them: the list for operators, the reasons to wait, and figures.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use holdfast_env::lock::Mutex;
+use holdfast_model::RangeId;
+use holdfast_placement::split::SplitWait;
+use holdfast_wire::system::v1::SplitRecord;
+use holdfast_wire::system::v1::split_record::Cause;
+use holdfast_wire::v1;
+
+use crate::deps::{LocalReplicas, SystemDeps};
+use crate::shared::Shared;
+use crate::system_range::SystemRange;
+use crate::system_range::layout::Records;
+
+/// Figures about splits, as far as they concern one node. Each split counts on one node only.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SplitFigures {
+    /// Ranges led here whose split was requested and has not begun.
+    pub requested: u64,
+    /// Ranges led here whose split has begun and is not published.
+    pub planned: u64,
+    /// Ranges led here whose split cannot continue. The leader of range 0 adds all whose split
+    /// cannot begin.
+    pub waiting: u64,
+    /// Splits that this node has published since its start.
+    pub published_total: u64,
+    /// Planned splits that this node has found void since its start.
+    pub void_total: u64,
+}
+
+/// The splits in progress, and the reasons why others wait.
+pub struct SplitStatus {
+    registry: Arc<dyn LocalReplicas>,
+    system_range: Arc<SystemRange>,
+    /// The reasons of the planner; empty on other nodes.
+    waiting: Mutex<BTreeMap<RangeId, SplitWait>>,
+    /// The problems of planned splits whose steps fail here again and again, by parent.
+    failing: Mutex<BTreeMap<RangeId, String>>,
+    published: AtomicU64,
+    void: AtomicU64,
+}
+
+impl SplitStatus {
+    pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
+        Self {
+            registry: deps.registry.clone(),
+            system_range: shared.system_range.clone(),
+            waiting: Mutex::default(),
+            failing: Mutex::default(),
+            published: AtomicU64::new(0),
+            void: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns figures about splits. Cost: a look at the records of all splits.
+    pub fn figures(&self) -> SplitFigures {
+        let (records, hosted) = (self.system_range.load(), self.registry.hosted());
+        let is_led = |range: &RangeId| hosted.get(range).is_some_and(|hosted| hosted.leads());
+        let led = records.splits.iter().filter(|(range, _)| is_led(range));
+        let (planned, requested): (Vec<_>, Vec<_>) =
+            led.partition(|(_, r)| r.value.child.is_some());
+        let waiting = self.waiting.lock().len();
+        SplitFigures {
+            requested: requested.len() as u64,
+            planned: planned.len() as u64,
+            waiting: (waiting + self.failing.lock().len()) as u64,
+            published_total: self.published.load(Ordering::Relaxed),
+            void_total: self.void.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Returns the requested and the planned splits.
+    pub(crate) fn list(&self) -> Vec<v1::Split> {
+        let records = self.system_range.load();
+        records
+            .splits
+            .iter()
+            .map(|(range, known)| describe(&records, *range, &known.value))
+            .collect()
+    }
+
+    /// Returns the ranges whose split has to wait, each with its reason.
+    pub(crate) fn waiting(&self) -> Vec<v1::RangeWait> {
+        let planner = self.waiting.lock().clone().into_iter();
+        let mut reasons: BTreeMap<_, _> =
+            planner.map(|(id, wait)| (id, wait.to_string())).collect();
+        reasons.extend(self.failing.lock().clone());
+        let told = |(range, reason): (RangeId, String)| v1::RangeWait {
+            range_id: range.0,
+            reason: format!("cannot split yet: {reason}"),
+        };
+        reasons.into_iter().map(told).collect()
+    }
+
+    pub(super) fn set_waiting(&self, reasons: BTreeMap<RangeId, SplitWait>) {
+        *self.waiting.lock() = reasons;
+    }
+
+    pub(super) fn set_failing(&self, problems: BTreeMap<RangeId, String>) {
+        *self.failing.lock() = problems;
+    }
+
+    pub(super) fn count_published(&self) {
+        self.published.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn count_void(&self) {
+        self.void.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Returns the split of `range` for clients.
+pub(super) fn describe(records: &Records, range: RangeId, record: &SplitRecord) -> v1::Split {
+    let keyspace = records.published(range).and_then(|r| records.keyspace_with_id(r.keyspace_id));
+    let cause = match record.cause() {
+        Cause::Unspecified | Cause::Manual => "manual",
+        Cause::Ranges => "ranges",
+        Cause::Size => "size",
+        Cause::Nodes => "nodes",
+        Cause::Load => "load",
+    };
+    v1::Split {
+        range_id: range.0,
+        keyspace: keyspace.map(|(_, keyspace)| keyspace.name.clone()).unwrap_or_default(),
+        epoch: record.epoch,
+        child_range_id: record.child.as_ref().map_or(0, |child| child.id),
+        cause: cause.into(),
+        since_ms: record.since_ms,
+    }
+}

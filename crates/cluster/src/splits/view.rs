@@ -1,0 +1,77 @@
+//! The plan of splits for one copy of range 0 and the reports that were gathered after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_model::{NodeId, RangeId, Span, Splits};
+use holdfast_placement::split::{Candidate, Keyspace, Report, SplitPlan, plan_splits};
+use holdfast_wire::peer::v1::SplitReport;
+use holdfast_wire::system::v1::KeyspaceRecord;
+use holdfast_wire::v1;
+
+use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN, cluster_view};
+use crate::system_range::layout::Records;
+
+/// Returns the splits that begin now. `resting` are the IDs of the keyspaces that have had their
+/// round of automatic splits.
+pub(super) fn plan(records: &Records, heard: &NodeReports, resting: &BTreeSet<u64>) -> SplitPlan {
+    let Some(mut view) = cluster_view(records, heard) else { return SplitPlan::default() };
+    let keyspaces = records.keyspaces.values();
+    let mut keyspaces: BTreeMap<u64, Keyspace> =
+        keyspaces.filter_map(|record| keyspace(&record.value, resting)).collect();
+    let leaders = heard.leaders();
+    for range in records.ranges.values().filter_map(|record| record.value.range.as_ref()) {
+        let id = RangeId(range.id);
+        let Some(keyspace) = keyspaces.get_mut(&range.keyspace_id) else { continue };
+        let Some(span) = Span::new(range.start, range.end) else { continue };
+        let reported = leaders.get(&id).and_then(|(_, led)| led.split.as_ref());
+        if reported.is_some_and(|report| report.epoch > range.epoch)
+            && let Some(parent) = view.ranges.get_mut(&id)
+        {
+            // It reports its own half, and the child that has the other one is not in the view.
+            parent.bytes = parent.bytes.map(|bytes| bytes.saturating_mul(2));
+        }
+        let current = reported.filter(|report| report.epoch == range.epoch);
+        let candidate = Candidate {
+            span,
+            is_requested: records.splits.get(&id).is_some_and(|r| r.value.epoch == range.epoch),
+            is_unfilled: records.unfilled.contains(&id),
+            is_divergent: records.divergences.contains_key(&id),
+            report: current.map(|current| report(current, range, heard)),
+        };
+        keyspace.ranges.insert(id, candidate);
+    }
+    let idlest = heard.reports.values().filter_map(|report| report.idlest_busy_milli).min();
+    plan_splits(&view, &keyspaces.into_values().collect::<Vec<_>>(), idlest)
+}
+
+/// Returns the ID and the settings of a keyspace, without its ranges, if these may split.
+fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Keyspace)> {
+    let settings = record.keyspace.as_ref().filter(|_| !record.dropping)?;
+    let is_replaced = record.replacement.is_some() || record.successor_id != 0;
+    let keyspace = Keyspace {
+        splits: Splits::from(settings.splits()),
+        range_bytes: settings.range_bytes,
+        ranges_requested: settings.ranges_requested,
+        is_unsettled: record.creating || settings.suspended || is_replaced,
+        is_resting: resting.contains(&settings.id),
+        ranges: BTreeMap::new(),
+    };
+    keyspace.splits.may_split().then_some((settings.id, keyspace))
+}
+
+/// Converts the report about `range`. A node whose disk space is unknown counts as behind.
+fn report(report: &SplitReport, range: &v1::Range, heard: &NodeReports) -> Report {
+    let is_unknown = |node: &NodeId| {
+        heard.reports.get(node).is_none_or(|report| report.room_bytes == ROOM_UNKNOWN)
+    };
+    let unknown = range.replicas.iter().map(|replica| NodeId(replica.node_id)).filter(is_unknown);
+    Report {
+        stored_bytes: report.stored_bytes,
+        behind: report.behind_node_ids.iter().copied().map(NodeId).chain(unknown).collect(),
+        loose_attachments: report.loose_attachments,
+        upper_keys_milli: report.upper_keys_milli,
+        upper_requests_milli: report.upper_requests_milli,
+        reactor_busy_milli: report.reactor_busy_milli,
+        reactor_share_milli: report.reactor_share_milli,
+    }
+}
