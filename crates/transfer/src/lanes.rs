@@ -4,7 +4,8 @@
 //! a load. So records wait here until their range has a full batch. If the nodes have little to do,
 //! or the room for waiting records is full, the range with the most records goes first, provided
 //! that it has enough. Enough is an equal share of the room: whenever the room is full, some range
-//! has enough, however many ranges there are.
+//! has enough, however many ranges there are. Beyond 256 ranges, adjacent ones share a lane, as do
+//! the halves of a range that splits during the load. The SDK divides their batches.
 //!
 //! A range accepts about one batch per session at a time. If there are few ranges, several
 //! *writers*, each with its own sessions, keep them busy.
@@ -20,8 +21,8 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use bytes::Bytes;
-use holdfast_model::RangeId;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
+use holdfast_model::{ClusterMap, RangeId};
 
 use crate::format::Record;
 
@@ -29,7 +30,7 @@ use crate::format::Record;
 const HELD_RECORDS_MAX: usize = 64_000;
 /// Maximum size of the waiting records.
 const HELD_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of lanes: one per range, and one for keys whose range is not known.
+/// Maximum number of lanes: one per range up to this many, and one for keys of no known range.
 const LANES_MAX: usize = RANGES_PER_KEYSPACE_MAX as usize + 1;
 /// Number of records that are enough for a batch; they fit into one request of the SDK.
 const ENOUGH_RECORDS: usize = HELD_RECORDS_MAX / LANES_MAX;
@@ -52,6 +53,13 @@ const BUSY_BATCHES: usize = 4;
 
 /// A record with its line number.
 pub(super) type Numbered = (u64, Record);
+
+/// Returns the lane of the keys at `position`: the range at the start of their part of the ring.
+pub(super) fn lane_of(map: &ClusterMap, keyspace: &str, position: u64) -> RangeId {
+    let start = position & !(u64::MAX >> RANGES_PER_KEYSPACE_MAX.ilog2());
+    // The client routes records for which this map has no range.
+    map.lookup(keyspace, start).map_or(RangeId::default(), |range| range.id)
+}
 
 /// A number of records and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -291,7 +299,7 @@ impl Lanes {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_model::position;
+    use holdfast_model::{KeyspaceDescriptor, KeyspaceId, RangeDescriptor, Span, position};
 
     use super::*;
 
@@ -458,6 +466,51 @@ mod tests {
         }
         let (count, most) = (batches(150_000, 256), 150_000 / ENOUGH_RECORDS as u64 + 256);
         assert!(count <= most, "{count} batches for a file that fills the room, at most {most}");
+    }
+
+    fn map_of(spans: &[Span]) -> ClusterMap {
+        let keyspace = KeyspaceDescriptor {
+            id: KeyspaceId(1),
+            name: "k".to_owned(),
+            ranges: spans.len() as u32,
+            replication_factor: 1,
+            replication_factor_requested: None,
+            original_name: None,
+            history: Default::default(),
+            compaction: Default::default(),
+            kind: Default::default(),
+            quota_bytes: 0,
+            limits: Default::default(),
+            suspended: false,
+            splits: Default::default(),
+            range_bytes: 0,
+            ranges_requested: 0,
+        };
+        let mut map = ClusterMap::default();
+        map.keyspaces.insert(keyspace.name.clone(), keyspace);
+        for (id, span) in (1..).zip(spans) {
+            map.put_range(RangeDescriptor {
+                id: RangeId(id),
+                keyspace: KeyspaceId(1),
+                span: *span,
+                epoch: Default::default(),
+                membership_log: (1, 1),
+                replicas: Vec::new(),
+                leader: None,
+                child: None,
+            });
+        }
+        map
+    }
+
+    #[test]
+    fn ranges_share_lanes_only_if_there_are_more_than_at_the_creation_of_a_keyspace() {
+        for (ranges, lanes) in [(8, 8), (256, 256), (4_096, LANES_MAX - 1)] {
+            let spans = Span::split_ring(ranges);
+            let map = map_of(&spans);
+            let last = |span: &Span| lane_of(&map, "k", span.end.wrapping_sub(1));
+            assert_eq!(spans.iter().map(last).collect::<HashSet<_>>().len(), lanes);
+        }
     }
 
     #[test]

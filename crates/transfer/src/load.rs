@@ -20,7 +20,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use holdfast_client::{Client, Error};
-use holdfast_model::{ClusterMap, RangeId, position};
+use holdfast_model::{ClusterMap, position};
 use holdfast_terminal::exit::{Exit, call_json, refused};
 use holdfast_terminal::output::{self, Output};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -30,7 +30,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::args::{InputFormat, LoadArgs};
 use crate::format::Record;
-use crate::lanes::Lanes;
+use crate::lanes::{Lanes, lane_of};
 use crate::note::Note;
 use crate::send::{Sent, is_rejection, send};
 use crate::source::{Asked, Item, Source, open};
@@ -233,9 +233,7 @@ impl<'w> Loading<'w> {
             }
             LineContent::Record(record) => {
                 let place = position(&record.key);
-                let range = self.map.lookup(self.client.keyspace_name(), place);
-                // The client routes records for which this map has no range.
-                let range = range.map_or(RangeId::default(), |range| range.id);
+                let range = lane_of(&self.map, self.client.keyspace_name(), place);
                 let key = record.key.clone();
                 if self.lanes.push(range, line, record) {
                     self.unopened.push(key);
