@@ -1,22 +1,28 @@
 //! Releases the marks that cuts have kept for a holder.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_gateway::api::ApiError;
+use holdfast_kv::Outcome;
 use holdfast_kv::command::ReleaseMarks;
-use holdfast_model::RangeId;
-use holdfast_runtime::{Deadline, few_at_once};
+use holdfast_model::{RangeId, Span};
+use holdfast_runtime::{Deadline, few_at_once, sleep};
 use holdfast_wire::v1;
 
 use super::BackupSchedules;
+use crate::system_range::POLL;
 use crate::system_range::layout::Records;
 
 /// Number of ranges that are asked at once, unless some do not respond.
 const RELEASES_AT_ONCE: usize = 64;
 
+/// The spans whose marks are not released yet: the end of each, by keyspace and start.
+type Unreleased = BTreeMap<(u64, u64), u64>;
+
 impl BackupSchedules {
     /// Releases marks in every range of the keyspaces. Without names, that includes suspended
-    /// keyspaces, which may have been marked before they were replaced.
+    /// keyspaces, which may have been marked before they were replaced. A child that has inherited
+    /// the marks is waited for until it is published.
     ///
     /// # Errors
     /// The first error of a range. The other ranges have released their marks nevertheless.
@@ -27,22 +33,54 @@ impl BackupSchedules {
     ) -> Result<(), ApiError> {
         assert!(!request.holder.is_empty(), "an empty holder would release all marks");
         let store = self.system_range.store()?;
-        let records = self.current_records(deadline).await?;
+        let mut records = self.current_records(deadline).await?;
         let release = ReleaseMarks {
             holder: request.holder.clone().into(),
             retain_cut: request.retain_cut_id,
         };
-        let mut releases = Vec::new();
-        for range in ranges_of(&records, &request.keyspaces)? {
-            releases.push(store.command_range(range, release.clone().into(), deadline));
+        let mut left = spans_of(&records, &request.keyspaces)?;
+        let mut failure = None;
+        loop {
+            let due = take_published(&mut left, &records);
+            let mut releases = Vec::new();
+            for (range, ..) in &due {
+                releases.push(store.command_range(*range, release.clone().into(), deadline));
+            }
+            let released = few_at_once(releases.into_iter(), RELEASES_AT_ONCE, |now| now * 2).await;
+            for ((_, keyspace, wanted), outcome) in due.into_iter().zip(released) {
+                match outcome {
+                    Ok(Outcome::Marked { span, .. }) if !span.covers(wanted) => {
+                        left.insert((keyspace, span.end), wanted.end);
+                    }
+                    outcome => failure = failure.or(outcome.err()),
+                }
+            }
+            if left.is_empty() {
+                return failure.map_or(Ok(()), Err);
+            }
+            if deadline.remaining() <= POLL {
+                let text = "a range that has the marks is still being split";
+                return Err(failure.unwrap_or_else(|| ApiError::NotReady(text.into())));
+            }
+            sleep(POLL).await;
+            records = self.system_range.load();
         }
-        let released = few_at_once(releases.into_iter(), RELEASES_AT_ONCE, |now| now * 2).await;
-        released.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 }
 
-/// Returns the ranges of the keyspaces with these `names`, or of all, except range 0.
-fn ranges_of(records: &Records, names: &[String]) -> Result<Vec<RangeId>, ApiError> {
+/// Removes the spans at which a published range starts, and returns each with that range and its
+/// keyspace.
+fn take_published(left: &mut Unreleased, records: &Records) -> Vec<(RangeId, u64, Span)> {
+    let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
+    let taken = ranges.filter_map(|range| {
+        let end = left.remove(&(range.keyspace_id, range.start))?;
+        Some((RangeId(range.id), range.keyspace_id, Span { start: range.start, end }))
+    });
+    taken.collect()
+}
+
+/// Returns the spans of the keyspaces with these `names`, or of all, except that of range 0.
+fn spans_of(records: &Records, names: &[String]) -> Result<Unreleased, ApiError> {
     let id_of = |name: &String| {
         let record = &records.keyspaces.get(name)?.value;
         let keyspace = record.keyspace.as_ref().filter(|_| !record.creating && !record.dropping)?;
@@ -55,5 +93,5 @@ fn ranges_of(records: &Records, names: &[String]) -> Result<Vec<RangeId>, ApiErr
     };
     let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let ranges = ranges.filter(|range| range.id != 0 && keyspaces.contains(&range.keyspace_id));
-    Ok(ranges.map(|range| RangeId(range.id)).collect())
+    Ok(ranges.map(|range| ((range.keyspace_id, range.start), range.end)).collect())
 }

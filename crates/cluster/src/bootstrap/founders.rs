@@ -113,7 +113,7 @@ impl Bootstrap {
             }
         }
         // This probes all of them again, and the seeds. The new plan replaces an obsolete one.
-        self.decide(self.founders.clone(), 0).await.map(Some)
+        self.decide(self.founders.clone(), &self.configured_request()).await.map(Some)
     }
 }
 

@@ -12,7 +12,7 @@ mod join;
 mod losses;
 mod seeds;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ use holdfast_env::{Entropy, defect};
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::{ApiError, Reply};
 use holdfast_kv::command::Condition;
-use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId};
+use holdfast_model::{ClusterId, ClusterMap, NodeId, RangeId, Splits};
 use holdfast_runtime::{Deadline, Pool};
 use holdfast_wire::peer::v1::{FoundRequest, FoundResponse, HandshakeResponse};
 use holdfast_wire::system::v1::{
@@ -38,7 +38,7 @@ use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, CLUSTER, Records, VERSION};
 use crate::system_range::store::put;
 use crate::system_range::{OTHERS_MAX, POLL, SystemRange, map_file};
-use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, Versions};
+use crate::versions::{AnnouncedVersions, OLDEST, REACHED_IN_BOOTSTRAP, SPLITS, Versions};
 
 pub(crate) use seeds::Joiner;
 
@@ -65,6 +65,8 @@ pub struct Bootstrap {
     description: v1::Node,
     seeds: Vec<String>,
     founders: Vec<String>,
+    /// The setting of the default keyspace in a bootstrap without a command.
+    splits: OnceLock<Splits>,
     versions: Versions,
     own: Arc<OwnNode>,
     system_range: Arc<SystemRange>,
@@ -85,12 +87,25 @@ impl Bootstrap {
             description: deps.description.clone(),
             seeds: deps.seeds.clone(),
             founders: deps.founders.clone(),
+            splits: OnceLock::new(),
             versions: deps.versions.clone(),
             own: shared.own.clone(),
             system_range: shared.system_range.clone(),
             follower: shared.follower.clone(),
             in_progress: Arc::default(),
         }
+    }
+
+    /// Sets whether the ranges of the default keyspace split if this node bootstraps a cluster
+    /// alone or as a founder. Call it before the loops start. Later calls change nothing.
+    pub fn set_splits(&self, splits: Splits) {
+        let _ = self.splits.set(splits);
+    }
+
+    /// Returns the request of a bootstrap without a command.
+    fn configured_request(&self) -> v1::InitRequest {
+        let splits = v1::Splits::from(self.splits.get().copied().unwrap_or_default());
+        v1::InitRequest { splits: splits.into(), ..v1::InitRequest::default() }
     }
 
     /// Bootstraps a cluster of the nodes at the given addresses (none: this node alone), or
@@ -121,7 +136,7 @@ impl Bootstrap {
                         plan.peer_addresses.join(", ")
                     )));
                 }
-                None => self.decide(addresses, request.replication_factor).await?,
+                None => self.decide(addresses, &request).await?,
             };
             let answer = v1::InitResponse {
                 cluster_id: plan.cluster_id.clone(),
@@ -162,7 +177,7 @@ impl Bootstrap {
     /// # Errors
     /// As `Cluster.Init`.
     pub async fn init_alone(self: &Arc<Self>, deadline: Deadline) -> Result<(), ApiError> {
-        self.init(v1::InitRequest::default(), deadline).await.map(drop)
+        self.init(self.configured_request(), deadline).await.map(drop)
     }
 
     fn addresses(&self, request: &v1::InitRequest) -> Result<Vec<String>, ApiError> {
@@ -216,7 +231,7 @@ impl Bootstrap {
     async fn decide(
         &self,
         addresses: Vec<String>,
-        replication_factor: u32,
+        request: &v1::InitRequest,
     ) -> Result<FoundingPlan, ApiError> {
         let probes = addresses.iter().map(|address| self.transport.probe(address));
         let answers = try_join_all(probes).await.map_err(ApiError::NotReady)?;
@@ -236,10 +251,13 @@ impl Bootstrap {
             .zip(&answers)
             .map(|(id, answer)| v1::Node { id, ..answer.node.clone().unwrap_or_default() })
             .collect();
-        let factor =
-            if replication_factor == 0 { REPLICATION_FACTOR_DEFAULT } else { replication_factor };
-        let (beginning, _) = first_placement::beginning(&nodes, factor);
+        let factor = match request.replication_factor {
+            0 => REPLICATION_FACTOR_DEFAULT,
+            given => given,
+        };
         let version = answers.iter().map(|answer| AnnouncedVersions::from(answer).newest).min();
+        let splits = if version >= Some(SPLITS) { request.splits().into() } else { Splits::Never };
+        let (beginning, _) = first_placement::beginning(&nodes, factor, splits);
         let plan = FoundingPlan {
             cluster_id: ClusterId(self.entropy.u128()).to_bytes().to_vec().into(),
             nodes,

@@ -30,6 +30,7 @@ use crate::deps::{Digests, LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
 use crate::system_range::SystemRange;
+use crate::system_range::layout::Records;
 use crate::system_range::store::ACCESS_TIMEOUT;
 use crate::versions::{MOVES, OLD_VERSION, VERSION};
 
@@ -213,6 +214,11 @@ impl Checker {
         let hosted = self.registry.hosted().get(&range).cloned();
         let not_led = || ApiError::NotHere(format!("range {} is not led by this node", range.0));
         let hosted = hosted.filter(|hosted| hosted.leads()).ok_or_else(not_led)?;
+        if is_unpublished(&hosted, &self.system_range.peek()) {
+            let text = format!("range {} is still being split off; try again", range.0);
+            return Err(ApiError::NotReady(text));
+        }
+        let span = hosted.range_config().map(|config| config.span);
         let members = hosted.replica.membership().members;
         let compared = match members.len() {
             // Nothing to compare with, and nothing that could differ.
@@ -242,7 +248,7 @@ impl Checker {
                 Ok(Some(v1::CheckResult { obstacle, ..result }))
             }
             Judgement::Different { replicas, model, remedy } => {
-                let differences = differences(&compared, &replicas, model);
+                let differences = differences(&compared, span, &replicas, model);
                 let remedy = match remedy {
                     Ok(remedy) => self.check_moves().await.map(|()| remedy),
                     Err(doubt) => Err(doubt.to_string()),
@@ -468,6 +474,12 @@ pub(super) fn is_repeated(obstacle: &str, progress: &Progress) -> bool {
     !obstacle.is_empty() && progress.0.lock().is_empty()
 }
 
+/// Whether a replica belongs to the child of a split that `records` do not show yet. No verdict on
+/// it could be recorded.
+pub(super) fn is_unpublished(hosted: &Hosted, records: &Records) -> bool {
+    hosted.descriptor.parent_range_id != 0 && !records.ranges.contains_key(&hosted.group.range)
+}
+
 /// Returns the last message to the caller of a check.
 fn last(result: v1::CheckResult) -> v1::CheckResponse {
     v1::CheckResponse { result: Some(result), ..v1::CheckResponse::default() }
@@ -545,12 +557,17 @@ async fn reach(hosted: &Hosted, index: LogIndex) -> Result<(), ApiError> {
 }
 
 /// Returns where the replicas differ from the model; nothing more than their names without one.
+/// `before` is the span of the range before the comparison.
 fn differences(
     compared: &Compared<'_>,
+    before: Option<Span>,
     replicas: &BTreeSet<ReplicaId>,
     model: Option<ReplicaId>,
 ) -> Vec<v1::Difference> {
-    let span = compared.hosted.range_config().map_or(Span::ALL, |config| config.span);
+    let span = compared.hosted.range_config().map(|config| config.span);
+    // After a split, it is not known of which span the digests are.
+    let model = model.filter(|_| span == before);
+    let span = span.unwrap_or(Span::ALL);
     let digests = |id: &ReplicaId| compared.contents.get(id).map(|content| &content.digests[..]);
     let model = model.as_ref().and_then(digests);
     let parts = |id: &ReplicaId| {

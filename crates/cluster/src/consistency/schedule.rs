@@ -1,4 +1,7 @@
 //! Compares each range that is led here once per interval, each at its own time.
+//!
+//! A child is also compared as soon as the replicas of its parent are found to differ. It may have
+//! inherited the difference, which no later check of the parent would see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,11 +11,12 @@ use holdfast_env::Clock;
 use holdfast_model::RangeId;
 use holdfast_runtime::Stop;
 
-use super::check::{Checker, Progress, is_repeated};
+use super::check::{Checker, Progress, is_repeated, is_unpublished};
 use crate::deps::{CheckOptions, LocalReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::shared::rounds::Rounds;
+use crate::system_range::SystemRange;
 
 /// Pause between two looks for ranges that are due.
 const ROUND: Duration = Duration::from_secs(1);
@@ -26,6 +30,7 @@ pub(crate) struct CheckScheduler {
     checks: CheckOptions,
     own: Arc<OwnNode>,
     rounds: Arc<Rounds>,
+    system_range: Arc<SystemRange>,
     checker: Arc<Checker>,
 }
 
@@ -37,6 +42,7 @@ impl CheckScheduler {
             checks: deps.checks,
             own: shared.own.clone(),
             rounds: shared.rounds.clone(),
+            system_range: shared.system_range.clone(),
             checker: checker.clone(),
         }
     }
@@ -48,11 +54,16 @@ impl CheckScheduler {
             return;
         }
         let mut schedule = Schedule::default();
+        let mut suspects = BTreeMap::new();
         while stop.or(self.rounds.rest(ROUND)).await.is_some() {
             if self.own.phase() != Phase::Serving {
                 continue;
             }
-            for range in schedule.due(&self.leading_ranges(), interval, self.clock.wall()) {
+            let mut due = schedule.due(&self.leading_ranges(), interval, self.clock.wall());
+            due.extend(self.new_suspects(&mut suspects));
+            due.sort_unstable();
+            due.dedup();
+            for range in due {
                 let progress = Progress::default();
                 let check = self.checker.check_range(range, false, &progress);
                 let Some(checked) = stop.or(check).await else { return };
@@ -70,7 +81,26 @@ impl CheckScheduler {
 
     fn leading_ranges(&self) -> BTreeSet<RangeId> {
         let hosted = self.registry.hosted();
-        hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, _)| *range).collect()
+        let records = self.system_range.peek();
+        let led = hosted.values().filter(|one| one.leads() && !is_unpublished(one, &records));
+        led.map(|hosted| hosted.group.range).collect()
+    }
+
+    /// Returns the published children led here whose parents have a verdict that is not in `known`,
+    /// which has the revision of the last one for each child.
+    fn new_suspects(&self, known: &mut BTreeMap<RangeId, u64>) -> Vec<RangeId> {
+        let (hosted, records) = (self.registry.hosted(), self.system_range.peek());
+        if records.divergences.is_empty() {
+            known.clear();
+            return Vec::new();
+        }
+        let led = hosted.values().filter(|one| one.leads() && !is_unpublished(one, &records));
+        let new = led.filter_map(|child| {
+            let (range, birth) = (child.group.range, child.replica.reader().lineage().birth?);
+            let verdict = records.divergences.get(&birth.parent)?.revision;
+            (known.insert(range, verdict) != Some(verdict)).then_some(range)
+        });
+        new.collect()
     }
 }
 

@@ -13,7 +13,7 @@ use holdfast_wire::peer::v1::{CutClose, CutOpen, CutRange};
 use holdfast_wire::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use super::pace::{Hold, backoff, cut_time_ms, micros, step_timeout};
+use super::pace::{Hold, SPLIT_WAITS_MAX, backoff, cut_time_ms, micros, step_timeout};
 use super::scope::{Scope, system_unavailable};
 use super::steps::Steps;
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
@@ -56,6 +56,9 @@ struct Job<'a> {
     request: &'a v1::CutRequest,
     deadline: Deadline,
     failures: u32,
+    /// The number of attempts that found a split in progress, and whether the last one did.
+    split_waits: u32,
+    waits_for_split: bool,
     paused_us: u64,
 }
 
@@ -70,6 +73,16 @@ impl Job<'_> {
     /// Returns the deadline of a step that begins now.
     fn step(&self) -> Deadline {
         self.deadline.min(Deadline::after(step_timeout(self.failures)))
+    }
+
+    /// Counts a failed attempt, and returns the pause before the next one.
+    fn note_failure(&mut self) -> Duration {
+        if std::mem::take(&mut self.waits_for_split) && self.split_waits < SPLIT_WAITS_MAX {
+            self.split_waits += 1;
+            return backoff(0);
+        }
+        self.failures += 1;
+        backoff(self.failures - 1)
     }
 }
 
@@ -99,7 +112,14 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Option<v1::CutResponse>, ApiError> {
         let _place = self.places.try_acquire().map_err(|_| overloaded())?;
-        let mut job = Job { request, deadline, failures: 0, paused_us: 0 };
+        let mut job = Job {
+            request,
+            deadline,
+            failures: 0,
+            split_waits: 0,
+            waits_for_split: false,
+            paused_us: 0,
+        };
         let mut error = overloaded();
         while let Ok(mut carried) = deadline.limit(self.turn.lock()).await {
             let system = self.registry.hosted().get(&RangeId(0)).cloned();
@@ -108,16 +128,15 @@ impl Coordinator {
                 Ok(cut) => return Ok(Some(cut)),
                 Err(failure) if !failure.is_retryable() => return Err(failure),
                 // An attempt that the deadline interrupted says less than the one before it.
-                Err(_) if job.failures > 0 && deadline.has_passed() => {}
+                Err(_) if job.failures + job.split_waits > 0 && deadline.has_passed() => {}
                 Err(failure) => error = failure,
             }
             drop(carried);
             tracing::debug!(%error, "an attempt to take a cut failed");
-            let pause = backoff(job.failures);
+            let pause = job.note_failure();
             if deadline.remaining() <= pause {
                 break;
             }
-            job.failures += 1;
             sleep(pause).await;
         }
         Err(error)
@@ -139,6 +158,12 @@ impl Coordinator {
         let scope =
             Scope::of(&*self.records_at(system, Revision(point.revision), job).await?, names)?;
         let spans = scope.spans(&marks.ranges)?;
+        let mut keyspaces = scope.keyspaces;
+        for keyspace in &mut keyspaces {
+            let up_to = |id: u64| spans.partition_point(|span| span.keyspace_id < id);
+            let count = up_to(keyspace.id + 1) - up_to(keyspace.id);
+            keyspace.ranges = u32::try_from(count).unwrap_or(u32::MAX);
+        }
         carried.hold.note_valid();
         carried.wall_ms = cut_time_ms(carried.wall_ms, marks.wall_ms);
         Ok(v1::CutResponse {
@@ -146,7 +171,7 @@ impl Coordinator {
             id: marks.id,
             wall_ms: carried.wall_ms,
             system_revision: point.revision,
-            keyspaces: scope.keyspaces,
+            keyspaces,
             spans,
             paused_us: job.paused_us,
         })
@@ -159,8 +184,11 @@ impl Coordinator {
         job: &mut Job<'_>,
         hold: &mut Hold,
     ) -> Result<Marks, ApiError> {
-        let leaders = self.steps.prepare(&scope.range_ids(), job.step()).await;
-        scope.check_leaders(|id| leaders.ranges.get(&id).map(|(_, range)| range))?;
+        let leaders = self.steps.prepare(scope, job.step()).await;
+        scope.check_leaders(|id| leaders.state(id))?;
+        let covered = scope.check_splits(|id| leaders.state(id));
+        job.waits_for_split = covered.is_err();
+        covered?;
         let assignment = leaders.assignment();
         let held = hold.for_attempt(leaders.round_trip);
         // A new ID for each attempt, so that a late step of an earlier one finds no gate.

@@ -16,6 +16,9 @@ const STEP_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Pause after the first failed attempt, and the most that it grows to.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Number of attempts that follow each other without a growing pause while ranges split. They keep
+/// further splits from beginning, so those in progress can finish.
+pub(super) const SPLIT_WAITS_MAX: u32 = 100;
 /// Longest time that is reserved for a response to travel back.
 const RESPONSE_MAX: Duration = Duration::from_millis(250);
 /// Largest step back of the wall clock that the times of cuts do not follow.

@@ -83,7 +83,13 @@ impl Participant {
             if let Ok(view) = confirmed
                 && hosted.leads()
             {
-                response.ranges.push(CutRange { term: view.term.0, ..state_of(hosted) });
+                let span = hosted.range_config().map(|config| v1::CutSpan {
+                    keyspace_id: config.keyspace.0,
+                    start: config.span.start,
+                    end: config.span.end,
+                    ..v1::CutSpan::default()
+                });
+                response.ranges.push(CutRange { term: view.term.0, span, ..state_of(hosted) });
             }
         }
         response.elapsed_us = micros(self.clock.monotonic().saturating_sub(began));

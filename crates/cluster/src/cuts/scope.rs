@@ -23,6 +23,8 @@ pub(super) struct Scope {
     pub(super) keyspaces: Vec<v1::Keyspace>,
     /// The index in `keyspaces` for each range ID.
     ranges: BTreeMap<u64, usize>,
+    /// The children of planned splits among them. They take part once their parents have split.
+    children: BTreeSet<u64>,
     /// The ranges that only an export can have suspended, which leaves their data complete.
     exportable: BTreeSet<u64>,
 }
@@ -49,13 +51,41 @@ impl Scope {
         }
         let indexes: BTreeMap<u64, usize> = keyspaces.iter().map(|k| k.id).zip(0..).collect();
         let ranges = records.ranges.values().filter_map(|record| record.value.range.as_ref());
-        let ranges = ranges.filter_map(|range| Some((range.id, *indexes.get(&range.keyspace_id)?)));
-        Ok(Self { ranges: ranges.collect(), keyspaces, exportable: exportable(records) })
+        let children = records.splits.values().filter_map(|record| record.value.child.as_ref());
+        let index = |range: &v1::Range| Some((range.id, *indexes.get(&range.keyspace_id)?));
+        Ok(Self {
+            ranges: ranges.chain(children.clone()).filter_map(index).collect(),
+            children: children.map(|child| child.id).collect(),
+            keyspaces,
+            exportable: exportable(records),
+        })
     }
 
-    /// Returns the IDs of the ranges to mark, including range 0.
+    /// Returns the IDs of the ranges that may have to be marked, including range 0.
     pub(super) fn range_ids(&self) -> BTreeSet<u64> {
         self.ranges.keys().copied().chain([0]).collect()
+    }
+
+    /// Whether the ranges for which `state` returns a report are all that the cut needs.
+    pub(super) fn is_complete<'a>(&self, state: impl Fn(u64) -> Option<&'a CutRange>) -> bool {
+        self.leaderless(&state).is_empty() && self.check_splits(state).is_ok()
+    }
+
+    /// Checks that the reported spans cover each keyspace, which they do not from a split until
+    /// the child has a leader. Nodes that report no spans are too old to split ranges.
+    pub(super) fn check_splits<'a>(
+        &self,
+        state: impl Fn(u64) -> Option<&'a CutRange>,
+    ) -> Result<(), ApiError> {
+        let reports = self.ranges.keys().filter_map(|id| state(*id));
+        let spans: Option<Vec<_>> = reports.map(|range| range.span).collect();
+        spans.map_or(Ok(()), |spans| self.covering(spans.into_iter()).map(drop))
+    }
+
+    /// Returns the published ranges for which `state` has no report.
+    fn leaderless<'a>(&self, state: impl Fn(u64) -> Option<&'a CutRange>) -> Vec<u64> {
+        let ids = self.range_ids().into_iter();
+        ids.filter(|id| state(*id).is_none() && !self.children.contains(id)).collect()
     }
 
     /// Checks that every range has a leader, of which `state` returns the report.
@@ -63,13 +93,14 @@ impl Scope {
         &self,
         state: impl Fn(u64) -> Option<&'a CutRange>,
     ) -> Result<(), ApiError> {
-        let ids = self.range_ids();
-        let missing: Vec<u64> = ids.iter().copied().filter(|id| state(*id).is_none()).collect();
-        if let Some((first, others)) = missing.split_first() {
+        if let Some((first, others)) = self.leaderless(&state).split_first() {
             let text = self.sentence(*first, NO_QUORUM, others.len());
             return Err(ApiError::NoQuorum(text));
         }
-        ids.into_iter().filter_map(state).try_for_each(|range| self.check_service(range))
+        self.range_ids()
+            .into_iter()
+            .filter_map(state)
+            .try_for_each(|range| self.check_service(range))
     }
 
     /// Returns the spans of the keyspaces among `marked`, by keyspace ID and position.
@@ -78,9 +109,17 @@ impl Scope {
     /// The cut is invalid: a keyspace is not covered exactly once, or is being replaced.
     pub(super) fn spans(&self, marked: &[CutRange]) -> Result<Vec<v1::CutSpan>, ApiError> {
         marked.iter().try_for_each(|range| self.check_service(range))?;
+        self.covering(marked.iter().filter_map(|range| range.span))
+    }
+
+    /// Returns the spans of the keyspaces among `all`, if they cover each exactly once.
+    fn covering(
+        &self,
+        all: impl Iterator<Item = v1::CutSpan>,
+    ) -> Result<Vec<v1::CutSpan>, ApiError> {
         let mut spans: BTreeMap<u64, Vec<v1::CutSpan>> =
             self.keyspaces.iter().map(|keyspace| (keyspace.id, Vec::new())).collect();
-        for span in marked.iter().filter_map(|range| range.span) {
+        for span in all {
             spans.entry(span.keyspace_id).and_modify(|spans| spans.push(span));
         }
         spans.values_mut().for_each(|spans| spans.sort_by_key(|span| span.start));
@@ -178,7 +217,7 @@ fn cover_ring(spans: &[v1::CutSpan]) -> bool {
 #[cfg(test)]
 mod tests {
     use holdfast_model::RangeId;
-    use holdfast_wire::system::v1::{KeyspaceReplacement, RangeRecord};
+    use holdfast_wire::system::v1::{KeyspaceReplacement, RangeRecord, SplitRecord};
 
     use super::*;
     use crate::system_range::layout::Versioned;
@@ -273,6 +312,24 @@ mod tests {
             let spans = Scope::of(&records, &[]).unwrap().spans(&[suspended]);
             let is_exported = successor_id == 0 && !is_unfilled;
             assert_eq!(spans.ok().map(|spans| spans.len()), is_exported.then_some(1));
+        }
+    }
+
+    #[test]
+    fn unpublished_child_is_needed_exactly_if_its_parent_has_split() {
+        let mut records = records();
+        let child = Some(v1::Range { id: 12, keyspace_id: 1, ..v1::Range::default() });
+        let value = SplitRecord { child, ..SplitRecord::default() };
+        records.splits.insert(RangeId(10), Versioned { value, revision: 1 });
+        let scope = Scope::of(&records, &[]).unwrap();
+        assert_eq!(scope.range_ids(), [0, 10, 11, 12].into());
+        for (end, has_child) in [(8, false), (8, true), (4, false), (4, true)] {
+            let mut led = vec![marked(0, 0, 0), marked(10, 0, end), marked(11, 8, 0)];
+            led.extend(has_child.then(|| marked(12, 4, 8)));
+            let state = |id| led.iter().find(|range| range.range_id == id);
+            assert_eq!(scope.check_leaders(state), Ok(()));
+            assert_eq!(scope.is_complete(state), has_child == (end == 4));
+            assert_eq!(scope.spans(&led).is_ok(), has_child == (end == 4));
         }
     }
 

@@ -17,6 +17,7 @@ use holdfast_wire::peer::v1::{
 
 use super::pace::before;
 use super::participant::Participant;
+use super::scope::Scope;
 use crate::deps::{OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
@@ -61,9 +62,10 @@ impl Steps {
         }
     }
 
-    /// Finds the leaders of `ranges`, which also opens the connections for the later steps. Returns
+    /// Finds the leaders of `scope`, which also opens the connections for the later steps. Returns
     /// as soon as all are found, so a slow node that leads none of them delays nothing.
-    pub(super) async fn prepare(&self, ranges: &BTreeSet<u64>, deadline: Deadline) -> Leaders {
+    pub(super) async fn prepare(&self, scope: &Scope, deadline: Deadline) -> Leaders {
+        let ranges = scope.range_ids();
         let began = self.clock.monotonic();
         let step = Step::Prepare(CutPrepare { range_ids: ranges.iter().copied().collect() });
         let mut responses = FuturesUnordered::new();
@@ -72,7 +74,7 @@ impl Steps {
             responses.push(async move { (node, response.await) });
         }
         let mut leaders = Leaders::default();
-        while leaders.ranges.len() < ranges.len()
+        while !scope.is_complete(|id| leaders.state(id))
             && let Some((node, response)) = responses.next().await
         {
             let elapsed = self.clock.monotonic().saturating_sub(began);
@@ -150,6 +152,11 @@ impl Leaders {
                 self.round_trip = self.round_trip.max(round_trip);
             }
         }
+    }
+
+    /// Returns the report of the leader of a range.
+    pub(super) fn state(&self, range: u64) -> Option<&CutRange> {
+        self.ranges.get(&range).map(|(_, state)| state)
     }
 
     /// Returns the ranges of each node.

@@ -1,34 +1,48 @@
-//! Creates replicas on this node, for a new keyspace or for a move.
+//! Creates replicas on this node, for a new keyspace, a move or a split.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use holdfast_gateway::api::{ApiError, ReadLevel};
-use holdfast_model::ReplicaId;
-use holdfast_runtime::Deadline;
-use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
+use holdfast_model::{RangeId, ReplicaId};
+use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor, SplitRecord};
 
 use super::dropping::id_of;
 use crate::deps::{LocalReplicas, SystemDeps};
 use crate::shared::Shared;
+use crate::shared::cut_pause::CutPause;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::ACCESS_TIMEOUT;
-use crate::system_range::{SystemRange, decode};
+use crate::system_range::{POLL, SystemRange, decode};
+
+/// Longest time for which cuts delay the creation of a child.
+const CUT_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Creates the replicas that range 0 still wants.
 pub(crate) struct ReplicaCreator {
     registry: Arc<dyn LocalReplicas>,
     system_range: Arc<SystemRange>,
+    cut_pause: Arc<CutPause>,
 }
 
 impl ReplicaCreator {
     pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
-        Self { registry: deps.registry.clone(), system_range: shared.system_range.clone() }
+        Self {
+            registry: deps.registry.clone(),
+            system_range: shared.system_range.clone(),
+            cut_pause: shared.cut_pause.clone(),
+        }
     }
 
-    /// Creates replicas on this node, unless they were removed or their keyspace was dropped: the
-    /// asking node may not know that yet.
+    /// Creates replicas on this node, unless they were removed, their split is void or their
+    /// keyspace was dropped: the asking node may not know that yet.
     pub(crate) async fn create_here(&self, replicas: Vec<ReplicaDescriptor>) -> Result<(), String> {
+        if replicas.iter().any(|replica| replica.parent_range_id != 0) {
+            self.yield_to_cuts().await;
+        }
         // Begun before range 0 is read: a replica destroyed after that read is not created again.
         let _creating = self.registry.begin_creation();
         let keyspace = |d: &ReplicaDescriptor| {
@@ -40,9 +54,34 @@ impl ReplicaCreator {
                 return Err(format!("keyspace {name:?} was dropped"));
             }
         }
+        let children = replicas.iter().filter(|replica| replica.parent_range_id != 0);
+        try_join_all(children.map(|child| self.check_planned(child)).collect::<Vec<_>>()).await?;
         check_not_removed(&self.system_range.peek(), &replicas)?;
         holdfast_runtime::stall_point("node creates replicas").await;
         self.registry.create(replicas).await
+    }
+
+    /// Waits while this node takes part in a cut. A cut needs an instant at which every child has a
+    /// leader, which a long series of splits would never leave it.
+    async fn yield_to_cuts(&self) {
+        let deadline = Deadline::after(CUT_WAIT_MAX);
+        while self.cut_pause.is_active() && !deadline.has_passed() {
+            sleep(POLL).await;
+        }
+    }
+
+    /// Checks that range 0 plans the split for which `child` is to be created.
+    async fn check_planned(&self, child: &ReplicaDescriptor) -> Result<(), String> {
+        let key = layout::split_key(RangeId(child.parent_range_id));
+        let read = async {
+            let entry =
+                self.system_range.store()?.get(key, Deadline::after(ACCESS_TIMEOUT)).await?;
+            entry.map(|entry| decode::<SplitRecord>(&entry.value)).transpose()
+        };
+        match read.await.map_err(|error| error.to_string())? {
+            Some(split) if creates(&split, child) => Ok(()),
+            _ => Err(format!("the split of range {} is no longer planned", child.parent_range_id)),
+        }
     }
 
     /// Whether range 0 has keyspace `id` and is not dropping it. It had `name` when its ranges were
@@ -61,6 +100,12 @@ impl ReplicaCreator {
         let newest = store.records(ReadLevel::Linearizable, deadline).await?;
         Ok(find(&newest, id).is_some_and(|(_, record)| !record.dropping))
     }
+}
+
+/// Whether `split` plans the replica `child`. A later split of the same range has other IDs.
+fn creates(split: &SplitRecord, child: &ReplicaDescriptor) -> bool {
+    let mut planned = split.child.iter().flat_map(|range| &range.replicas);
+    planned.any(|replica| (replica.id, replica.node_id) == (child.replica_id, child.node_id))
 }
 
 /// Returns the name and the record of keyspace `id`.
@@ -94,6 +139,17 @@ mod tests {
     use super::*;
     use crate::system_range::convert;
     use crate::system_range::layout::Versioned;
+
+    #[test]
+    fn child_of_a_void_split_is_not_created_for_the_next_one() {
+        let replicas = vec![holdfast_wire::v1::Replica { id: 8, node_id: 1, voter: true }];
+        let child = Some(holdfast_wire::v1::Range { replicas, ..Default::default() });
+        let planned = SplitRecord { child, ..Default::default() };
+        let replica = |replica_id| ReplicaDescriptor { replica_id, node_id: 1, ..<_>::default() };
+        assert!(creates(&planned, &replica(8)));
+        assert!(!creates(&planned, &replica(5)));
+        assert!(!creates(&SplitRecord::default(), &replica(8)), "it is only requested");
+    }
 
     #[test]
     fn a_removed_replica_is_not_created_again_although_its_id_was_not_noted() {

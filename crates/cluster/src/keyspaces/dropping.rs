@@ -3,11 +3,15 @@
 //! A range does not read range 0 before it serves a request. Replicas that are cut off from range 0
 //! keep serving for as long as they form a quorum, so a drop takes these steps, each idempotent:
 //!
-//! 1. The keyspace's record is marked. The map hides the keyspace, and no more moves are planned.
+//! 1. The keyspace's record is marked. The map hides the keyspace, and no more moves or splits are
+//!    planned.
 //! 2. Its replicas are marked as removed. Each node destroys its own and deletes their records.
 //! 3. A range is *closed* once the replicas that still have a record cannot form a quorum. If any
 //!    are left, one of them may hold a leader's lease, which is waited out.
 //! 4. The records of the ranges and of the keyspace are deleted, which frees the name.
+//!
+//! The child of a planned split may serve requests before it is published. It counts as a range in
+//! all steps, so the record of its split stays until the last one.
 //!
 //! Invariants:
 //! * Only a forced drop frees the name of a keyspace with a range that is not closed.
@@ -239,14 +243,16 @@ pub(super) fn id_of(record: &KeyspaceRecord) -> u64 {
     record.keyspace.as_ref().map_or(0, |keyspace| keyspace.id)
 }
 
-/// Returns the ranges of a keyspace as they were published, or else planned.
+/// Returns the ranges of a keyspace as they were published, or else planned by its creation or by a
+/// split.
 fn ranges_of<'a>(
     records: &'a Records,
     dropped: &'a KeyspaceRecord,
 ) -> BTreeMap<RangeId, &'a v1::Range> {
     let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
-    let published = published.filter(|range| range.keyspace_id == id_of(dropped));
-    dropped.planned.iter().chain(published).map(|range| (RangeId(range.id), range)).collect()
+    let children = records.splits.values().filter_map(|record| record.value.child.as_ref());
+    let known = children.chain(published).filter(|range| range.keyspace_id == id_of(dropped));
+    dropped.planned.iter().chain(known).map(|range| (RangeId(range.id), range)).collect()
 }
 
 /// Returns the writes that mark the active replicas of a keyspace as removed, including those that
@@ -268,7 +274,13 @@ fn evidence(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
 fn removal(records: &Records, dropped: &KeyspaceRecord) -> Vec<Operation> {
     // The evidence comes first: a range whose record is gone is not looked at again.
     let mut writes = evidence(records, dropped);
-    for range in ranges_of(records, dropped).into_keys() {
+    let ranges = ranges_of(records, dropped);
+    // Then the splits, so that no child is published after its record was deleted.
+    let splits = records.splits.keys().filter(|parent| ranges.contains_key(parent));
+    let splits =
+        splits.map(|parent| Delete { key: layout::split_key(*parent), ..Delete::default() });
+    writes.extend(splits.map(Operation::Delete));
+    for range in ranges.into_keys() {
         let keys = [layout::range_key(range), layout::divergence_key(range)];
         writes.extend(keys.map(|key| Operation::Delete(Delete { key, ..Delete::default() })));
         if let Some(planned_move) = records.moves.get(&range) {
@@ -327,7 +339,7 @@ fn may_be_quorum(left: &BTreeSet<u64>, copy: &v1::Range, moving: Option<&MoveRec
 mod tests {
     use std::cell::Cell;
 
-    use holdfast_wire::system::v1::RangeRecord;
+    use holdfast_wire::system::v1::{RangeRecord, SplitRecord};
 
     use super::*;
 
@@ -408,6 +420,25 @@ mod tests {
         assert_eq!(condemned.collect::<Vec<_>>(), [2, 8].map(expected));
         let key = layout::divergence_key(RangeId(9));
         assert!(writes.iter().any(|write| matches!(write, Operation::Delete(d) if d.key == key)));
+    }
+
+    #[test]
+    fn unpublished_child_keeps_the_name_reserved_and_is_removed_with_its_split() {
+        let (mut records, record) = dropped(&[]);
+        let child = v1::Range { id: 10, replicas: [4, 5, 6].map(replica).into(), ..range(3) };
+        for (key, value) in layout::replica_records(&child) {
+            records.set(&key, Some(&value), 2).unwrap();
+        }
+        let value = SplitRecord { child: Some(child), ..Default::default() };
+        records.splits.insert(RangeId(9), Versioned { value, revision: 2 });
+        assert_eq!(open_ranges(&records, &record)[0].range, RangeId(10));
+        assert_eq!(evidence(&records, &record).len(), 3);
+        let writes = removal(&records, &record);
+        let deletion = |key: bytes::Bytes| {
+            writes.iter().position(|write| matches!(write, Operation::Delete(d) if d.key == key))
+        };
+        assert_eq!(deletion(layout::split_key(RangeId(9))), Some(3));
+        assert!(deletion(layout::range_key(RangeId(10))) > Some(3), "it may be published by now");
     }
 
     #[test]

@@ -11,14 +11,15 @@ mod first_leader;
 mod ranges;
 mod reconciler;
 mod replacement;
+mod splitting;
 mod suspension;
 
 use std::sync::Arc;
 
 use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
-use holdfast_model::History;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
+use holdfast_model::{History, Splits};
 use holdfast_placement::{ClusterView, homes};
 use holdfast_runtime::Deadline;
 use holdfast_wire::system::v1::{Cluster, KeyspaceRecord};
@@ -26,6 +27,7 @@ use holdfast_wire::v1;
 use prost::Message;
 
 use self::dropping::still_dropping;
+use self::splitting::{range_count, stored_splits};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::cluster_view::{NodeReports, cluster_view};
@@ -38,7 +40,7 @@ use crate::system_range::layout::{self, Records, Versioned};
 use crate::system_range::store::{SystemStore, at_revision, put_step};
 use crate::system_range::transaction::Transaction;
 use crate::system_range::{ATTEMPTS_MAX, BUSY, POLL, SystemRange, decode};
-use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS};
+use crate::versions::{LIMITS, MOVES, OLD_VERSION, OLDEST, QUOTAS, SPLITS};
 
 pub(crate) use creation::ReplicaCreator;
 pub(crate) use reconciler::KeyspaceReconciler;
@@ -125,7 +127,11 @@ impl Keyspaces {
                     false => ApiError::AlreadyExists(format!("keyspace {name:?}")),
                 });
             }
-            let records = self.system_range.current_records(attempt > 0, deadline).await?;
+            // A copy with the last decision can still lack the end of an upgrade.
+            let may_be_old = Splits::from(request.splits()).may_split()
+                && self.system_range.peek().cluster_version() < SPLITS;
+            let records =
+                self.system_range.current_records(attempt > 0 || may_be_old, deadline).await?;
             replacement::check_unreserved(&records, &request.name)?;
             let mut transaction = Transaction::new(&records);
             let record = self.plan_keyspace(request, &records, &heard, &mut transaction.cluster)?;
@@ -176,8 +182,10 @@ impl Keyspaces {
             0 => cluster.replication_factor,
             given => given,
         };
+        let (splits, range_bytes) = splitting::at_creation(request, records.cluster_version())?;
         let (ranges, history) = match request.kind() {
             v1::KeyspaceKind::Etcd => (1, History::Manual),
+            _ if splits.may_split() => (1, History::default()),
             _ => (RANGES_PER_KEYSPACE_DEFAULT, History::default()),
         };
         let keyspace = v1::Keyspace {
@@ -197,6 +205,9 @@ impl Keyspaces {
             quota_bytes: request.quota_bytes,
             limits: with_limits(None, request.limits),
             suspended: request.suspended,
+            splits: stored_splits(splits),
+            range_bytes,
+            ranges_requested: 0,
         };
         let mut next = NextIds { range: cluster.next_range_id, replica: cluster.next_replica_id };
         let allows_moves = records.allows_moves();
@@ -263,7 +274,11 @@ impl Keyspaces {
         let quota_bytes = request.quota_bytes.unwrap_or_default();
         self.check_limits(quota_bytes, request.limits, deadline).await?;
         let needed = if request.replication_factor.is_some() { MOVES } else { OLDEST };
-        let records = self.system_range.records_for_version(needed, deadline).await?;
+        let records = match splitting::needs_splits(request) {
+            // This node's copy may lack the last splits.
+            true => self.system_range.current_records(true, deadline).await?,
+            false => self.system_range.records_for_version(needed, deadline).await?,
+        };
         if records.cluster_version() < needed {
             let text = format!("the replication factor cannot be changed yet: {OLD_VERSION}");
             return Err(ApiError::FailedPrecondition(text));
@@ -279,6 +294,7 @@ impl Keyspaces {
             keyspace.history = request.history.or(keyspace.history);
             keyspace.quota_bytes = request.quota_bytes.unwrap_or(keyspace.quota_bytes);
             keyspace.limits = with_limits(keyspace.limits, request.limits);
+            splitting::alter(keyspace, request, &records)?;
             if let Some(factor) = factor {
                 keyspace.replication_factor = self.possible_replicas(factor);
                 record.replicas_wanted = factor;
@@ -315,7 +331,9 @@ impl Keyspaces {
 /// Returns the keyspace of `record` for a response.
 fn described(records: &Records, record: KeyspaceRecord) -> v1::Keyspace {
     let requested = if records.allows_moves() { records.replicas_wanted(&record) } else { 0 };
-    v1::Keyspace { replication_factor_requested: requested, ..record.keyspace.unwrap_or_default() }
+    let keyspace = record.keyspace.unwrap_or_default();
+    let ranges = range_count(records, &keyspace);
+    v1::Keyspace { replication_factor_requested: requested, ranges, ..keyspace }
 }
 
 /// Returns the limits in `old` with those that `change` names, 0 being none; `None` if nothing is

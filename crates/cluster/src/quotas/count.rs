@@ -63,7 +63,10 @@ impl LiveDataCounter {
             // Whether a keyspace has a quota is not known before it is in the map.
             let keyspace = map.keyspace_with_id(hosted.range.keyspace);
             let is_counted = hosted.replica.reader().live().is_some();
-            keyspace.is_some_and(|keyspace| keyspace.has_quota() != is_counted)
+            // The child of a split is empty until it is seeded.
+            let is_empty =
+                hosted.descriptor.parent_range_id != 0 && hosted.range_config().is_none();
+            !is_empty && keyspace.is_some_and(|keyspace| keyspace.has_quota() != is_counted)
         };
         self.registry.hosted().values().filter(is_wrong).cloned().collect()
     }

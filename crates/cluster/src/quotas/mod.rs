@@ -3,10 +3,12 @@
 //! The size of a keyspace is that of the live data of its ranges, so a deletion makes room at once.
 //! This node always knows the size of the ranges of which it has a voter. The leaders of the others
 //! report theirs whenever nodes compare their clocks, some seconds apart. Replicas that are not
-//! counted yet (`count.rs`) go by the size of their files.
+//! counted yet (`count.rs`) go by the size of their files, or after a split by their share of the
+//! last count (`sizes.rs`).
 
 mod count;
 mod marks;
+mod sizes;
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -18,9 +20,9 @@ use holdfast_gateway::MapCache;
 use holdfast_gateway::api::Usage;
 use holdfast_kv::LiveData;
 use holdfast_model::{ClusterMap, KeyspaceDescriptor, KeyspaceId, KeyspaceLimits, RangeId};
-use holdfast_replica::{Hosted, ReplicationState};
 use holdfast_wire::peer::v1::RangeSize;
 
+use self::sizes::{Counts, Local, Sizes};
 use crate::deps::{LocalReplicas, OtherNodes, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::fitness::Fitness;
@@ -51,6 +53,8 @@ pub struct Quotas {
     fitness: Arc<Fitness>,
     /// Usage of the keyspaces with a quota.
     usages: ArcSwap<Usages>,
+    /// The counts of the last measurement.
+    counts: ArcSwap<Counts>,
     /// Held while keyspaces are measured and refusals follow.
     measuring: Mutex<()>,
 }
@@ -64,6 +68,7 @@ impl Quotas {
             rounds: shared.rounds.clone(),
             fitness: shared.fitness.clone(),
             usages: ArcSwap::default(),
+            counts: ArcSwap::default(),
             measuring: Mutex::default(),
         }
     }
@@ -94,17 +99,7 @@ impl Quotas {
         if let Some(has_room) = has_known_room(self.usage(keyspace.id)) {
             return has_room;
         }
-        // Usually all ranges are hosted here.
-        let hosted = self.registry.hosted();
-        let told = LazyCell::new(|| self.transport.sizes());
-        let mut size_of = |range: RangeId| {
-            let told = || told.get(&range).copied();
-            match hosted.get(&range) {
-                Some(hosted) => size_here(hosted, told),
-                None => told().unwrap_or_default(),
-            }
-        };
-        if usage(&map, keyspace, &mut size_of).is_used_up() {
+        if self.with_sizes(|sizes| usage(&map, keyspace, sizes)).is_used_up() {
             return false;
         }
         self.refuse_growth_without_room();
@@ -131,21 +126,31 @@ impl Quotas {
     fn measure(&self) -> Usages {
         let map = self.map.load();
         let hosted = self.registry.hosted();
-        let told = self.transport.sizes();
-        let mut leading = Vec::new();
-        let mut size_of = |range: RangeId| {
-            let told = || told.get(&range).copied();
-            let Some(hosted) = hosted.get(&range) else { return told().unwrap_or_default() };
-            let size = size_here(hosted, told);
-            if hosted.leads() {
-                let LiveData { keys, bytes } = size;
-                leading.push(RangeSize { range_id: range.0, bytes, keys });
+        self.with_sizes(|sizes| {
+            let usages = usages(&map, sizes);
+            let mut leading = Vec::new();
+            for &(range, LiveData { keys, bytes }) in &sizes.own {
+                if hosted.get(&range).is_some_and(|hosted| hosted.leads()) {
+                    leading.push(RangeSize { range_id: range.0, bytes, keys });
+                }
             }
-            size
-        };
-        let usages = usages(&map, &mut size_of);
-        self.transport.tell_sizes(leading);
-        usages
+            self.transport.tell_sizes(leading);
+            self.counts.store(Arc::new(std::mem::take(&mut sizes.counts)));
+            usages
+        })
+    }
+
+    fn with_sizes<T>(&self, measure: impl FnOnce(&mut Sizes<'_>) -> T) -> T {
+        let hosted = self.registry.hosted();
+        // Usually all ranges are hosted here.
+        let told = LazyCell::new(|| self.transport.sizes());
+        measure(&mut Sizes {
+            local: &|range| hosted.get(&range).map(|hosted| Local::of(hosted)),
+            told: &|range| told.get(&range).copied(),
+            before: &self.counts.load_full(),
+            counts: Counts::new(),
+            own: Vec::new(),
+        })
     }
 
     /// Logs the keyspaces that have used up their quota or have room again.
@@ -202,36 +207,13 @@ fn has_known_room(usage: Option<Usage>) -> Option<bool> {
     }
 }
 
-/// Returns the size of a range with a replica on this node; `told` is the one that its leader has
-/// reported.
-fn size_here(hosted: &Hosted, told: impl FnOnce() -> Option<LiveData>) -> LiveData {
-    let is_whole =
-        hosted.leads() || hosted.replica.replication_state() != ReplicationState::Outside;
-    size(is_whole, told, || hosted.counted())
-}
-
-/// Returns the size of a range whose replica here has the size `own`. One that does not vote may
-/// still lack most of the data, or be left over, so that the `told` size counts if there is one.
-fn size(
-    is_whole: bool,
-    told: impl FnOnce() -> Option<LiveData>,
-    own: impl FnOnce() -> LiveData,
-) -> LiveData {
-    let told = if is_whole { None } else { told() };
-    told.unwrap_or_else(own)
-}
-
-/// Returns the usage of each keyspace with a quota; `size_of` returns the size of a range.
-fn usages(map: &ClusterMap, size_of: &mut dyn FnMut(RangeId) -> LiveData) -> Usages {
+/// Returns the usage of each keyspace with a quota.
+fn usages(map: &ClusterMap, sizes: &mut Sizes<'_>) -> Usages {
     let limited = map.keyspaces.values().filter(|keyspace| keyspace.has_quota());
-    limited.map(|keyspace| (keyspace.id, usage(map, keyspace, size_of))).collect()
+    limited.map(|keyspace| (keyspace.id, usage(map, keyspace, sizes))).collect()
 }
 
-fn usage(
-    map: &ClusterMap,
-    keyspace: &KeyspaceDescriptor,
-    size_of: &mut dyn FnMut(RangeId) -> LiveData,
-) -> Usage {
+fn usage(map: &ClusterMap, keyspace: &KeyspaceDescriptor, sizes: &mut Sizes<'_>) -> Usage {
     let ranges = map.ranges_of(&keyspace.name).unwrap_or_default();
     let mut usage = Usage {
         quota_bytes: keyspace.quota_bytes,
@@ -239,7 +221,7 @@ fn usage(
         ..Usage::default()
     };
     for range in ranges {
-        let LiveData { keys, bytes } = size_of(range.id);
+        let LiveData { keys, bytes } = sizes.of(range);
         usage.used_keys += keys;
         usage.used_bytes += bytes;
     }
@@ -249,14 +231,6 @@ fn usage(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_replica_that_may_lack_data_does_not_tell_how_much_there_is() {
-        let [own, told] = [1, 9].map(|keys| LiveData { keys, bytes: 10 * keys });
-        assert_eq!(size(true, || Some(told), || own), own, "its size is the newest one");
-        assert_eq!(size(false, || Some(told), || own), told);
-        assert_eq!(size(false, || None, || own), own, "its leader was not heard yet");
-    }
 
     #[test]
     fn a_refusal_that_is_older_than_the_room_is_no_full_disk() {

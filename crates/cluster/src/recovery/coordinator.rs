@@ -292,7 +292,7 @@ impl Run<'_> {
             self.note(&now);
             stall_point("recovery takes a step").await;
             if self.take_step(&round).await? {
-                let ranges = std::mem::take(&mut self.done).into_values().collect();
+                let ranges = self.take_done(&round.inventory);
                 let silent_ms = self.confirmed.silent_ms;
                 let plan = Some(v1::RecoveryPlan { ranges, silent_ms, unfinished: false, ..now });
                 let warnings = std::mem::take(&mut self.warnings).into_iter().collect();
@@ -315,6 +315,16 @@ impl Run<'_> {
                 self.done.insert(range.range_id, range.clone());
             }
         }
+    }
+
+    /// Returns the ranges that were in need, with the spans that they have in the end.
+    fn take_done(&mut self, inventory: &Inventory) -> Vec<v1::RangeRecovery> {
+        let done = inventory.ranges().filter_map(|(_, range, _)| {
+            Some(v1::RangeRecovery { end: range.end, ..self.done.remove(&range.id)? })
+        });
+        let mut done: Vec<_> = done.collect();
+        done.sort_by_key(|range| range.range_id);
+        done
     }
 
     /// Reads range 0 once it is available. Until then, returns this node's copy.
@@ -352,7 +362,17 @@ impl Run<'_> {
                 self.fence(&round.surveys, attempt, &nodes, &held).await?;
             }
             RecoveryStep::Read => self.reads_system_range = true,
-            RecoveryStep::Force(survivors) => self.force(round, &survivors).await?,
+            RecoveryStep::Force(survivors) => {
+                self.force(round, &survivors).await?;
+                // At once, because a forced range serves its whole span.
+                let forced: BTreeSet<_> = survivors.iter().map(|(range, _)| range.0).collect();
+                self.reshape(round, |range| forced.contains(&range)).await?;
+            }
+            RecoveryStep::Recreate(_) | RecoveryStep::Mend
+                if !round.inventory.misshapen(&round.surveys).is_empty() =>
+            {
+                self.reshape(round, |_| true).await?;
+            }
             RecoveryStep::Discard(replicas) => self.discard(&round.surveys, &replicas).await?,
             RecoveryStep::Recreate(ranges) => self.recreate(round, &ranges).await?,
             RecoveryStep::Mend => return self.mend(round).await,
@@ -404,6 +424,28 @@ impl Run<'_> {
         }
         let attempt = self.attempt.unwrap_or(0);
         let step = |(node, ranges)| (node, Step::Force(ForceStep { attempt, ranges }));
+        let steps: Vec<_> = by_node.into_iter().map(step).collect();
+        self.coordinator.execute(&round.surveys, steps).await
+    }
+
+    /// Gives the forced ranges that `is_due` accepts the spans and epochs of the inventory.
+    async fn reshape(&mut self, round: &Round, is_due: impl Fn(u64) -> bool) -> Result<(), String> {
+        self.activity = "adjusting the spans of ranges that have split".into();
+        let cluster = Bytes::copy_from_slice(&self.coordinator.own.cluster().to_bytes());
+        let mut by_node: BTreeMap<NodeId, Vec<EmptyRange>> = BTreeMap::new();
+        for (listed, range, survivor) in round.inventory.misshapen(&round.surveys) {
+            if !is_due(range.id) {
+                continue;
+            }
+            let Survivor { node, replica, .. } = survivor;
+            let replicas = vec![v1::Replica { id: replica.0, node_id: node.0, voter: true }];
+            let range = v1::Range { replicas, ..range.clone() };
+            let keyspaces = slice::from_ref(&listed.keyspace);
+            let descriptor = descriptors(&cluster, keyspaces, &[range], node).pop();
+            by_node.entry(node).or_default().push(EmptyRange { descriptor, ..<_>::default() });
+        }
+        let attempt = self.attempt.unwrap_or(0);
+        let step = |(node, ranges)| (node, Step::CreateEmpty(CreateEmptyStep { attempt, ranges }));
         let steps: Vec<_> = by_node.into_iter().map(step).collect();
         self.coordinator.execute(&round.surveys, steps).await
     }
@@ -541,7 +583,7 @@ struct Beginnings {
 }
 
 impl Beginnings {
-    fn of(Round { records, surveys, .. }: &Round) -> Self {
+    fn of(Round { records, surveys, inventory }: &Round) -> Self {
         let mut terms = surveys.seen_terms();
         for (id, known) in &records.ranges {
             let published = known.value.range.as_ref().map_or(0, |range| range.membership_term);
@@ -549,7 +591,14 @@ impl Beginnings {
             *term = published.max(*term);
         }
         let wall_us = surveys.wall_ms().saturating_mul(1_000);
-        Self { terms, revisions: surveys.seen_revisions(), wall_us }
+        let mut revisions = surveys.seen_revisions();
+        // The keys of a range may have had their revisions in any range that they belonged to.
+        for listed in inventory.kept.values().filter(|listed| listed.has_split) {
+            let all = listed.ranges.keys().chain(&listed.leftovers);
+            let highest = all.filter_map(|id| revisions.get(id)).max().copied().unwrap_or(0);
+            revisions.extend(listed.ranges.keys().map(|id| (*id, highest)));
+        }
+        Self { terms, revisions, wall_us }
     }
 
     fn term(&self, range: RangeId) -> u64 {

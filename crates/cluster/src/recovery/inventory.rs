@@ -3,16 +3,17 @@
 //! A forced range 0 may have forgotten that a keyspace was created, or that it was dropped. So
 //! three sources are combined, in this order: its records, the newest map from before it was
 //! forced, and the descriptors of the remaining replicas. Keyspaces are matched by ID, since names
-//! can change.
+//! can change. The ranges of a keyspace that has split follow from all sources (`splits.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::limits::RANGES_PER_KEYSPACE_MAX;
 use holdfast_model::{ETCD_KEYSPACE, NodeId, RangeId, Span};
-use holdfast_placement::recovery::{Fate, RangeRemains};
+use holdfast_placement::recovery::{Fate, RangeRemains, Survivor};
 use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaDescriptor};
 use holdfast_wire::v1;
 
+use super::splits::{Evidence, applied_by, span_of};
 use super::surveys::{SYSTEM_RANGE, Surveys};
 use crate::keyspaces::is_out_of_service;
 use crate::system_range::layout::{Records, Versioned, system_keyspace};
@@ -40,6 +41,12 @@ pub(super) struct Listed {
     pub(super) keyspace: v1::Keyspace,
     pub(super) ranges: BTreeMap<RangeId, v1::Range>,
     pub(super) source: Source,
+    /// Whether any range has split or begun to, so that its replicas can have different spans.
+    pub(super) has_split: bool,
+    /// The ranges that take back spans which had been split from them.
+    pub(super) rejoined: BTreeSet<RangeId>,
+    /// The children that are removed: those of void splits, and those of the rejoined ranges.
+    pub(super) leftovers: BTreeSet<RangeId>,
 }
 
 /// The keyspaces of the cluster, and what remains of their ranges.
@@ -70,7 +77,12 @@ impl Inventory {
         }
         inventory.add_forgotten(records, surveys);
         let mut remains = surveys.remains();
-        for (id, listed) in std::mem::take(&mut inventory.kept) {
+        let mut evidence = Evidence::of(records, surveys, &remains);
+        inventory.abandoned.values_mut().for_each(|listed| evidence.add_leftovers(listed));
+        for (id, mut listed) in std::mem::take(&mut inventory.kept) {
+            if !evidence.settle(&mut listed, &mut remains) {
+                return Err(listed.uncovered());
+            }
             let of_range = |id: &RangeId| (*id, remains.remove(id).unwrap_or_default());
             let mut ranges: BTreeMap<_, _> = listed.ranges.keys().map(of_range).collect();
             let is_incomplete = ranges.values().any(|range| range.fate() == Fate::NoSurvivor);
@@ -93,7 +105,7 @@ impl Inventory {
         for keyspace in map.keyspaces.iter().filter(|one| Some(one.id) >= counter) {
             let ranges = map.ranges.iter().filter(|range| range.keyspace_id == keyspace.id);
             let ranges = ranges.map(|range| (RangeId(range.id), range.clone())).collect();
-            self.add(Listed { keyspace: keyspace.clone(), ranges, source: Source::Map });
+            self.add(Listed::new(keyspace.clone(), ranges, Source::Map));
         }
         let after_map = map.keyspaces.iter().map(|keyspace| keyspace.id + 1).max().unwrap_or(0);
         let first = counter.unwrap_or(after_map);
@@ -137,19 +149,29 @@ impl Inventory {
             let is_as_listed = |(id, range): (&RangeId, &v1::Range)| {
                 let remaining = replicas.get(id).into_iter().flatten();
                 remaining.filter_map(|(_, replica)| replica.config.as_ref()).all(|config| {
-                    (config.keyspace_id, config.start, config.end)
-                        == (range.keyspace_id, range.start, range.end)
+                    (config.keyspace_id, config.start) == (range.keyspace_id, range.start)
+                        && (listed.has_split || config.end == range.end)
                 })
             };
             if !listed.covers_ring() || !listed.ranges.iter().all(is_as_listed) {
-                return Err(format!(
-                    "the remaining ranges of keyspace {:?} do not cover its keys exactly once; \
-                     {SALVAGE}",
-                    listed.keyspace.name
-                ));
+                return Err(listed.uncovered());
             }
         }
         Ok(())
+    }
+
+    /// Returns the ranges whose survivors have applied another span or epoch than they must have.
+    pub(super) fn misshapen(&self, surveys: &Surveys) -> Vec<(&Listed, &v1::Range, Survivor)> {
+        let split = self.ranges().filter(|(listed, ..)| listed.has_split);
+        let misshapen = split.filter_map(|(listed, range, remains)| {
+            let (Fate::Force { survivor, .. } | Fate::Forced(survivor)) = remains.fate() else {
+                return None;
+            };
+            let applied = applied_by(surveys, survivor)?;
+            let differs = (span_of(&applied), applied.epoch) != (span_of(range), range.epoch);
+            differs.then_some((listed, range, survivor))
+        });
+        misshapen.collect()
     }
 
     /// Returns each range to keep, with its keyspace and its remains.
@@ -162,6 +184,24 @@ impl Inventory {
 }
 
 impl Listed {
+    fn new(
+        keyspace: v1::Keyspace,
+        mut ranges: BTreeMap<RangeId, v1::Range>,
+        source: Source,
+    ) -> Self {
+        ranges.values_mut().for_each(|range| range.child = None);
+        let (rejoined, leftovers) = (BTreeSet::new(), BTreeSet::new());
+        Self { keyspace, ranges, source, has_split: false, rejoined, leftovers }
+    }
+
+    /// Returns the refusal of a recovery because the spans contradict each other.
+    fn uncovered(&self) -> String {
+        format!(
+            "the remaining ranges of keyspace {:?} do not cover its keys exactly once; {SALVAGE}",
+            self.keyspace.name
+        )
+    }
+
     /// Whether the keyspace is not needed: it was never in use, or it was dropped since.
     fn is_dispensable(&self, surveys: &Surveys) -> bool {
         let Some(map) = surveys.best_map() else { return false };
@@ -192,20 +232,19 @@ fn recorded(records: &Records, record: &Versioned<KeyspaceRecord>) -> Listed {
     let published = records.ranges.values().filter_map(|record| record.value.range.as_ref());
     let published = published.filter(|range| range.keyspace_id == keyspace.id);
     let ranges = record.value.planned.iter().chain(published);
-    Listed {
-        ranges: ranges.map(|range| (RangeId(range.id), range.clone())).collect(),
-        source: Source::Record { revision: record.revision, is_creating: record.value.creating },
-        keyspace,
-    }
+    let source = Source::Record { revision: record.revision, is_creating: record.value.creating };
+    let ranges = ranges.map(|range| (RangeId(range.id), range.clone())).collect();
+    Listed::new(keyspace, ranges, source)
 }
 
 /// Returns the keyspace of one replica. It was created with equal spans and consecutive range IDs,
-/// so one range implies the others.
+/// so one range implies the others, unless it has split.
 fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
     let width = own.end.wrapping_sub(own.start);
     let count = u64::MAX.checked_div(width).map_or(1, |count| count.saturating_add(1));
     let count = u32::try_from(count).unwrap_or(0);
     let first = own.id.checked_sub(own.start.checked_div(width).unwrap_or(0));
+    let first = first.filter(|_| own.epoch <= 1);
     let first = first.filter(|_| count.is_power_of_two() && count <= RANGES_PER_KEYSPACE_MAX);
     let range = |(id, span): (u64, Span)| {
         let (keyspace_id, start, end) = (own.keyspace_id, span.start, span.end);
@@ -226,5 +265,5 @@ fn described(descriptor: &ReplicaDescriptor, own: &v1::Range) -> Listed {
         kind: kind.into(),
         ..defaults
     };
-    Listed { keyspace, ranges: ranges.map(range).collect(), source: Source::Replicas }
+    Listed::new(keyspace, ranges.map(range).collect(), Source::Replicas)
 }

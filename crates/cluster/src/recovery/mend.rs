@@ -6,6 +6,7 @@
 //! Invariants:
 //! * After any prefix, the [`Inventory`] is the same.
 //! * The ranges of a keyspace are written before the keyspace, so no map shows a part of it.
+//! * The spans of existing keyspaces change after all else, in one transaction if they fit.
 //! * The keyspace counter is raised last: a lower ID without a record means a dropped keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +37,7 @@ use crate::versions::RECOVERY;
 pub(super) const OPERATIONS_MAX: usize = TRANSACTION_OPERATIONS_MAX - 2;
 /// IDs and revisions of the users that are skipped after range 0 was forced. The lost nodes may
 /// have used some that only clients and backups know.
-const MARGIN: u64 = 1_000;
+pub(super) const MARGIN: u64 = 1_000;
 
 /// A change of one record.
 #[derive(Debug)]
@@ -56,6 +57,8 @@ pub(super) struct Mending<'a> {
     gone: BTreeSet<NodeId>,
     by_range: BTreeMap<RangeId, RangeRecords>,
     writes: Vec<Write>,
+    /// The writes that finish or undo splits. They follow the others.
+    span_writes: Vec<Write>,
     /// The consequences of the writes that the operator should know.
     pub(super) warnings: Vec<String>,
 }
@@ -69,18 +72,21 @@ impl<'a> Mending<'a> {
             gone: surveys.gone(),
             by_range: records.by_range(),
             writes: Vec::new(),
+            span_writes: Vec::new(),
             warnings: Vec::new(),
         };
         mending.nodes();
         let remains = surveys.remains();
         inventory.abandoned.values().for_each(|listed| mending.abandon(listed, &remains));
         for listed in inventory.kept.values() {
-            let ranges = listed.ranges.iter();
+            // Children first: if the writes do not fit together, spans overlap and leave no gap.
+            let ranges = listed.ranges.iter().rev();
             for (range, remains) in
                 ranges.filter_map(|(id, r)| Some((r, inventory.remains.get(id)?)))
             {
-                mending.range(range, remains);
+                mending.range(listed, range, remains);
             }
+            mending.splits(listed, &remains);
             mending.keyspace(listed, inventory);
         }
         let waiting = unfilled(records, surveys);
@@ -95,7 +101,8 @@ impl<'a> Mending<'a> {
     pub(super) fn next_transaction(&self) -> Option<Transaction> {
         let mut transaction = Transaction::new(self.records);
         let mut keys = BTreeSet::new();
-        for Write { key, value, unchanged } in &self.writes {
+        let writes = if self.writes.is_empty() { &self.span_writes } else { &self.writes };
+        for Write { key, value, unchanged } in writes {
             let operations = transaction.compares.len() + transaction.steps.len();
             if operations + 2 > OPERATIONS_MAX || !keys.insert(key) {
                 break;
@@ -158,19 +165,16 @@ impl<'a> Mending<'a> {
             let dropping = KeyspaceRecord { dropping: true, ..known.value.clone() };
             return self.put(layout::keyspace_key(name), Some(known.revision), &dropping);
         }
-        for id in listed.ranges.keys().copied() {
-            let old = self.by_range.remove(&id).unwrap_or_default();
-            let found = remains.get(&id).into_iter().flat_map(|range| &range.replicas);
-            let hosts = old.replicas.iter().map(|(replica, record)| (*replica, record.node));
-            let hosts = hosts.chain(found.map(|remnant| (remnant.replica, remnant.node)));
-            let removed_at = Some(LogIndex(u64::MAX));
-            let condemned =
-                hosts.filter(|(_, node)| !self.gone.contains(node)).map(|(one, node)| {
-                    (one, ReplicaRecord { range: id, node, planned_on: None, removed_at })
-                });
-            let new = RangeRecords { planned_move: None, replicas: condemned.collect() };
-            self.replicas(id, &old, &new);
-            self.forget_divergence(id);
+        for id in &listed.leftovers {
+            self.condemn(*id, remains);
+        }
+        for id in listed.leftovers.iter().chain(listed.ranges.keys()).copied() {
+            if listed.ranges.contains_key(&id) {
+                self.condemn(id, remains);
+            }
+            if self.records.splits.contains_key(&id) {
+                self.delete(layout::split_key(id));
+            }
             if self.records.ranges.contains_key(&id) {
                 self.delete(layout::range_key(id));
             }
@@ -181,25 +185,79 @@ impl<'a> Mending<'a> {
         }
     }
 
-    fn range(&mut self, range: &v1::Range, remains: &RangeRemains) {
+    /// Marks all replicas of a range as removed.
+    fn condemn(&mut self, id: RangeId, remains: &BTreeMap<RangeId, RangeRemains>) {
+        let old = self.by_range.remove(&id).unwrap_or_default();
+        let found = remains.get(&id).into_iter().flat_map(|range| &range.replicas);
+        let hosts = old.replicas.iter().map(|(replica, record)| (*replica, record.node));
+        let hosts = hosts.chain(found.map(|remnant| (remnant.replica, remnant.node)));
+        let removed_at = Some(LogIndex(u64::MAX));
+        let condemned = hosts.filter(|(_, node)| !self.gone.contains(node)).map(|(one, node)| {
+            (one, ReplicaRecord { range: id, node, planned_on: None, removed_at })
+        });
+        let new = RangeRecords { planned_move: None, replicas: condemned.collect() };
+        self.replicas(id, &old, &new);
+        self.forget_divergence(id);
+    }
+
+    /// Removes the leftovers of a keyspace, and the splits that are finished or void.
+    fn splits(&mut self, listed: &Listed, remains: &BTreeMap<RangeId, RangeRemains>) {
+        let deletion = |key| Write { key, value: None, unchanged: None };
+        for id in &listed.leftovers {
+            self.condemn(*id, remains);
+            if self.records.ranges.contains_key(id) {
+                self.span_writes.push(deletion(layout::range_key(*id)));
+            }
+        }
+        for id in &listed.rejoined {
+            self.warnings.push(format!(
+                "range {} of keyspace {:?} has taken back keys that had been split from it, \
+                 because only its survivor had a copy of them, from before the split",
+                id.0, listed.keyspace.name
+            ));
+        }
+        for (parent, record) in &self.records.splits {
+            let child = record.value.child.as_ref().map(|child| RangeId(child.id));
+            let is_void = child.is_some_and(|child| listed.leftovers.contains(&child));
+            let epoch = listed.ranges.get(parent).map(|range| range.epoch);
+            let is_outdated = epoch.is_some_and(|epoch| epoch != record.value.epoch);
+            if is_void || is_outdated || listed.leftovers.contains(parent) {
+                self.span_writes.push(deletion(layout::split_key(*parent)));
+            }
+        }
+    }
+
+    fn range(&mut self, listed: &Listed, range: &v1::Range, remains: &RangeRemains) {
         let id = RangeId(range.id);
         let old = self.by_range.remove(&id).unwrap_or_default();
         let new = mended_records(id, remains, &old, &self.gone, self.surveys.is_rolled_back());
         self.replicas(id, &old, &new);
         let published = self.records.ranges.get(&id).and_then(|known| known.value.range.as_ref());
-        let next = match remains.fate() {
-            Fate::Forced(survivor) => {
+        let (start, end, epoch) = (range.start, range.end, range.epoch);
+        let is_reshaped = published.is_none_or(|known| (known.end, known.epoch) != (end, epoch));
+        let next = match (remains.fate(), published) {
+            (Fate::Forced(survivor), _) => {
                 self.forget_divergence(id);
                 let members =
                     |of: &v1::Range| (of.membership_term, of.membership_index, of.replicas.clone());
                 let forced = forced_copy(self.surveys, range, survivor);
-                Some(forced).filter(|forced| published.map(members) != Some(members(forced)))
+                Some(forced)
+                    .filter(|forced| is_reshaped || published.map(members) != Some(members(forced)))
             }
             // Without a leader, the planner waits until the range has published itself.
-            _ => published.is_none().then(|| unpublished_copy(range, remains)),
+            (_, None) => Some(unpublished_copy(range, remains)),
+            (_, Some(known)) => {
+                is_reshaped.then(|| v1::Range { start, end, epoch, ..known.clone() })
+            }
         };
-        if next.is_some() {
-            self.put(layout::range_key(id), None, &RangeRecord { range: next });
+        if next.is_none() {
+            return;
+        }
+        let value = Some(RangeRecord { range: next }.encode_to_vec());
+        let write = Write { key: layout::range_key(id), value, unchanged: None };
+        match is_reshaped && listed.has_split && matches!(listed.source, Source::Record { .. }) {
+            true => self.span_writes.push(write),
+            false => self.writes.push(write),
         }
     }
 

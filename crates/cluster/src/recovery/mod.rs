@@ -8,6 +8,8 @@ mod inventory;
 mod mend;
 mod participant;
 mod plan;
+mod reshape;
+mod splits;
 mod surveys;
 #[cfg(test)]
 mod tests;

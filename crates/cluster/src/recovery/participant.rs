@@ -26,7 +26,8 @@ use holdfast_wire::peer::v1::{
 };
 use holdfast_wire::v1;
 
-use crate::deps::{NodeFiles, OtherNodes, RecoveringReplicas, SystemDeps};
+use super::reshape::reshape;
+use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, RecoveringReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::system_range::SystemRange;
@@ -43,6 +44,7 @@ pub struct Participant {
     files: Arc<dyn NodeFiles>,
     transport: Arc<dyn OtherNodes>,
     replicas: Arc<dyn RecoveringReplicas>,
+    registry: Arc<dyn LocalReplicas>,
     map: Arc<MapCache>,
     pool: Pool,
     versions: Versions,
@@ -63,6 +65,7 @@ impl Participant {
             files: deps.files.clone(),
             transport: deps.transport.clone(),
             replicas: deps.recovering.clone(),
+            registry: deps.registry.clone(),
             map: deps.map.clone(),
             pool: deps.pool.clone(),
             versions: deps.versions.clone(),
@@ -219,7 +222,13 @@ impl Participant {
         };
         self.check_held(step.attempt, step.ranges.iter().map(id))?;
         let created = step.ranges.into_iter().map(|empty| async move {
-            result(id(&empty), self.replicas.create_empty(empty).await.map(Some))
+            let id = id(&empty);
+            let hosted = self.registry.hosted().get(&RangeId(id)).cloned();
+            let done = match empty.term {
+                0 => reshape(hosted.as_deref(), &empty).await,
+                _ => self.replicas.create_empty(empty).await,
+            };
+            result(id, done.map(Some))
         });
         Ok(stream::iter(created).buffered(RANGES_AT_ONCE).collect().await)
     }
@@ -350,7 +359,9 @@ fn highest_ids(survey: &NodeSurvey, records: &Records) -> HighestIds {
     }
     let map = survey.map.iter();
     let created = survey.replicas.iter().filter_map(|one| one.descriptor.as_ref()?.range.as_ref());
-    let ranges: Vec<&v1::Range> = map.clone().flat_map(|map| &map.ranges).chain(created).collect();
+    let mapped = map.clone().flat_map(|map| &map.ranges);
+    let planned = mapped.clone().filter_map(|range| range.child.as_deref());
+    let ranges: Vec<&v1::Range> = mapped.chain(planned).chain(created).collect();
     let logged = survey.replicas.iter().filter_map(|one| one.membership.as_ref());
     let members = ranges.iter().flat_map(|range| &range.replicas);
     for member in members.chain(logged.flat_map(|membership| &membership.members)) {

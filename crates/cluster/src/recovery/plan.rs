@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_model::{NodeId, RangeId, ReplicaId};
+use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
 use holdfast_placement::recovery::{EntryId, Fate, Survivor};
 use holdfast_wire::v1::{self, RecoveryAction};
 
@@ -27,6 +27,7 @@ pub(super) fn plan(
             // It may have to be forced as well, but its survivor does not have the data.
             _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
             Fate::Force { survivor, is_lossless } => {
+                let is_lossless = is_lossless && !listed.rejoined.contains(&id);
                 (RecoveryAction::Force, Some(survivor), is_lossless)
             }
             Fate::Forced(survivor) => (RecoveryAction::Finish, Some(survivor), false),
@@ -101,11 +102,29 @@ fn described(surveys: &Surveys, survivor: Survivor) -> v1::Survivor {
 pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> bool {
     let fates: BTreeMap<u64, Fate> =
         confirmed.ranges.iter().map(|range| (range.range_id, fate(range))).collect();
-    let loses_more = |range: &v1::RangeRecovery| {
-        fate(range).is_worse_than(fates.get(&range.range_id).copied().unwrap_or(Fate::Healthy))
+    let loses_more = |range: &v1::RangeRecovery| match fates.get(&range.range_id) {
+        Some(old) => fate(range).is_worse_than(*old),
+        None => {
+            fate(range).is_worse_than(Fate::Healthy)
+                && !confirmed.ranges.iter().any(|old| includes(old, range))
+        }
     };
     now.lost_node_ids.iter().any(|node| !confirmed.lost_node_ids.contains(node))
         || now.ranges.iter().any(loses_more)
+}
+
+/// Whether the loss that was `confirmed` for one range includes that of another. Forcing a parent
+/// can apply a split, and a range that no node has heard of gets its ID only when it is created.
+fn includes(confirmed: &v1::RangeRecovery, part: &v1::RangeRecovery) -> bool {
+    let span = |range: &v1::RangeRecovery| Span { start: range.start, end: range.end };
+    let is_as_bad = match (fate(confirmed), fate(part)) {
+        (Fate::NoSurvivor, _) => true,
+        (Fate::Force { survivor: old, is_lossless: false }, Fate::Force { survivor, .. }) => {
+            survivor.node == old.node
+        }
+        _ => false,
+    };
+    is_as_bad && confirmed.keyspace_id == part.keyspace_id && span(confirmed).covers(span(part))
 }
 
 fn fate(range: &v1::RangeRecovery) -> Fate {

@@ -1,5 +1,7 @@
 //! Plans and mending for clusters whose range 0 disagrees with the remaining replicas.
 
+mod splits;
+
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use holdfast_env::buggify::{self, Variant};
 use holdfast_gateway::api::ApiError;
 use holdfast_model::limits::RANGES_PER_KEYSPACE_DEFAULT;
 use holdfast_model::{
-    DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span,
+    DEFAULT_KEYSPACE, ETCD_KEYSPACE, History, KeyspaceId, NodeId, RangeId, ReplicaId, Span, Splits,
 };
 use holdfast_placement::{ClusterView, Node, NodeState, homes};
 use holdfast_ring::{Placement, Ring, RingNode};
@@ -143,36 +143,41 @@ fn range(
         membership_index: 0,
         replicas,
         leader_node_id: founder.0,
+        child: None,
     }
 }
 
 /// Plans the initial keyspaces and ranges of a cluster of `nodes`, which have their ids already.
-pub(crate) fn beginning(nodes: &[v1::Node], replication_factor: u32) -> (InitialRanges, NextIds) {
+/// `splits` is the setting of the default keyspace.
+pub(crate) fn beginning(
+    nodes: &[v1::Node],
+    replication_factor: u32,
+    splits: Splits,
+) -> (InitialRanges, NextIds) {
     let count = u32::try_from(nodes.len()).unwrap_or(u32::MAX);
     let keyspace = |id: u64, name: &str, ranges: u32, history: History| v1::Keyspace {
         id: KeyspaceId(id).0,
         name: name.into(),
         ranges,
         replication_factor: replication_factor.min(count),
-        replication_factor_requested: 0,
-        original_name: String::new(),
         history: Some(history.into()),
         compaction: v1::Compaction::Leveled.into(),
         kind: v1::KeyspaceKind::Native.into(),
-        quota_bytes: 0,
-        limits: None,
-        suspended: false,
+        ..v1::Keyspace::default()
     };
     let system_replicas = if count >= SYSTEM_REPLICAS_MAX {
         SYSTEM_REPLICAS_MAX
     } else {
         REPLICATION_FACTOR_DEFAULT.min(count)
     };
-    let is_small = buggify::is_chosen(Variant::SmallDefaultKeyspace);
+    let is_small = splits.may_split() || buggify::is_chosen(Variant::SmallDefaultKeyspace);
     let default_ranges = if is_small { 1 } else { RANGES_PER_KEYSPACE_DEFAULT };
     let keyspaces = vec![
         system_keyspace(system_replicas),
-        keyspace(1, DEFAULT_KEYSPACE, default_ranges, History::default()),
+        v1::Keyspace {
+            splits: if splits.may_split() { v1::Splits::from(splits).into() } else { 0 },
+            ..keyspace(1, DEFAULT_KEYSPACE, default_ranges, History::default())
+        },
         v1::Keyspace {
             kind: v1::KeyspaceKind::Etcd.into(),
             ..keyspace(2, ETCD_KEYSPACE, 1, History::Manual)
@@ -246,6 +251,8 @@ pub(crate) fn descriptors(
                 compaction: keyspace.map_or(0, |k| k.compaction),
                 keyspace: keyspace.map(|k| k.name.clone()).unwrap_or_default(),
                 founder: range.leader_node_id == node.0,
+                parent_range_id: 0,
+                parent_replica_id: 0,
             }
         })
         .collect()
@@ -276,8 +283,17 @@ mod tests {
     }
 
     #[test]
+    fn default_keyspace_that_may_split_starts_with_one_range() {
+        let (beginning, _) = beginning(&nodes(3), 3, Splits::Auto);
+        let settings = beginning.keyspaces.iter().map(|one| (one.ranges, one.splits().into()));
+        let expected = [(1, Splits::Never), (1, Splits::Auto), (1, Splits::Never)];
+        assert_eq!(settings.collect::<Vec<(u32, Splits)>>(), expected);
+        assert_eq!(beginning.ranges.len(), 3);
+    }
+
+    #[test]
     fn a_cluster_begins_with_range_0_eight_default_ranges_and_one_for_etcd() {
-        let (beginning, next) = beginning(&nodes(3), 3);
+        let (beginning, next) = beginning(&nodes(3), 3, Splits::Never);
         let ids: Vec<_> = beginning.ranges.iter().map(|r| (r.id, r.keyspace_id)).collect();
         assert_eq!(ids.len(), 10);
         assert_eq!((ids[0], ids[1], ids[8], ids[9]), ((0, 0), (1, 1), (8, 1), (9, 2)));
@@ -289,7 +305,7 @@ mod tests {
 
     #[test]
     fn replica_ids_are_unique_and_start_at_1000() {
-        let (beginning, _) = beginning(&nodes(7), 3);
+        let (beginning, _) = beginning(&nodes(7), 3, Splits::Never);
         let ids: Vec<_> =
             beginning.ranges.iter().flat_map(|r| r.replicas.iter().map(|r| r.id)).collect();
         assert_eq!(ids.iter().min(), Some(&1000));
@@ -325,7 +341,7 @@ mod tests {
     #[test]
     fn a_cluster_begins_with_even_loads() {
         for count in [2, 4, 5, 7] {
-            let (beginning, _) = beginning(&nodes(count), 3);
+            let (beginning, _) = beginning(&nodes(count), 3, Splits::Never);
             let held = by_node(&beginning.ranges).into_values().map(|replicas| replicas.len());
             let held: Vec<_> = held.collect();
             let (least, most) = (held.iter().min().unwrap(), held.iter().max().unwrap());
@@ -337,14 +353,14 @@ mod tests {
 
     #[test]
     fn one_node_alone_has_one_replica_of_everything() {
-        let (beginning, _) = beginning(&nodes(1), 3);
+        let (beginning, _) = beginning(&nodes(1), 3, Splits::Never);
         assert!(beginning.ranges.iter().all(|r| r.replicas.len() == 1));
         assert!(beginning.keyspaces.iter().all(|k| k.replication_factor == 1));
     }
 
     #[test]
     fn ranges_of_a_keyspace_partition_the_ring_and_are_led_by_healthy_nodes_only() {
-        let (start, mut next) = beginning(&nodes(3), 3);
+        let (start, mut next) = beginning(&nodes(3), 3, Splits::Never);
         let existing: Placement = start.ranges.iter().map(placement_of).collect();
         let keyspace = v1::Keyspace { id: 3, ranges: 64, ..system_keyspace(3) };
         let healthy = BTreeSet::from([NodeId(1), NodeId(3)]);

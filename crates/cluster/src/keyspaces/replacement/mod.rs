@@ -5,6 +5,7 @@
 //! the leader of range 0 carries out its steps (`steps.rs`), each idempotent:
 //!
 //! 1. **Suspend** the ranges of both keyspaces, and advance the successor's above all revisions.
+//!    This waits until neither keyspace has a planned split.
 //! 2. **Resume** the successor's ranges, and swap the names in one transaction.
 //!
 //! If the replaced keyspace must be empty and is not, or a revision is too high to advance past it,

@@ -122,6 +122,12 @@ impl<'a> Running<'a> {
 
     /// Suspends both keyspaces and advances the successor. Returns the step that follows.
     async fn suspend(&self, commands: &Commands<'_>) -> Result<Step, ApiError> {
+        // An unpublished child would miss the commands. The marks keep further splits from being
+        // planned.
+        let mut both = self.replaced.into_iter().chain([self.successor]);
+        if both.any(|known| self.records.has_planned_split(id_of(&known.value))) {
+            return Err(ApiError::NotReady("waiting for a split of a range to finish".into()));
+        }
         // These come first, so that clients are not interrupted yet if either fails.
         commands.store.floor(self.plan.above)?;
         let mut above = commands.suspend(&self.successor.value).await?.revision;
