@@ -30,7 +30,7 @@ pub use merge::Sources;
 pub use sections::{
     AdmissionSection, AdvertiseSection, AuditSection, BackupSection, ClusterSection, DiskSection,
     EngineSection, JournalSection, ListenSection, LogSection, NodeSection, PeersSection,
-    RaftSection, RuntimeSection, ShutdownSection,
+    RaftSection, RuntimeSection, ShutdownSection, SplitsSetting,
 };
 
 /// All settings of a node. Every field has a default; see `config/reference.toml`.
@@ -304,6 +304,14 @@ mod tests {
     fn set(sets: &[&str]) -> Result<Config, ConfigError> {
         let sets = sets.iter().map(|s| (*s).to_owned()).collect();
         Config::load(&Sources { sets, ..Sources::default() })
+    }
+
+    #[test]
+    fn ranges_split_by_themselves_unless_another_choice_is_set() {
+        assert_eq!(set(&[]).unwrap().cluster.splits, SplitsSetting::Auto);
+        assert_eq!(set(&["cluster.splits=Never"]).unwrap().cluster.splits, SplitsSetting::Never);
+        let refusal = set(&["cluster.splits=8"]).unwrap_err().to_string();
+        assert!(refusal.contains("cluster.splits") && refusal.contains("manual"), "{refusal}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use holdfast_gateway::audit::{Level, Settings, ShownKeys, WhenFull};
+use holdfast_model::Splits;
 use holdfast_model::limits::{PEER_MESSAGE_BYTES_MAX, WEIGHT_MILLI_MAX, ZONE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -113,6 +114,28 @@ pub struct AdvertiseSection {
     pub http: String,
 }
 
+/// The values of `cluster.splits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SplitsSetting {
+    /// Eight ranges that never split.
+    Never,
+    /// One range that splits on request.
+    Manual,
+    /// One range that also splits by itself.
+    Auto,
+}
+
+impl From<SplitsSetting> for Splits {
+    fn from(setting: SplitsSetting) -> Self {
+        match setting {
+            SplitsSetting::Never => Self::Never,
+            SplitsSetting::Manual => Self::Manual,
+            SplitsSetting::Auto => Self::Auto,
+        }
+    }
+}
+
 /// The cluster it belongs to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -121,6 +144,8 @@ pub struct ClusterSection {
     pub seeds: Vec<String>,
     /// Peer addresses of the nodes that bootstrap a cluster once all of them are up and empty.
     pub founders: Vec<String>,
+    /// Whether the ranges of `default` split in a cluster that is bootstrapped without a command.
+    pub splits: SplitsSetting,
     /// Largest difference of wall clocks assumed between nodes.
     pub max_clock_offset_ms: u64,
     /// Spread leaders over the nodes.
@@ -138,6 +163,7 @@ impl Default for ClusterSection {
         Self {
             seeds: Vec::new(),
             founders: Vec::new(),
+            splits: SplitsSetting::Auto,
             max_clock_offset_ms: 500,
             balance_leaders: true,
             dead_after_ms: 300_000,

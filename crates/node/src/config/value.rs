@@ -77,6 +77,7 @@ impl Kind {
             ("tls.client_certificates" | "audit.level" | "audit.keys" | "audit.when_full", _) => {
                 Self::Choice
             }
+            ("cluster.splits", _) => Self::Choice,
             ("log.level", _) => Self::LogLevel,
             ("listen.client" | "listen.peer" | "listen.http", _) => Self::Listen,
             ("advertise.client" | "advertise.peer", _) => Self::Advertise,
