@@ -22,7 +22,8 @@ func newCluster(o options) (*cluster, error) {
 }
 
 func (c *cluster) start(port int) error {
-	if _, err := c.run("local", "start", "--port-base", fmt.Sprint(port)); err != nil {
+	// The keyspace `default` is measured with eight ranges.
+	if _, err := c.run("local", "start", "--splits", "never", "--port-base", fmt.Sprint(port)); err != nil {
 		return err
 	}
 	if _, err := c.run("keyspace", "create", singleRange, "--ranges", "1"); err != nil {

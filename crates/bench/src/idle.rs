@@ -262,6 +262,9 @@ mod tests {
             quota_bytes: 0,
             limits: Default::default(),
             suspended: false,
+            splits: Default::default(),
+            range_bytes: 0,
+            ranges_requested: 0,
         };
         map.keyspaces.insert(KEYSPACE.into(), record);
         for (id, span) in (1..).zip(Span::split_ring(RANGES_MORE)) {
@@ -273,6 +276,7 @@ mod tests {
                 membership_log: (1, 1),
                 replicas: Vec::new(),
                 leader: None,
+                child: None,
             });
         }
         assert_eq!(keys(&map, KEYSPACE, RANGES_MORE).unwrap().len(), RANGES_MORE as usize);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use holdfast_admin::{self as admin, network};
 use holdfast_local::{Layout, cpu_seconds, lifecycle, resident_bytes};
+use holdfast_model::Splits;
 use rustix::process::Signal;
 
 /// Loopback address and ports of the nodes; they do not collide with a running local cluster.
@@ -65,6 +66,8 @@ impl Nodes {
         let mut layout = Layout::standard(&PathBuf::from(folder), 3)?;
         layout.address = address.into();
         layout.port_base = PORT_BASE;
+        // The figures of idle nodes count eight ranges for `default`.
+        layout.splits = Splits::Never;
         lifecycle::stop_all(&layout);
         let _ = std::fs::remove_dir_all(folder);
         Ok(Self(layout))
