@@ -420,6 +420,7 @@ impl Run<'_> {
                 last: Some(EntryId { term: last.term, leader: last.leader, index: last.index }),
                 term: beginnings.term(*range),
                 floor: beginnings.floor(*range),
+                ..ForcedRange::default()
             });
         }
         let attempt = self.attempt.unwrap_or(0);

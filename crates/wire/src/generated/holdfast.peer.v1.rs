@@ -120,6 +120,14 @@ pub struct ForcedRange {
     /// Revisions continue at this one.
     #[prost(uint64, tag = "5")]
     pub floor: u64,
+    /// The epoch and span that the range takes before it serves anything; an epoch of 0 = it keeps
+    /// its own.
+    #[prost(uint64, tag = "6")]
+    pub epoch: u64,
+    #[prost(fixed64, tag = "7")]
+    pub start: u64,
+    #[prost(fixed64, tag = "8")]
+    pub end: u64,
 }
 /// Destroys replicas of held ranges, and notes them as removed, whether or not they exist.
 #[derive(Clone, PartialEq, ::prost::Message)]

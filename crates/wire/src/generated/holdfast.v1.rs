@@ -53,7 +53,7 @@ pub struct ReadOptions {
     #[prost(uint64, tag = "2")]
     pub max_staleness_ms: u64,
     /// The read is served only at or after these points, which lets a client read its own writes. At
-    /// most 1,024 points.
+    /// most 4,096 points.
     #[prost(message, repeated, tag = "3")]
     pub min_points: ::prost::alloc::vec::Vec<ReadPoint>,
 }
@@ -4568,7 +4568,7 @@ pub mod session_client {
     use tonic::codegen::http::Uri;
     /// Manages sessions, which make it safe to retry writes. A range stores the results of the writes in
     /// a session, and returns the stored result for a retry instead of applying the write again. A
-    /// client needs one session for each range that it writes to. The Rust SDK manages sessions
+    /// client needs one session for each range that it writes to. The SDKs manage sessions
     /// automatically.
     #[derive(Debug, Clone)]
     pub struct SessionClient<T> {
@@ -4756,7 +4756,7 @@ pub mod session_server {
     }
     /// Manages sessions, which make it safe to retry writes. A range stores the results of the writes in
     /// a session, and returns the stored result for a retry instead of applying the write again. A
-    /// client needs one session for each range that it writes to. The Rust SDK manages sessions
+    /// client needs one session for each range that it writes to. The SDKs manage sessions
     /// automatically.
     #[derive(Debug)]
     pub struct SessionServer<T> {
