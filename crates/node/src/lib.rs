@@ -5,7 +5,8 @@
 //! metrics, audit log, orderly start and stop ([`Node`]).
 //! Must never know: what a key means, what range 0 says, etcd, HTTP.
 //! Invariants:
-//! * Nothing is served, refused or deleted because of a copy of the cluster map.
+//! * Nothing is served, refused or deleted because of a copy of the cluster map. Only the end of
+//!   a split waits for it.
 //! * A directory that was wiped or rolled back never speaks under its old identity.
 
 mod audit;
@@ -13,6 +14,7 @@ pub mod config;
 mod encryption;
 pub mod identity;
 mod lifecycle;
+mod loads;
 pub mod metrics;
 pub mod peers;
 pub mod registry;

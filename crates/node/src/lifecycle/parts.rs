@@ -19,9 +19,10 @@ use super::ports;
 use super::prepare::Prepared;
 use crate::audit::{AuditFile, AuditWriter};
 use crate::config::Config;
+use crate::loads::NodeLoads;
 use crate::metrics::{Metrics, Sources};
 use crate::peers::{Transport, TransportDeps};
-use crate::registry::Registry;
+use crate::registry::{Registry, RegistryDeps};
 
 fn describe(prepared: &Prepared) -> v1::Node {
     let config = &prepared.config;
@@ -64,11 +65,30 @@ pub(super) fn transport(prepared: &Prepared) -> Transport {
     transport
 }
 
+pub(super) fn registry_deps(
+    prepared: &Prepared,
+    map: &Arc<MapCache>,
+    transport: &Transport,
+) -> RegistryDeps {
+    RegistryDeps {
+        environment: prepared.world.environment.clone(),
+        identity: prepared.identity.clone(),
+        peers: Arc::new(transport.clone()),
+        map: map.clone(),
+        reactors: prepared.reactors.clone(),
+        pool: prepared.pool.clone(),
+        transfer_pool: prepared.transfer_pool.clone(),
+        workers: prepared.world.workers.clone(),
+        fatal: prepared.world.fatal.clone(),
+    }
+}
+
 pub(super) fn system(
     prepared: &Prepared,
     map: &Arc<MapCache>,
     transport: &Transport,
     registry: &Registry,
+    loads: &Arc<NodeLoads>,
 ) -> Arc<System> {
     let environment = &prepared.world.environment;
     let versions = prepared.lock.versions();
@@ -79,7 +99,7 @@ pub(super) fn system(
         versions: versions.clone(),
     };
     let encryption = prepared.world.encryption.clone();
-    System::new(SystemDeps {
+    let system = System::new(SystemDeps {
         clock: transport.clock().clone(),
         entropy: environment.entropy.clone(),
         files: Arc::new(files),
@@ -89,6 +109,7 @@ pub(super) fn system(
         transport: Arc::new(transport.clone()),
         registry: Arc::new(registry.clone()),
         recovering: Arc::new(registry.clone()),
+        loads: loads.clone(),
         map: map.clone(),
         pool: prepared.pool.clone(),
         balance_leaders: prepared.config.cluster.balance_leaders,
@@ -102,7 +123,9 @@ pub(super) fn system(
         },
         auth_staleness_max: prepared.config.cluster.auth_staleness_max(),
         certificates: Arc::new(move || encryption.expiries()),
-    })
+    });
+    system.bootstrap.set_splits(prepared.config.cluster.splits.into());
+    system
 }
 
 pub(super) fn metrics(

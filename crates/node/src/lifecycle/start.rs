@@ -8,17 +8,18 @@ use holdfast_gateway::MapCache;
 use holdfast_gateway::api::ApiError;
 use holdfast_grpc as grpc;
 use holdfast_runtime::net::Listener;
-use holdfast_runtime::{BoxFuture, Deadline, Tasks};
+use holdfast_runtime::{BoxFuture, Deadline, Tasks, Workers};
 use tokio::sync::Semaphore;
 
 use super::listen::BoundPort;
 use super::options::registry_options;
-use super::parts::{audit_writer, gateway, metrics, system, transport};
+use super::parts::{audit_writer, gateway, metrics, registry_deps, system, transport};
 use super::prepare::{Prepared, prepare};
 use super::{Node, StartError, World};
 use crate::config::Config;
+use crate::loads::NodeLoads;
 use crate::peers::{PeerService, SharedListener};
-use crate::registry::{Registry, RegistryDeps};
+use crate::registry::Registry;
 
 /// Founding by `--single` takes at most this long.
 const SINGLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -105,20 +106,12 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     let audit_writer = audit_writer(&prepared, &is_audit_moved).await?;
     let map = Arc::new(MapCache::new(prepared.map.clone()));
     let transport = transport(&prepared);
-    let deps = RegistryDeps {
-        environment: prepared.world.environment.clone(),
-        identity: prepared.identity.clone(),
-        peers: Arc::new(transport.clone()),
-        reactors: prepared.reactors.clone(),
-        pool: prepared.pool.clone(),
-        transfer_pool: prepared.transfer_pool.clone(),
-        workers: prepared.world.workers.clone(),
-        fatal: prepared.world.fatal.clone(),
-    };
+    let deps = registry_deps(&prepared, &map, &transport);
     let registry = Registry::open(registry_options(&prepared.config), deps).await?;
     allow_summaries_when_safe(prepared.lock.versions(), &registry);
     transport.set_inbound(registry.inbound());
-    let system = system(&prepared, &map, &transport, &registry);
+    let loads = NodeLoads::new(registry.clone());
+    let system = system(&prepared, &map, &transport, &registry, &loads);
     let metrics = metrics(&prepared, &transport, &registry, &system);
     let gateway = gateway(&prepared, &map, &transport, &registry, &system, &metrics);
     system.participant.attach(gateway.shown_revisions());
@@ -155,6 +148,9 @@ async fn raise(prepared: Prepared, single: bool) -> Result<Node, StartError> {
     }
     let clock = world.environment.clock;
     let stop = node.tasks.stop_signal();
+    if matches!(world.workers, Workers::Threads) {
+        node.tasks.spawn(loads.measure(node.reactors.clone(), clock.clone(), stop.clone()));
+    }
     node.tasks.spawn(world.encryption.follow(node.pool.clone(), clock, stop));
     node.serve(clients, peer, places).await?;
     if single {

@@ -22,12 +22,12 @@ use holdfast_replica::Hosted;
 use holdfast_wire::system::v1::ReplicaDescriptor;
 use tokio::sync::Notify;
 
-use super::{OPENING_MAX, Registry, RegistryError, parsed};
+use super::{OPENING_MAX, Registry, RegistryError, parent_of, parsed};
 
 /// Longest wait for a destruction. It then continues without its caller, who may ask again.
 const DESTROY_PATIENCE: Duration = Duration::from_secs(30);
 
-/// The locks of the ranges whose replica is being created or destroyed.
+/// The locks of the ranges whose replica is being created, seeded or destroyed.
 #[derive(Debug, Default)]
 pub(super) struct RangeLocks {
     taken: Mutex<BTreeSet<RangeId>>,
@@ -107,7 +107,7 @@ impl Registry {
     }
 
     /// Creates replicas on this node; those that exist are left alone. The creation continues if
-    /// the caller stops waiting.
+    /// the caller stops waiting. For the child of a split, it also flushes the parent.
     ///
     /// # Errors
     /// [`RegistryError`]: some may exist; repeat the call.
@@ -124,6 +124,7 @@ impl Registry {
                 )));
             }
         }
+        let parents = checked.values().filter_map(|(_, one)| parent_of(one)).collect();
         let registry = self.clone();
         let attempt = self.inner.deps.identity.fence().record().attempt;
         let creation = self.inner.range_locks.begin_creation();
@@ -147,9 +148,11 @@ impl Registry {
                 })
                 .buffer_unordered(OPENING_MAX);
             // Waits for all of them, even after one has failed.
-            created.collect::<Vec<_>>().await.into_iter().collect()
+            created.collect::<Vec<_>>().await.into_iter().collect::<Result<(), _>>()
         });
-        creating.await.map_err(|_| RegistryError::Stopped)?
+        creating.await.map_err(|_| RegistryError::Stopped)??;
+        self.flush_parents(parents).await;
+        Ok(())
     }
 
     /// Checks that no recovery is in progress, or has begun since the record of `attempt`.
@@ -186,6 +189,7 @@ impl Registry {
         } else {
             holdfast_env::sometimes!(CREATION_CONTINUED);
         }
+        self.note_child(group, &descriptor);
         if holdfast_env::buggify::fails("open a new replica") {
             return Err(std::io::Error::other("too many open files").into());
         }

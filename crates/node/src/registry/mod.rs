@@ -1,8 +1,8 @@
 //! The replicas of this node, with the journal, engines and threads they share.
 //!
 //! Owns: the node's journal with its writer thread, the engines with their job threads, every
-//! replica pinned to its reactor, creation and destruction of replicas, the budget of in-flight
-//! bytes, the monitoring of free disk space.
+//! replica pinned to its reactor, creation, seeding and destruction of replicas, the budget of
+//! in-flight bytes, the monitoring of free disk space.
 //! Must never know: keyspaces, placement, permissions.
 //! Invariants:
 //! * A replica exists once its group is durable in the journal, and not before.
@@ -23,6 +23,7 @@ mod recovery;
 mod scrub;
 mod sectors;
 mod space;
+mod splits;
 mod store;
 mod survey;
 mod totals;
@@ -35,6 +36,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use holdfast_env::defect;
+use holdfast_gateway::MapCache;
 use holdfast_journal::{GroupId, Journal};
 use holdfast_lsm::{Engine, Shared};
 use holdfast_model::{ClusterId, NodeId, RangeDescriptor, RangeId};
@@ -56,6 +59,7 @@ use noted::Noted;
 use opening::Unopened;
 use sectors::Access;
 use space::Space;
+use splits::{Family, parent_of};
 use store::Store;
 
 pub use options::{RegistryOptions, SpaceOptions};
@@ -143,6 +147,8 @@ pub struct RegistryDeps {
     pub identity: Arc<Identity>,
     /// The connections to other nodes.
     pub peers: Arc<dyn Peers>,
+    /// The published map, for which a replica waits after a split.
+    pub map: Arc<MapCache>,
     /// The threads that replicas run on.
     pub reactors: Reactors,
     /// Threads that may wait for a disk.
@@ -181,6 +187,8 @@ struct Inner {
     retired: holdfast_env::lock::Mutex<BTreeMap<GroupId, String>>,
     /// Intact replicas that will run once there is room to open them.
     unopened: holdfast_env::lock::Mutex<BTreeMap<GroupId, Unopened>>,
+    /// Children of splits that may have no log yet, each with its parent.
+    empty_children: holdfast_env::lock::Mutex<BTreeMap<GroupId, GroupId>>,
     range_locks: Arc<RangeLocks>,
     /// Wakes the task that frees the space of removed replicas.
     removed: Notify,
@@ -236,6 +244,7 @@ impl Registry {
             replicas: ArcSwap::default(),
             retired: holdfast_env::lock::Mutex::default(),
             unopened: holdfast_env::lock::Mutex::default(),
+            empty_children: holdfast_env::lock::Mutex::default(),
             range_locks: Arc::default(),
             removed: Notify::new(),
             noted,
@@ -293,7 +302,8 @@ impl Registry {
         self.inner.store.jobs.add(group, engine.clone());
         let journal = self.inner.store.journal.clone();
         let hosted = Hosted { group, descriptor, range, replica, engine, journal };
-        if hosted.descriptor.founder {
+        let is_child = hosted.replica.options().is_child;
+        if hosted.descriptor.founder || is_child && defect!(CHILD_FOUNDED_EMPTY) {
             let replicas = &hosted.range.replicas;
             let voters = replicas.iter().map(|r| (r.id, r.node)).collect();
             if let Err(error) = hosted.replica.initialize(voters).await {
@@ -317,6 +327,7 @@ impl Registry {
         let dir = self.inner.store.replica_dir(group);
         let options = ReplicaOptions::new(cluster, node, group.range, group.replica, dir);
         Ok(ReplicaOptions {
+            is_child: parent_of(descriptor).is_some(),
             timings: self.inner.options.timings.clone(),
             in_flight_bytes_max: self.inner.options.range_bytes_max,
             ..options
@@ -331,6 +342,7 @@ impl Registry {
             landing: inner.landings[reactor_of(group.range, inner.landings.len())].clone(),
             engine: engine.clone(),
             peers: inner.deps.peers.clone(),
+            relatives: Arc::new(Family(Arc::downgrade(inner))),
             clock: inner.deps.environment.clock.clone(),
             entropy: inner.deps.environment.entropy.clone(),
             disk: inner.deps.environment.disk.clone(),

@@ -31,6 +31,7 @@ impl Registry {
         &self,
         found: Vec<(GroupId, ReplicaDescriptor)>,
     ) -> Result<(), RegistryError> {
+        found.iter().for_each(|(group, descriptor)| self.note_child(*group, descriptor));
         let opened = stream::iter(found)
             .map(|(group, descriptor)| async move {
                 let opened = self.open_replica(group, descriptor.clone()).await;
@@ -140,7 +141,7 @@ impl Registry {
 
 /// Whether the replica is intact, and may be opened once the disk has room, or the process a file
 /// descriptor.
-fn is_want_of_room(error: &RegistryError) -> bool {
+pub(super) fn is_want_of_room(error: &RegistryError) -> bool {
     match error {
         RegistryError::Io(error) => lacks_room(error),
         RegistryError::Engine(error)

@@ -133,7 +133,8 @@ impl Registry {
         noted
     }
 
-    fn running(&self, group: GroupId) -> Option<Arc<Hosted>> {
+    /// Returns the replica `group` if it is listed as running.
+    pub(super) fn running(&self, group: GroupId) -> Option<Arc<Hosted>> {
         self.hosted().get(&group.range).filter(|hosted| hosted.group == group).cloned()
     }
 
@@ -166,6 +167,11 @@ impl Registry {
     /// Stops a replica, and waits until everything that it has applied is durable.
     async fn stop_for_restart(&self, hosted: &Hosted) -> Result<(), RegistryError> {
         hosted.replica.stop().await;
+        self.await_durable(hosted).await
+    }
+
+    /// Waits until everything that a stopped replica has applied is durable.
+    pub(super) async fn await_durable(&self, hosted: &Hosted) -> Result<(), RegistryError> {
         let deadline = Deadline::after(SETTLE_MAX);
         while !deadline.has_passed() {
             if hosted.replica.has_released_engine() {
@@ -198,8 +204,17 @@ impl Registry {
             Some(force) => Replica::open_forced(options, deps, force).await?,
             None => Replica::open(options, deps).await?,
         };
+        self.replace(old, replica).await
+    }
+
+    /// Lists `replica`, which has taken over the engine of `old`, in its place.
+    pub(super) async fn replace(
+        &self,
+        old: &Hosted,
+        replica: Replica,
+    ) -> Result<Arc<Hosted>, RegistryError> {
         let hosted = Arc::new(Hosted {
-            group,
+            group: old.group,
             descriptor: old.descriptor.clone(),
             range: old.range.clone(),
             replica,

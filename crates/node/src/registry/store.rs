@@ -1,5 +1,6 @@
 //! The node's storage: one journal with its writer, and the resources that all engines share.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -191,6 +192,7 @@ impl Store {
     /// Logs directories of replicas that the journal does not know. They are left alone: a
     /// replica's absence from the journal is no evidence that it may be destroyed. Snapshots that
     /// had not arrived completely are needed by no replica, whether or not the journal knows it.
+    /// Neither are the staged links of a seed.
     pub(super) fn report_strays(&self, retired: &[GroupId]) -> Result<(), RegistryError> {
         let ranges = self.ranges_dir();
         create_durably(&*self.environment.disk, &ranges)?;
@@ -198,7 +200,7 @@ impl Store {
             tracing::warn!(%error, "cannot remove partially received snapshots");
         }
         let groups = self.journal.groups().into_iter().chain(retired.iter().copied());
-        let known: Vec<_> = groups.map(|group| self.replica_dir(group)).collect();
+        let known: BTreeSet<_> = groups.map(|group| self.replica_dir(group)).collect();
         for path in self.environment.disk.list(&ranges)? {
             if !known.contains(&path) && !holdfast_lsm::is_remains(&path) && !is_volume_entry(&path)
             {

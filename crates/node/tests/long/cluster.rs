@@ -77,7 +77,7 @@ pub async fn cluster_with_full_disk() -> (MutexGuard<'static, ()>, Vec<Running>)
 async fn found(nodes: &[Running]) {
     let peer_addresses = nodes.iter().map(Running::peer_address).collect();
     let mut cluster = ClusterClient::new(nodes[0].channel().await);
-    let init = v1::InitRequest { peer_addresses, replication_factor: 3 };
+    let init = v1::InitRequest { peer_addresses, replication_factor: 3, splits: 0 };
     let mut request = tonic::Request::new(init);
     request.set_timeout(Duration::from_secs(60));
     assert_eq!(cluster.init(request).await.unwrap().into_inner().nodes.len(), nodes.len());
@@ -136,7 +136,7 @@ async fn a_wiped_founder_founds_no_second_cluster_beside_its_own() {
     let all: Vec<_> = nodes.iter().map(Running::peer_address).collect();
     let found = async |node: &Running, peer_addresses: &[String]| {
         let peer_addresses = peer_addresses.to_vec();
-        let init = v1::InitRequest { peer_addresses, replication_factor: 3 };
+        let init = v1::InitRequest { peer_addresses, replication_factor: 3, splits: 0 };
         let mut request = tonic::Request::new(init);
         request.set_timeout(Duration::from_secs(60));
         ClusterClient::new(node.channel().await).init(request).await

@@ -1,0 +1,222 @@
+//! The part of a split that concerns two replicas: a parent seeds the child on its node.
+//!
+//! Invariants:
+//! * A child is seeded under the lock of its range, and only while it runs and is empty.
+//! * A child is skipped only if it has data, or can never run again. It is never created here.
+//! * A child that was stopped for its seed is started again, whether or not its parent waits.
+//! * A parent waits for the lock of its child, which has the higher ID. That is the order in which
+//!   a creation takes locks, and a child never waits for its parent.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use holdfast_env::defect;
+use holdfast_journal::GroupId;
+use holdfast_model::{RangeEpoch, RangeId, ReplicaId};
+use holdfast_replica::{Error, Failure, Heritage, Hosted, Relatives, Replica, Seeding};
+use holdfast_runtime::{sleep, spawn, stall_point};
+use holdfast_wire::system::v1::ReplicaDescriptor;
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::changes::RangeLock;
+use super::opening::is_want_of_room;
+use super::{Inner, Registry, RegistryError};
+
+/// Pause before the next attempt to start a child that was stopped for its seed.
+const RESTART_AGAIN: Duration = Duration::from_millis(500);
+
+/// The registry as the [`Relatives`] of its replicas. Weak, because it holds these replicas.
+pub(super) struct Family(pub(super) Weak<Inner>);
+
+impl Family {
+    fn registry(&self) -> Option<Registry> {
+        self.0.upgrade().map(|inner| Registry { inner })
+    }
+}
+
+impl Relatives for Family {
+    fn published_epoch(&self, range: RangeId) -> Option<RangeEpoch> {
+        let map = self.0.upgrade()?.deps.map.load();
+        map.ranges.get(&range).map(|range| range.epoch)
+    }
+
+    fn has_empty_child(&self, parent: GroupId) -> bool {
+        let Some(registry) = self.registry() else { return false };
+        let mut children = registry.inner.empty_children.lock();
+        children.retain(|child, _| registry.has_empty_log(*child));
+        children.values().any(|of| *of == parent) && !defect!(CLOSED_CHILD_SKIPPED)
+    }
+
+    fn expects_seed(&self, child: GroupId) -> bool {
+        let is_before_split = || {
+            let registry = self.registry()?;
+            let child = registry.running(child)?;
+            let parent = registry.running(parent_of(&child.descriptor)?)?;
+            Some(parent.range_config()?.epoch < child.range.epoch)
+        };
+        is_before_split().unwrap_or(false)
+    }
+
+    fn seed(&self, seeding: Seeding) -> BoxFuture<'static, Result<(), Error>> {
+        let registry = self.registry();
+        Box::pin(async move { registry.ok_or_else(stopping)?.seed(seeding).await })
+    }
+}
+
+impl Registry {
+    /// Notes a replica that is about to be opened, so that its parent knows of it before it runs.
+    pub(super) fn note_child(&self, group: GroupId, descriptor: &ReplicaDescriptor) {
+        if let Some(parent) = parent_of(descriptor) {
+            self.inner.empty_children.lock().insert(group, parent);
+        }
+    }
+
+    /// Flushes the parents of children that were just created; see [`Replica::flush_ahead`].
+    pub(super) async fn flush_parents(&self, parents: Vec<GroupId>) {
+        let parents: Vec<_> = parents.into_iter().filter_map(|group| self.running(group)).collect();
+        join_all(parents.iter().map(|parent| parent.replica.flush_ahead())).await;
+    }
+
+    /// Whether the journal has a log for `group`, and nothing in it.
+    fn has_empty_log(&self, group: GroupId) -> bool {
+        let journal = self.journal();
+        journal.descriptor(group).is_some() && journal.log_state(group).last.is_none()
+    }
+
+    /// Whether a child may have no data, and may still run. Needs no lock: once false, it stays so.
+    fn needs_seed(&self, child: GroupId) -> bool {
+        let is_reseeded = defect!(SEEDED_TWICE) && self.running(child).is_some();
+        (self.has_empty_log(child) || is_reseeded)
+            && self.highest_removed(child.range) < Some(child.replica)
+            && !self.inner.retired.lock().contains_key(&child)
+    }
+
+    async fn seed(&self, seeding: Seeding) -> Result<(), Error> {
+        let child = seeding.child();
+        if defect!(APPLY_CREATES_CHILD) {
+            self.create_missing(&seeding).await;
+        }
+        if !self.needs_seed(child) {
+            return Ok(());
+        }
+        stall_point("parent seeds its child").await;
+        let lock = self.inner.range_locks.take(child.range).await;
+        if !self.needs_seed(child) {
+            return Ok(());
+        }
+        let Some(hosted) = self.running(child) else {
+            let closed = Error::Timeout("the new replica is not open yet");
+            return if defect!(CLOSED_CHILD_SKIPPED) { Ok(()) } else { Err(closed) };
+        };
+        if !hosted.replica.is_empty() && !defect!(SEEDED_TWICE) {
+            return Ok(());
+        }
+        let (report, seeded) = oneshot::channel();
+        spawn(self.clone().seed_running(seeding, hosted, lock, report));
+        seeded.await.map_err(|_| stopping())?
+    }
+
+    /// Seeds a child and starts it again. The parent's writes wait for `report`, so that is sent as
+    /// soon as the seed is durable.
+    async fn seed_running(
+        self,
+        seeding: Seeding,
+        child: Arc<Hosted>,
+        lock: RangeLock,
+        report: oneshot::Sender<Result<(), Error>>,
+    ) {
+        let staged = match seeding.stage(&child.replica).await {
+            Ok(staged) => staged,
+            Err(error) => return drop(report.send(Err(error))),
+        };
+        let (seeded, heritage) = staged.install(&child.replica).await;
+        if self.inner.deps.identity.fence().holds(child.group.range) {
+            // A recovery surveys the replicas once it has forced the parent.
+            self.restart_child(&child, heritage, lock).await;
+            drop(report.send(seeded));
+        } else {
+            drop(report.send(seeded));
+            stall_point("node restarts a seeded child").await;
+            self.restart_child(&child, heritage, lock).await;
+        }
+    }
+
+    /// Replaces a child that was stopped for its seed. Between two attempts its range is unlocked,
+    /// so that it can be destroyed, or restarted by another task.
+    async fn restart_child(&self, old: &Arc<Hosted>, heritage: Heritage, mut lock: RangeLock) {
+        let group = old.group;
+        let is_stopped = || self.running(group).is_some_and(|hosted| Arc::ptr_eq(&hosted, old));
+        let mut has_failed = false;
+        while is_stopped() && !self.inner.is_shut_down.load(Ordering::SeqCst) {
+            let Err(error) = self.open_child(old, heritage).await else {
+                // The rewrite of its tables begins even if nothing is written to it.
+                return self.inner.store.jobs.hook()();
+            };
+            if !is_temporary(&error) {
+                return self
+                    .take_out(old, &Failure { reason: error.to_string(), is_damage: false });
+            }
+            if !std::mem::replace(&mut has_failed, true) {
+                let range = group.range;
+                tracing::warn!(%range, %error, "cannot start a replica after a split; will retry");
+            }
+            drop(lock);
+            sleep(RESTART_AGAIN).await;
+            lock = self.inner.range_locks.take(group.range).await;
+        }
+    }
+
+    async fn open_child(&self, old: &Hosted, heritage: Heritage) -> Result<(), RegistryError> {
+        // A snapshot and entries may have arrived just before it stopped.
+        self.await_durable(old).await?;
+        let options = self.options(old.group, &old.descriptor)?;
+        let deps = self.deps_for(&old.engine, old.group);
+        let replica = Replica::open_child(options, deps, heritage).await?;
+        self.replace(old, replica).await.map(drop)
+    }
+
+    /// Creates a child that does not exist, for a defect that tests switch on.
+    async fn create_missing(&self, seeding: &Seeding) {
+        let (parent, child) = (seeding.parent(), seeding.child());
+        let _lock = self.inner.range_locks.take(child.range).await;
+        let journal = self.journal();
+        let of_parent = journal.descriptor(parent).and_then(|d| ReplicaDescriptor::decode(d).ok());
+        let Some(of_parent) = of_parent.filter(|_| journal.descriptor(child).is_none()) else {
+            return;
+        };
+        let descriptor = ReplicaDescriptor {
+            range: Some(seeding.child_range().into()),
+            replica_id: child.replica.0,
+            founder: false,
+            parent_range_id: parent.range.0,
+            parent_replica_id: parent.replica.0,
+            ..of_parent
+        };
+        if self.inner.store.create_group(child, &descriptor).await.is_ok()
+            && let Ok(hosted) = self.open_replica(child, descriptor).await
+        {
+            self.insert(hosted);
+        }
+    }
+}
+
+/// Returns the replica that seeds the one of `descriptor`, if that was created for a split.
+pub(super) fn parent_of(descriptor: &ReplicaDescriptor) -> Option<GroupId> {
+    let range = RangeId(descriptor.parent_range_id);
+    let replica = ReplicaId(descriptor.parent_replica_id);
+    (replica.0 != 0).then_some(GroupId { range, replica })
+}
+
+/// Whether a replica that could not be started is intact.
+fn is_temporary(error: &RegistryError) -> bool {
+    use RegistryError as E;
+    is_want_of_room(error)
+        || matches!(error, E::Stopped | E::Unflushed(_) | E::Replica(Error::Stopped(_)))
+}
+
+fn stopping() -> Error {
+    Error::Stopped("the node is stopping".into())
+}
