@@ -5,9 +5,12 @@
 //! kept as if it had that count as well. So every key that gets more than one in `KEYS_MAX` of
 //! the calls is in the table. Rates are those of a window that slides over two such tables.
 //!
+//! The same sample shows how the requests of the last minute are divided among the ranges, and
+//! between the halves of each. Splits by load are decided on that.
+//!
 //! Invariants:
 //! * A rate contains only calls on that key, not the count of the key that it replaced.
-//! * Nothing is older than two windows, and no key takes more than `KEY_BYTES_MAX`.
+//! * No key is older than two windows, and none takes more than `KEY_BYTES_MAX`.
 //! * A call that is not counted takes no lock.
 //!
 //! Source: Metwally, Agrawal, El Abbadi, "Efficient Computation of Frequent and Top-k Elements in
@@ -15,12 +18,12 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_model::RangeId;
+use holdfast_model::{RangeId, Span, position};
 use holdfast_wire::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -41,6 +44,10 @@ const WINDOW_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 /// Counted calls in a window below which a key is not reported: its rate would be chance.
 const SAMPLES_MIN: u64 = 4;
+/// Positions that are kept of each range's requests in one window.
+const POSITIONS_MAX: usize = 32;
+/// Positions below which the share of a range's upper half would be chance.
+const POSITIONS_MIN: usize = 32;
 
 /// Spreads the first states of the threads' generators; odd, so that none is 0.
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -54,8 +61,8 @@ thread_local! {
 
 /// Whether to count a call: true for one in `CALLS_PER_SAMPLE`, at random.
 ///
-/// The numbers (xorshift) do not come from `env`: every call draws one, and nothing that a node
-/// does depends on them.
+/// The numbers (xorshift) do not come from `env`: every call draws one, and nothing that a
+/// simulated node does depends on them.
 #[inline]
 pub fn is_sampled() -> bool {
     let mut state = DICE.get();
@@ -104,6 +111,16 @@ pub struct HotKeys {
     last: Window,
     /// Windows that are over.
     history: CallHistory,
+    /// The requests to each range in the windows of the last minute, by number, the oldest first.
+    recent: VecDeque<(u64, BTreeMap<RangeId, Requests>)>,
+}
+
+/// The counted requests to one range during one window.
+#[derive(Default)]
+struct Requests {
+    count: u64,
+    /// The positions of the latest keys.
+    positions: VecDeque<u64>,
 }
 
 /// The calls that were counted during one window.
@@ -135,6 +152,33 @@ impl HotKeys {
         if let Some(key) = key {
             self.present.count(range, key, touch);
         }
+        if self.recent.back().is_none_or(|(number, _)| *number != self.number) {
+            self.recent.push_back((self.number, BTreeMap::new()));
+        }
+        let Some((_, ranges)) = self.recent.back_mut() else { return };
+        let requests = ranges.entry(range).or_default();
+        requests.count += 1;
+        if key.is_some() && requests.positions.len() == POSITIONS_MAX {
+            requests.positions.pop_front();
+        }
+        requests.positions.extend(key.map(position));
+    }
+
+    /// Returns, for each range of `spans` that got requests in the last minute, their counted
+    /// number, and the share of its upper half in thousandths if the sample is large enough.
+    pub fn requests(
+        &mut self,
+        now: Duration,
+        spans: &BTreeMap<RangeId, Span>,
+    ) -> BTreeMap<RangeId, (u64, Option<u32>)> {
+        self.turn(now);
+        let of_range = |(range, span): (&RangeId, &Span)| {
+            let windows = self.recent.iter().filter_map(|(_, ranges)| ranges.get(range));
+            let count: u64 = windows.clone().map(|requests| requests.count).sum();
+            let positions = windows.flat_map(|requests| &requests.positions).copied();
+            (count > 0).then(|| (*range, (count, upper_milli(*span, positions))))
+        };
+        spans.iter().filter_map(of_range).collect()
     }
 
     /// Returns the keys that get more than one in `KEYS_MAX` of the calls, the hottest first, and
@@ -185,6 +229,7 @@ impl HotKeys {
         self.history.add(self.number * WINDOW_MS / MINUTE_MS, &present.ranges);
         self.last = if number == self.number + 1 { present } else { Window::default() };
         self.number = number;
+        self.recent.retain(|(earlier, _)| earlier + MINUTE_MS / WINDOW_MS >= number);
     }
 }
 
@@ -232,6 +277,18 @@ impl Slot {
             increments_per_s: increments,
         }
     }
+}
+
+/// Returns the share of the upper half of `span` among the `positions` in it, in thousandths. The
+/// others were counted before a split.
+fn upper_milli(span: Span, positions: impl Iterator<Item = u64>) -> Option<u32> {
+    let (_, upper) = span.halves()?;
+    let (mut own, mut above) = (0, 0);
+    for at in positions.filter(|at| span.contains(*at)) {
+        own += 1;
+        above += usize::from(upper.contains(at));
+    }
+    (own >= POSITIONS_MIN).then(|| u32::try_from(above * 1_000 / own).unwrap_or(1_000))
 }
 
 /// Converts counted calls, each times the milliseconds of the window that it weighs, into a rate.
@@ -384,5 +441,24 @@ mod tests {
         assert_eq!(beginning(&[0x80; 300]), [0x80; KEY_BYTES_MAX]);
         assert_eq!(beginning(b""), b"");
         assert_eq!(beginning(&[b'x'; KEY_BYTES_MAX]), [b'x'; KEY_BYTES_MAX]);
+    }
+
+    #[test]
+    fn requests_of_the_last_minute_show_whether_a_split_would_divide_them() {
+        let (spread, hot, rare) = (RangeId(1), RangeId(2), RangeId(3));
+        let mut counts = HotKeys::default();
+        for number in 0..600 {
+            let now = Duration::from_millis(number * 100);
+            counts.count(now, spread, Some(format!("key {number}").as_bytes()), Touch::Write);
+            counts.count(now, hot, Some(format!("{{tag}}{number}").as_bytes()), Touch::Read);
+        }
+        let now = Duration::from_secs(60);
+        counts.count(now, rare, Some(b"key"), Touch::Read);
+        let spans = [spread, hot, rare, RangeId(4)].map(|range| (range, Span::ALL)).into();
+        let found = counts.requests(now, &spans);
+        assert!(matches!(found[&spread], (600, Some(400..=600))), "{found:?}");
+        assert!(matches!(found[&hot], (600, Some(0 | 1_000))), "{found:?}");
+        assert_eq!((found[&rare], found.len()), ((1, None), 3));
+        assert!(counts.requests(Duration::from_secs(130), &spans).is_empty());
     }
 }
