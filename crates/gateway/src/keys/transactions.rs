@@ -38,17 +38,23 @@ impl KvService {
         let kv::Operation::Txn(txn) = &operation else {
             return Err(ApiError::Internal("the operation is not a transaction".into()));
         };
-        let unplaced = match self.place_of_txn(keyspace, txn) {
-            Ok(place) => {
-                match self.router.execute_operation(call, place, session, operation.clone()).await {
-                    Ok((header, value)) => return Ok(Answer { header, value }),
-                    Err(error) if error.is_split() => {
-                        self.place_of_txn(keyspace, txn).err().ok_or(error)?
-                    }
-                    Err(error) => return Err(error),
-                }
+        let mut refused = None;
+        // It is sent again only to a narrower place, which bounds the number of attempts.
+        let unplaced = loop {
+            let place = match self.place_of_txn(keyspace, txn) {
+                Ok(place) => place,
+                Err(unplaced) => break unplaced,
+            };
+            if let Some((earlier, error)) = refused.take()
+                && (earlier == place || call.deadline.has_passed())
+            {
+                return Err(error);
             }
-            Err(unplaced) => unplaced,
+            match self.router.execute_operation(call, place, session, operation.clone()).await {
+                Ok((header, value)) => return Ok(Answer { header, value }),
+                Err(error) if error.is_split() => refused = Some((place, error)),
+                Err(error) => return Err(error),
+            }
         };
         if let (Some(session), Some(position)) = (session, unplaced.parted_at) {
             let place = Locator::Position { keyspace, position };
@@ -97,6 +103,12 @@ impl KvService {
                 continue;
             };
             return Err(Unplaced { error: apart(first, other, why), parted_at: None });
+        }
+        if let Some(range) = range
+            && named.tagged.iter().any(|start| !(low..=high).contains(&position(start)))
+        {
+            // Any split may make the range refuse that tag, so the place has to be chosen again.
+            (low, high) = (range.span.start, range.span.end.wrapping_sub(1));
         }
         Ok(Locator::Together { keyspace, low, high, is_planned: !named.intervals.is_empty() })
     }

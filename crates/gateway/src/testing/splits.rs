@@ -432,6 +432,22 @@ async fn interval_of_a_tag_in_the_other_half_is_refused_at_once() {
     let mut write = transaction(keys_in(0));
     let kv::Operation::Txn(txn) = &mut write.operation else { panic!("it is a transaction") };
     txn.success.push(TxnStep { operation: Some(read) });
-    let error = beside(&split_node(), Shown::Planned).write(&call(), write).await.unwrap_err();
+    let (gateway, call) = (beside(&split_node(), Shown::Planned), call());
+    let refused = timeout(Duration::from_millis(100), gateway.write(&call, write)).await;
+    let error = refused.unwrap().unwrap_err();
     assert!(error.to_string().contains("are in different ranges"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn interval_of_a_tag_in_the_same_half_is_sent_again_after_a_split() {
+    let tag = String::from_utf8(keys_in(6).next().unwrap().to_vec()).unwrap();
+    let (start, end) = (format!("{{{tag}}}").into(), format!("{{{tag}~").into());
+    let read = TxnOperation::Range(RangeRead { start, end, limit: 1, ..RangeRead::default() });
+    let mut write = transaction(keys_in(7));
+    let kv::Operation::Txn(txn) = &mut write.operation else { panic!("it is a transaction") };
+    txn.success.push(TxnStep { operation: Some(read) });
+    let node = split_node();
+    node.0.lock().has_run = true;
+    let written = beside(&node, Shown::Planned).write(&call(), write).await.unwrap();
+    assert_eq!(written.header.range, CHILD);
 }
