@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use holdfast_env::defect;
+use holdfast_kv::command::SPLITS_APPLY_VERSION;
 use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_replica::Replica;
 use holdfast_runtime::Deadline;
@@ -50,9 +51,41 @@ pub(crate) fn compare_epochs(
     Ok(())
 }
 
+/// Returns the epoch to write into a command while this node's cluster version has no splits.
+pub(super) fn logged_epoch(replica: &Replica, planned: RangeEpoch) -> Result<RangeEpoch, ApiError> {
+    let config = replica.reader().range_config();
+    let applied = config.map(|config| (config.epoch, config.apply_version));
+    epoch_for_log(replica.options().range, applied, planned)
+}
+
+/// Does the same for a replica that has `applied` an epoch and an apply behaviour.
+///
+/// Earlier nodes would apply a command without comparing its epoch, so it gets none unless the
+/// range shows that no such node is left. This node may learn of the cluster version after that.
+fn epoch_for_log(
+    range: RangeId,
+    applied: Option<(RangeEpoch, u32)>,
+    planned: RangeEpoch,
+) -> Result<RangeEpoch, ApiError> {
+    let (epoch, apply_version) = applied.unwrap_or_default();
+    if apply_version >= SPLITS_APPLY_VERSION {
+        return Ok(planned);
+    }
+    compare_epochs(range, epoch, planned).map(|()| RangeEpoch(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn command_has_an_epoch_in_the_log_exactly_if_the_range_can_split() {
+        let (first, none) = (RangeEpoch(1), RangeEpoch(0));
+        let logged = |applied| epoch_for_log(RangeId(1), applied, first);
+        assert_eq!(logged(Some((first, SPLITS_APPLY_VERSION))), Ok(first));
+        assert_eq!(logged(Some((first, SPLITS_APPLY_VERSION - 1))), Ok(none));
+        assert!(matches!(logged(None), Err(ApiError::NotHere(_))));
+    }
 
     #[test]
     fn planned_request_is_served_only_at_its_epoch_and_none_by_an_empty_replica() {

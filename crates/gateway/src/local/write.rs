@@ -8,6 +8,7 @@ use holdfast_replica::{ProposeError, Replica};
 use holdfast_runtime::Deadline;
 
 use super::backup::is_fill;
+use super::epochs::logged_epoch;
 use super::{Executor, JUDGED_MAX, no_leader, stopped};
 use crate::api::{ApiError, Header};
 use crate::auth::Identity;
@@ -35,11 +36,7 @@ impl Executor {
             return Err(ApiError::Suspended);
         }
         if command.epoch != 0 && self.topology.local.version() < SPLITS_VERSION {
-            // Earlier nodes would apply the command without comparing its epoch.
-            let planned = RangeEpoch(command.epoch);
-            if epoch_of(replica) == planned {
-                command.epoch = 0;
-            }
+            command.epoch = logged_epoch(replica, RangeEpoch(command.epoch))?.0;
         }
         let mut judged = 0;
         let budget = self.rates.budget(replica.options().range, who);
