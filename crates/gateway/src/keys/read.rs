@@ -123,11 +123,13 @@ impl KvService {
         room: &Room,
     ) -> Vec<ItemFound> {
         let BatchGet { keyspace, keys, read } = request;
+        let level = self.topology.level_of(Locator::Position { keyspace, position: 0 }, read);
         let one = |members: Vec<usize>| {
             let points = || members.iter().map(|index| positions[*index]);
             let (low, high) = (points().min().unwrap_or(0), points().max().unwrap_or(0));
             let place = Locator::Together { keyspace, low, high, is_planned: false };
-            let spec = ReadSpec { room: room.clone(), ..self.topology.spec(place, read, None) };
+            let spec = self.topology.spec_at_level(place, read, level, None);
+            let spec = ReadSpec { room: room.clone(), ..spec };
             let query = Query::GetMany(members.iter().map(|index| keys[*index].clone()).collect());
             async move {
                 let result = self.router.read(call, place, &spec, &query).await;

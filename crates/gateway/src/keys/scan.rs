@@ -381,6 +381,7 @@ impl Merge {
     ) -> Result<bool, ApiError> {
         let count = self.cursors.len().max(1);
         let (limit, bytes_max) = self.part_size();
+        let mut level = None;
         let parts = self.cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_dry());
         let reads = parts.map(|(index, cursor)| {
             let rest = cursor.rest.clone().unwrap_or_default();
@@ -397,7 +398,11 @@ impl Merge {
             });
             let place = Locator::Part { keyspace: &self.keyspace, part: cursor.part };
             let spec = match cursor.pinned {
-                None => ReadSpec { is_admitted, ..service.topology.spec(place, &self.read, None) },
+                None => {
+                    let (topology, read) = (&service.topology, &self.read);
+                    let level = *level.get_or_insert_with(|| topology.level_of(place, read));
+                    ReadSpec { is_admitted, ..topology.spec_at_level(place, read, level, None) }
+                }
                 // An empty range at revision 0 has no point to read at, nor anything to return.
                 pinned => ReadSpec {
                     level: ReadLevel::Follower,

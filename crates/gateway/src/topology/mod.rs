@@ -38,7 +38,7 @@ pub(crate) struct Topology {
 }
 
 /// The way in which a caller names the range of an operation.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Locator<'a> {
     /// A point of the ring.
     Position {
@@ -151,16 +151,34 @@ impl Topology {
         read: &ReadOptions,
         at: Option<Point>,
     ) -> ReadSpec {
-        let (mut level, mut min, mut routed_to) = (read.level, None, None);
+        self.spec_at_level(place, read, self.level_of(place, read), at)
+    }
+
+    /// Returns the level of a read in the keyspace of `place`. Cost: a lookup for each read point,
+    /// so a request for many ranges determines it once.
+    pub(crate) fn level_of(&self, place: Locator<'_>, read: &ReadOptions) -> ReadLevel {
+        if read.level != ReadLevel::Follower || read.min_points.is_empty() {
+            return read.level;
+        }
+        let map = self.routes();
+        match has_unknown_point(&map, read) || may_be_of_successor(&map, place, read) {
+            true => ReadLevel::Linearizable,
+            false => ReadLevel::Follower,
+        }
+    }
+
+    /// Returns the requirements of a read at `place`, given the result of [`Self::level_of`].
+    pub(crate) fn spec_at_level(
+        &self,
+        place: Locator<'_>,
+        read: &ReadOptions,
+        level: ReadLevel,
+        at: Option<Point>,
+    ) -> ReadSpec {
+        let (mut min, mut routed_to) = (None, None);
         if !read.min_points.is_empty() {
-            let map = self.routes();
-            routed_to = locate(&map, place).ok().map(|(range, _)| range.id);
+            routed_to = locate(&self.routes(), place).ok().map(|(range, _)| range.id);
             min = routed_to.and_then(|range| read.min_point(range));
-            if level == ReadLevel::Follower
-                && (has_unknown_point(&map, read) || may_be_of_successor(&map, place, read))
-            {
-                level = ReadLevel::Linearizable;
-            }
         }
         let max_staleness = read.max_staleness.filter(|_| level == ReadLevel::Follower);
         let (room, is_admitted, epoch) = (Room::default(), read.is_admitted, RangeEpoch(0));
