@@ -72,8 +72,13 @@ impl Client {
             Ok(epoch) if epoch > range.descriptor.epoch => {
                 self.inner.catch_up(range.id(), epoch, limit).await.map(|()| None)
             }
-            // The session is too new to have ended, so the range has inherited it.
-            Ok(_) | Err(Ended { session_expired: true, .. }) => Ok(Some(range.descriptor.span)),
+            Ok(_) => Ok(Some(range.descriptor.span)),
+            Err(Ended { session_expired: true, .. }) => {
+                // The session is too new to have ended. So the range has inherited it, or the
+                // keyspace was replaced, which the next round finds in a newer map.
+                let _ = self.inner.cache.refresh(self.inner.cache.version(), limit.deadline).await;
+                Ok(Some(range.descriptor.span))
+            }
             Err(ended) => Err(self.inner.unopened(ended.error, range.id(), limit)),
         }
     }

@@ -9,7 +9,9 @@ use futures_util::FutureExt;
 use holdfast_client::{
     Client, Environment, Error, KeyspaceChanges, ReadLevel, ReadPoint, SplitChanges, Splits,
 };
-use holdfast_model::{ClusterMap, RangeDescriptor, RangeEpoch, RangeId, Span, position};
+use holdfast_model::{
+    ClusterMap, KeyspaceId, RangeDescriptor, RangeEpoch, RangeId, Span, position,
+};
 use holdfast_wire::v1::{self, ErrorCode, ErrorInfo};
 use parking_lot::Mutex;
 
@@ -71,6 +73,21 @@ impl Ring {
     fn split(&mut self, id: RangeId) {
         self.plan(id);
         self.apply(id);
+        self.publish();
+    }
+
+    /// Gives the name of the keyspace to another one, whose ranges have no sessions.
+    fn replace(&mut self) {
+        let old = self.map.ranges[&PARENT].keyspace;
+        let keyspace = KeyspaceId(old.0 + 1_000);
+        for one in self.map.keyspaces.values_mut().filter(|one| one.id == old) {
+            one.id = keyspace;
+        }
+        for range in self.map.ranges.clone().into_values().filter(|one| one.keyspace == old) {
+            self.map.remove_range(range.id);
+            let id = RangeId(range.id.0 + 1_000);
+            self.map.put_range(RangeDescriptor { id, keyspace, ..range });
+        }
         self.publish();
     }
 
@@ -337,6 +354,26 @@ async fn prefix_deletion_reaches_every_range_although_they_split_while_sessions_
     let ring = ring.lock();
     assert!(ring.children > 4, "{}", ring.children);
     assert_eq!((ring.executed[&b"k"[..]] as usize, ring.refused), (ring.map.ranges.len(), 0));
+}
+
+#[tokio::test]
+async fn prefix_deletion_does_not_take_a_replaced_keyspace_for_an_inherited_session() {
+    let (_cluster, ring, client) = start(|ring, call, _| match call {
+        Call::Open(open) if !ring.map.ranges.contains_key(&RangeId(open.range_id)) => {
+            refusal(ErrorCode::SessionExpired, 0)
+        }
+        _ => {
+            let refused = ring.refused;
+            let reply = ring.serve(call);
+            if ring.refused > refused { refusal(ErrorCode::SessionExpired, 0) } else { reply }
+        }
+    })
+    .await;
+    client.delete_prefix("a").await.unwrap();
+    ring.lock().replace();
+    client.delete_prefix("b").await.unwrap();
+    let ring = ring.lock();
+    assert_eq!(ring.executed[&b"b"[..]] as usize, ring.map.ranges.len());
 }
 
 #[tokio::test]
