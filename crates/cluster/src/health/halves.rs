@@ -5,15 +5,14 @@
 //! can serve the upper half of the span that the map still shows as the parent's. So a child that
 //! stays without a leader makes its parent unavailable.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_model::RangeId;
-use holdfast_replica::{GroupId, Hosted};
+use holdfast_replica::Hosted;
 
 use super::Health;
 
-/// Time from the plan of a split within which a child without a leader counts as being elected.
+/// Time from the split of its parent on this node within which a child counts as being elected.
 const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 
 impl Health {
@@ -23,30 +22,12 @@ impl Health {
             && !self.map.peek().ranges.contains_key(&hosted.group.range)
     }
 
-    /// Returns the replicas that do not run, each with the reason. The intact children of planned
-    /// splits are left out, since they stop to be seeded.
-    pub(super) fn stopped(&self) -> Vec<(GroupId, String)> {
-        let records = self.system_range.peek();
-        let is_seeded = |group: &GroupId| {
-            records.parent_of(group.range).is_some() && !self.registry.retired().contains(group)
-        };
-        self.registry.not_running().into_iter().filter(|(group, _)| !is_seeded(group)).collect()
-    }
-
-    /// Returns the replica of the unpublished upper half of `parent`, if that is overdue for a
-    /// leader.
-    pub(super) fn leaderless_half(&self, parent: &Hosted) -> Option<Arc<Hosted>> {
-        let id = parent.group.range;
-        let planned = self.map.peek().ranges.get(&id)?.child.as_ref().map(|c| (c.id, c.epoch));
-        let (child, epoch) = planned?;
-        if parent.range_config()?.epoch < epoch {
-            return None;
-        }
-        let since_ms = self.system_range.peek().splits.get(&id).map_or(0, |r| r.value.since_ms);
-        let is_recent =
-            self.clock.wall().abs_diff(Duration::from_millis(since_ms)) < ELECTED_WITHIN;
-        let child = self.registry.hosted().get(&child).cloned()?;
-        (!is_recent && !child.replica.is_led()).then_some(child)
+    /// Returns the unpublished upper half of `parent`, if that is overdue for a leader. A child
+    /// that does not run here knows of none.
+    pub(super) fn leaderless_half(&self, parent: &Hosted) -> Option<RangeId> {
+        let (child, age) = self.splits.unpublished_half(parent)?;
+        let is_led = self.registry.hosted().get(&child).is_some_and(|child| child.replica.is_led());
+        (age >= ELECTED_WITHIN && !is_led).then_some(child)
     }
 
     /// Describes the first range whose upper half has no leader.
@@ -54,8 +35,7 @@ impl Health {
         let hosted = self.registry.hosted();
         let found =
             hosted.iter().find_map(|(id, hosted)| Some((*id, self.leaderless_half(hosted)?)));
-        let (RangeId(parent), child) = found?;
-        let child = child.group.range.0;
+        let (RangeId(parent), RangeId(child)) = found?;
         Some(format!(
             "range {parent} has split, but its upper half (range {child}) has no known leader"
         ))

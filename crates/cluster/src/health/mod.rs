@@ -136,7 +136,7 @@ impl Health {
             missing_voters: missing.get(range).map_or(0, |missing| *missing as u32),
             ..hosted.status(&connected)
         });
-        let stopped = self.stopped().into_iter();
+        let stopped = self.registry.not_running().into_iter();
         let stopped = stopped.map(|(group, failure)| v1::ReplicaStatus {
             range_id: group.range.0,
             replica_id: group.replica.0,
@@ -272,7 +272,7 @@ impl Health {
             certificates::expired(&(self.certificates)(), certificates::PEERS, self.clock.wall()),
         ];
         let mut unfit = self.registry.unreadable();
-        unfit.extend(self.stopped());
+        unfit.extend(self.registry.not_running());
         let unfit = unfit.into_iter().map(|(group, why)| {
             format!("replica {} of range {}: {why}", group.replica.0, group.range.0)
         });

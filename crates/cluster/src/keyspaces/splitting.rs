@@ -5,6 +5,7 @@ use holdfast_model::limits::RANGES_AFTER_SPLITS_MAX;
 use holdfast_model::{SYSTEM_KEYSPACE, Splits};
 use holdfast_wire::v1;
 
+use crate::shared::splits::was_replaced;
 use crate::system_range::layout::Records;
 use crate::versions::{OLD_VERSION, SPLITS};
 
@@ -64,6 +65,12 @@ pub(super) fn alter(
     if let Some(wanted) = request.ranges {
         let current = range_count(records, keyspace);
         check_ranges(keyspace, current, wanted)?;
+        let name = &keyspace.name;
+        if wanted > current && records.keyspaces.get(name).is_some_and(|r| was_replaced(&r.value)) {
+            return Err(ApiError::FailedPrecondition(format!(
+                "keyspace {name:?} cannot split: it has been replaced and is suspended"
+            )));
+        }
         keyspace.ranges_requested = if wanted > current { wanted } else { 0 };
     }
     if !Splits::from(keyspace.splits()).may_split() {

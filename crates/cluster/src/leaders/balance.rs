@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use holdfast_env::Clock;
 use holdfast_gateway::MapCache;
 use holdfast_model::{ClusterMap, NodeId, RangeId};
@@ -21,8 +22,10 @@ use crate::shared::rounds::Rounds;
 use crate::system_range::layout::Records;
 use crate::system_range::{SystemRange, convert};
 
-/// Leaders moved per round, so that a new balance does not stop many ranges at once.
-const TRANSFERS_PER_ROUND: usize = 1;
+/// A round moves one in this many misplaced leaders, so that it does not stop many ranges at once.
+const MISPLACED_PER_TRANSFER: usize = 16;
+/// Maximum number of leaders moved per round.
+const TRANSFERS_PER_ROUND_MAX: usize = 16;
 
 /// Transfers leaderships to the nodes that should have them.
 pub(crate) struct Balancer {
@@ -78,19 +81,28 @@ impl Balancer {
         if self.cut_pause.is_active() {
             return;
         }
+        let count = transfers_per_round(misplaced.len());
         // A new leader would have to confirm the children of a split again.
         let may_go = misplaced
             .into_iter()
             .filter(|(h, _)| records.planned_child(h.group.range).is_none())
             .filter(|(h, _)| !self.transfers.is_changing(h) && h.is_fully_replicated(&connected))
             .map(|(h, target)| (h.group.range, target));
-        for (range, target) in may_go.take(TRANSFERS_PER_ROUND).collect::<Vec<_>>() {
-            match self.transfers.hand_over(range, target).await {
+        let chosen: Vec<_> = may_go.take(count).collect();
+        let transfers = &self.transfers;
+        let handed = chosen.into_iter().map(|(range, target)| async move {
+            match transfers.hand_over(range, target).await {
                 Ok(_) => tracing::info!(%range, to = %target, "rebalanced leadership"),
                 Err(error) => tracing::debug!(%range, %error, "leadership stays"),
             }
-        }
+        });
+        join_all(handed).await;
     }
+}
+
+/// Returns the number of leaders that one round moves. After splits, one node leads all halves.
+fn transfers_per_round(misplaced: usize) -> usize {
+    (misplaced / MISPLACED_PER_TRANSFER).clamp(1, TRANSFERS_PER_ROUND_MAX)
 }
 
 /// The wanted leaders. A range whose members change is left alone, and counts for the others as it
@@ -205,6 +217,11 @@ mod tests {
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId).collect()
+    }
+
+    #[test]
+    fn leaders_move_one_at_a_time_unless_many_are_misplaced() {
+        assert_eq!([1, 31, 32, 255, 683].map(transfers_per_round), [1, 1, 2, 15, 16]);
     }
 
     #[test]

@@ -1,10 +1,19 @@
-//! The end of a split that can never happen.
+//! Splits that can never happen, and their end.
 
 use holdfast_model::{RangeId, ReplicaId};
-use holdfast_wire::system::v1::{ReplicaRecord, replica_record};
+use holdfast_wire::system::v1::{KeyspaceRecord, ReplicaRecord, replica_record};
+use holdfast_wire::v1;
 
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::Transaction;
+
+/// Whether a keyspace has lost its name to another one. It stays suspended, so it cannot split.
+pub(crate) fn was_replaced(record: &KeyspaceRecord) -> bool {
+    let is_set_aside =
+        |keyspace: &v1::Keyspace| keyspace.suspended && !keyspace.original_name.is_empty();
+    // One that is taking a name is suspended only until it has it.
+    record.replacement.is_none() && record.keyspace.as_ref().is_some_and(is_set_aside)
+}
 
 /// Adds the writes that void the split of `parent`, if it has a record: the record is deleted, and
 /// the replicas of the child are marked as removed.

@@ -17,6 +17,7 @@ use super::writes::is_manual;
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
 use crate::shared::own_node::OwnNode;
+use crate::shared::splits::was_replaced;
 use crate::system_range::layout::{self, Records};
 use crate::system_range::transaction::{Transaction, revision_of};
 use crate::system_range::{ATTEMPTS_MAX, BUSY, SystemRange};
@@ -108,6 +109,12 @@ pub(super) fn record_request(
             "its epoch in the cluster map is {}, not {epoch}; wait until its previous split \
              has finished",
             range.epoch
+        )));
+    }
+    if was_replaced(&record.value) {
+        return Err(refused(format!(
+            "keyspace {:?} has been replaced and is suspended",
+            keyspace.name
         )));
     }
     let known = records.splits.get(&id);

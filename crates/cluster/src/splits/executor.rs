@@ -134,6 +134,7 @@ impl SplitExecutor {
                 }
             }
             let records = self.system_range.load();
+            self.status.note_applied(&records);
             let led = self.led(&records);
             memories.retain(|task, _| led.contains_key(task));
             let mut problems = BTreeMap::new();
@@ -216,7 +217,11 @@ impl SplitExecutor {
             return Ok(());
         };
         let step = {
-            let memory = turn.memory.lock();
+            let mut memory = turn.memory.lock();
+            // A proposal that seemed to fail may have been applied after all.
+            if config.epoch.0 > record.value.epoch {
+                memory.problem = None;
+            }
             let nodes = child.replicas.iter().map(|replica| NodeId(replica.node_id));
             parent_step(&Parent {
                 planned_epoch: RangeEpoch(record.value.epoch),

@@ -7,6 +7,7 @@
 
 mod commands;
 mod executor;
+mod failures;
 mod planner;
 mod sampler;
 mod status;

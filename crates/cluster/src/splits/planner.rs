@@ -2,7 +2,8 @@
 //!
 //! It asks the nodes for reports only while a split is requested or planned, or after the reports
 //! that the planner of moves gathers anyway have shown a large or busy range. So it costs an idle
-//! cluster of small ranges nothing.
+//! cluster of small ranges nothing. If such a range turns out not to be due, the next look is a
+//! minute later, or when the map changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use holdfast_model::{KeyspaceDescriptor, RangeId};
 use holdfast_placement::split::{ROUND_PAUSE, SplitCause};
 use holdfast_runtime::{Deadline, Pool, Stop, sleep, timeout};
 
+use super::failures::FailedSplits;
 use super::status::SplitStatus;
 use super::{view, writes};
 use crate::deps::{LocalReplicas, SystemDeps};
@@ -67,6 +69,9 @@ pub(crate) struct SplitPlanner {
     reporter: Arc<Reporter>,
     status: Arc<SplitStatus>,
     automatic: AutomaticRounds,
+    failed: FailedSplits,
+    /// Whether the latest plan found nothing that should split, and no keyspace between two rounds.
+    is_idle: bool,
 }
 
 impl SplitPlanner {
@@ -82,6 +87,8 @@ impl SplitPlanner {
             reporter: shared.reporter.clone(),
             status: status.clone(),
             automatic: AutomaticRounds::default(),
+            failed: FailedSplits::default(),
+            is_idle: false,
         }
     }
 
@@ -90,6 +97,7 @@ impl SplitPlanner {
         let mut changes = self.map.watch();
         let mut rounds = self.rounds.follow();
         let mut next_look = Deadline::after(Duration::ZERO);
+        let mut next_idle_look = next_look;
         // The wait for the next plan, if one is needed whether or not anything changes here.
         let mut pause: Option<Duration> = None;
         loop {
@@ -104,18 +112,25 @@ impl SplitPlanner {
                 }
             };
             let Some(has_changed) = stop.or(woken).await else { return };
+            // On every node, so that a new leader of range 0 keeps the pauses.
+            self.failed.observe(&self.system_range.peek(), self.clock.monotonic());
+            // A new node or another setting may make a split due.
+            self.is_idle &= !has_changed;
             let is_planner = self.is_planner();
             let longer = pause.filter(|_| !has_changed).map_or(PAUSE_MIN, |pause| 2 * pause);
             pause = (is_planner && self.has_requests()).then_some(longer.min(PAUSE_MAX));
             if pause.is_none() && !(is_planner && self.reporter.has_split_candidates()) {
                 self.status.set_waiting(BTreeMap::new());
+                self.is_idle = false;
                 continue;
             }
-            if pause.is_none() && !next_look.has_passed() {
+            let due = if self.is_idle { next_idle_look } else { next_look };
+            if pause.is_none() && !due.has_passed() {
                 continue;
             }
             next_look =
                 Deadline::after(if pause.is_none() { AUTOMATIC_PAUSE } else { Duration::ZERO });
+            next_idle_look = Deadline::after(ROUND_PAUSE);
             let planned = async {
                 if let Err(error) = self.plan_once().await {
                     tracing::debug!(%error, "splits are not planned now");
@@ -138,8 +153,10 @@ impl SplitPlanner {
 
     /// Whether a split is requested or planned, or a keyspace lacks requested ranges.
     fn has_requests(&self) -> bool {
-        let lacks =
-            |one: &KeyspaceDescriptor| one.splits.may_split() && one.ranges < one.ranges_requested;
+        let lacks = |one: &KeyspaceDescriptor| {
+            let was_replaced = one.suspended && one.original_name.is_some();
+            one.splits.may_split() && one.ranges < one.ranges_requested && !was_replaced
+        };
         !self.system_range.peek().splits.is_empty() || self.map.peek().keyspaces.values().any(lacks)
     }
 
@@ -147,13 +164,17 @@ impl SplitPlanner {
     async fn plan_once(&mut self) -> Result<(), ApiError> {
         // The reports come second, so that they show the foreign tables of every published half.
         let records = self.system_range.load();
+        self.failed.observe(&records, self.clock.monotonic());
         let mut heard = NodeReports::default();
         self.reporter.gather(&records, &mut heard).await;
         let now_ms = u64::try_from(heard.now.as_millis()).unwrap_or(u64::MAX);
         let (known, resting) = (records.clone(), self.automatic.resting(self.clock.monotonic()));
+        let is_between_rounds = !resting.is_empty();
+        let failures = self.failed.by_range(self.clock.monotonic());
         // It takes a while with many ranges, and clients are served on this thread.
-        let planned = self.pool.run(move || view::plan(&known, &heard, &resting));
+        let planned = self.pool.run(move || view::plan(&known, &heard, &resting, &failures));
         let Ok(plan) = planned.await else { return Ok(()) };
+        self.is_idle = plan.splits.is_empty() && plan.waiting.is_empty() && !is_between_rounds;
         self.status.set_waiting(plan.waiting);
         let mut all = Transaction::new(&records);
         for stale in records.splits.keys().filter_map(|id| writes::delete_stale(&records, *id)) {

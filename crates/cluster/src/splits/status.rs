@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use holdfast_env::Clock;
 use holdfast_env::lock::Mutex;
-use holdfast_model::RangeId;
+use holdfast_gateway::MapCache;
+use holdfast_model::{RangeEpoch, RangeId};
 use holdfast_placement::split::SplitWait;
+use holdfast_replica::Hosted;
 use holdfast_wire::system::v1::SplitRecord;
 use holdfast_wire::system::v1::split_record::Cause;
 use holdfast_wire::v1;
@@ -34,12 +38,16 @@ pub struct SplitFigures {
 
 /// The splits in progress, and the reasons why others wait.
 pub struct SplitStatus {
+    clock: Arc<dyn Clock>,
+    map: Arc<MapCache>,
     registry: Arc<dyn LocalReplicas>,
     system_range: Arc<SystemRange>,
     /// The reasons of the planner; empty on other nodes.
     waiting: Mutex<BTreeMap<RangeId, SplitWait>>,
     /// The problems of planned splits whose steps fail here again and again, by parent.
     failing: Mutex<BTreeMap<RangeId, String>>,
+    /// The time at which a parent here was first seen to have split, by parent and child.
+    applied: Mutex<BTreeMap<(RangeId, RangeId), Duration>>,
     published: AtomicU64,
     void: AtomicU64,
 }
@@ -47,10 +55,13 @@ pub struct SplitStatus {
 impl SplitStatus {
     pub(crate) fn new(deps: &SystemDeps, shared: &Shared) -> Self {
         Self {
+            clock: deps.clock.clone(),
+            map: deps.map.clone(),
             registry: deps.registry.clone(),
             system_range: shared.system_range.clone(),
             waiting: Mutex::default(),
             failing: Mutex::default(),
+            applied: Mutex::default(),
             published: AtomicU64::new(0),
             void: AtomicU64::new(0),
         }
@@ -94,6 +105,34 @@ impl SplitStatus {
             reason: format!("cannot split yet: {reason}"),
         };
         reasons.into_iter().map(told).collect()
+    }
+
+    /// Returns the child of `parent` if this replica has split and the map does not show that yet,
+    /// with the time since that was first seen.
+    pub(crate) fn unpublished_half(&self, parent: &Hosted) -> Option<(RangeId, Duration)> {
+        let id = parent.group.range;
+        let (child, epoch) = self.planned_child(id)?;
+        if parent.range_config()?.epoch < epoch {
+            return None;
+        }
+        let now = self.clock.monotonic();
+        let since = *self.applied.lock().entry((id, child)).or_insert(now);
+        Some((child, now.saturating_sub(since)))
+    }
+
+    /// Notes the parents here that have split, so that their time runs before anyone asks for it.
+    pub(super) fn note_applied(&self, records: &Records) {
+        self.applied.lock().retain(|(parent, child), _| {
+            self.planned_child(*parent).is_some_and(|(planned, _)| planned == *child)
+        });
+        let hosted = self.registry.hosted();
+        for parent in records.planned_splits().filter_map(|(id, _)| hosted.get(&id)) {
+            self.unpublished_half(parent);
+        }
+    }
+
+    fn planned_child(&self, parent: RangeId) -> Option<(RangeId, RangeEpoch)> {
+        self.map.peek().ranges.get(&parent)?.child.as_ref().map(|child| (child.id, child.epoch))
     }
 
     pub(super) fn set_waiting(&self, reasons: BTreeMap<RangeId, SplitWait>) {

@@ -1,6 +1,7 @@
 //! The records of splits from the request to the publication, without replicas.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use holdfast_kv::command::CompareTarget;
 use holdfast_model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -15,6 +16,7 @@ use prost::Message;
 
 use super::commands::record_request;
 use super::executor::empty_child;
+use super::failures::FailedSplits;
 use super::{view, writes};
 use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN};
 use crate::system_range::layout::{self, Records, may_publish};
@@ -75,7 +77,7 @@ fn heard(records: &Records) -> NodeReports {
 }
 
 fn plan(records: &Records) -> SplitPlan {
-    view::plan(records, &heard(records), &BTreeSet::new())
+    view::plan(records, &heard(records), &BTreeSet::new(), &BTreeMap::new())
 }
 
 fn request(records: &mut Records) {
@@ -276,7 +278,7 @@ fn split_waits_for_a_settled_keyspace_and_for_current_reports() {
         request(&mut records);
         let mut heard = heard(&records);
         change(&mut records, &mut heard);
-        let plan = view::plan(&records, &heard, &BTreeSet::new());
+        let plan = view::plan(&records, &heard, &BTreeSet::new(), &BTreeMap::new());
         let wait = plan.waiting.get(&PARENT).copied();
         assert_eq!(plan.splits == [(PARENT, SplitCause::Manual)], wait.is_none(), "{plan:?}");
         wait
@@ -307,4 +309,45 @@ fn empty_child_names_the_parent_on_its_node_and_never_founds_its_range() {
     assert_eq!((created.replica_id, created.node_id, created.founder), (1_004, 2, false));
     assert_eq!((created.parent_range_id, created.parent_replica_id), (PARENT.0, 1_001));
     assert_eq!(empty_child(&leader, child, NodeId(4), 1_001), None);
+}
+
+#[test]
+fn pause_after_a_void_split_doubles_until_the_range_has_split() {
+    let (mut records, mut failed) = (records(), FailedSplits::default());
+    request(&mut records);
+    let mut now = Duration::ZERO;
+    for (count, seconds) in (1..).zip([2, 4, 8, 16, 32, 64, 128, 256, 512, 600, 600]) {
+        decide(&mut records);
+        failed.observe(&records, now);
+        let transaction = writes::end_void(&records, PARENT);
+        apply(&mut records, &transaction);
+        failed.observe(&records, now);
+        now += Duration::from_secs(seconds);
+        let plan_at =
+            |now| view::plan(&records, &heard(&records), &BTreeSet::new(), &failed.by_range(now));
+        let early = plan_at(now - Duration::from_millis(1));
+        assert_eq!(early.waiting, [(PARENT, SplitWait::Failed(count))].into());
+        assert_eq!(plan_at(now).splits, [(PARENT, SplitCause::Manual)]);
+    }
+    decide(&mut records);
+    failed.observe(&records, now);
+    publish(&mut records, PARENT);
+    failed.observe(&records, now);
+    assert_eq!(failed.by_range(now), BTreeMap::new());
+}
+
+#[test]
+fn replaced_keyspace_loses_its_requested_splits_and_takes_no_new_ones() {
+    let mut records = records();
+    request(&mut records);
+    let replaced = settings(&mut records);
+    (replaced.suspended, replaced.ranges_requested) = (true, 4);
+    assert!(writes::delete_stale(&records, PARENT).is_none(), "it is being restored");
+    settings(&mut records).original_name = "shop".into();
+    assert!(writes::delete_stale(&records, PARENT).is_some());
+    assert_eq!(plan(&records), SplitPlan::default());
+    let refusal = record_request(&records, PARENT, 0, 5).unwrap_err().to_string();
+    assert!(refusal.contains("has been replaced"), "{refusal}");
+    keyspace(&mut records).replacement = Some(<_>::default());
+    assert!(writes::delete_stale(&records, PARENT).is_none(), "it is taking a name");
 }

@@ -3,17 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{NodeId, RangeId, Span, Splits};
-use holdfast_placement::split::{Candidate, Keyspace, Report, SplitPlan, plan_splits};
+use holdfast_placement::split::{Candidate, Failures, Keyspace, Report, SplitPlan, plan_splits};
 use holdfast_wire::peer::v1::SplitReport;
 use holdfast_wire::system::v1::KeyspaceRecord;
 use holdfast_wire::v1;
 
 use crate::shared::cluster_view::{NodeReports, ROOM_UNKNOWN, cluster_view};
+use crate::shared::splits::was_replaced;
 use crate::system_range::layout::Records;
 
 /// Returns the splits that begin now. `resting` are the IDs of the keyspaces that have had their
 /// round of automatic splits.
-pub(super) fn plan(records: &Records, heard: &NodeReports, resting: &BTreeSet<u64>) -> SplitPlan {
+pub(super) fn plan(
+    records: &Records,
+    heard: &NodeReports,
+    resting: &BTreeSet<u64>,
+    failures: &BTreeMap<RangeId, Failures>,
+) -> SplitPlan {
     let Some(mut view) = cluster_view(records, heard) else { return SplitPlan::default() };
     let keyspaces = records.keyspaces.values();
     let mut keyspaces: BTreeMap<u64, Keyspace> =
@@ -37,6 +43,7 @@ pub(super) fn plan(records: &Records, heard: &NodeReports, resting: &BTreeSet<u6
             is_unfilled: records.unfilled.contains(&id),
             is_divergent: records.divergences.contains_key(&id),
             report: current.map(|current| report(current, range, heard)),
+            failures: failures.get(&id).copied().unwrap_or_default(),
         };
         keyspace.ranges.insert(id, candidate);
     }
@@ -46,7 +53,8 @@ pub(super) fn plan(records: &Records, heard: &NodeReports, resting: &BTreeSet<u6
 
 /// Returns the ID and the settings of a keyspace, without its ranges, if these may split.
 fn keyspace(record: &KeyspaceRecord, resting: &BTreeSet<u64>) -> Option<(u64, Keyspace)> {
-    let settings = record.keyspace.as_ref().filter(|_| !record.dropping)?;
+    let settings =
+        record.keyspace.as_ref().filter(|_| !record.dropping && !was_replaced(record))?;
     let is_replaced = record.replacement.is_some() || record.successor_id != 0;
     let keyspace = Keyspace {
         splits: Splits::from(settings.splits()),

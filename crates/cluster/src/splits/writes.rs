@@ -11,7 +11,7 @@ use holdfast_wire::system::v1::split_record::Cause;
 use holdfast_wire::system::v1::{Cluster, RangeRecord, SplitRecord};
 use holdfast_wire::v1;
 
-use crate::shared::splits::{condemn_child, void};
+use crate::shared::splits::{condemn_child, void, was_replaced};
 use crate::system_range::layout::{self, Records};
 use crate::system_range::store::put_step;
 use crate::system_range::transaction::{Transaction, revision_of};
@@ -149,7 +149,9 @@ pub(super) fn delete_stale(records: &Records, parent: RangeId) -> Option<Transac
         None => {
             let keyspace = range.and_then(|range| records.keyspace_with_id(range.keyspace_id));
             let may_split = keyspace.is_some_and(|(record, keyspace)| {
-                !record.value.dropping && Splits::from(keyspace.splits()).may_split()
+                !record.value.dropping
+                    && !was_replaced(&record.value)
+                    && Splits::from(keyspace.splits()).may_split()
             });
             !may_split || range.is_none_or(|range| range.epoch != known.value.epoch)
         }

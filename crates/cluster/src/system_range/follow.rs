@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 use holdfast_env::lock::Mutex;
@@ -109,11 +108,14 @@ impl Follower {
         name: &str,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let is_known = |map: &ClusterMap| map.keyspace(name).is_ok();
-        self.look_for(layout::keyspace_key(name), is_known, deadline).await
+        let store = self.system_range.store()?;
+        if store.get(layout::keyspace_key(name), deadline).await?.is_none() {
+            return Ok(());
+        }
+        self.reload_if(|map| map.keyspace(name).is_err(), deadline).await
     }
 
-    /// Like [`Self::look_for_keyspace`], for a range.
+    /// Like [`Self::look_for_keyspace`], for a range or the child of a planned split.
     ///
     /// # Errors
     /// As [`Self::look_for_keyspace`].
@@ -122,22 +124,17 @@ impl Follower {
         range: RangeId,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let is_known = |map: &ClusterMap| map.ranges.contains_key(&range);
-        self.look_for(layout::range_key(range), is_known, deadline).await
-    }
-
-    /// Refreshes the copy if range 0 has the record `key`, unless it `is_known` in the copy.
-    async fn look_for(
-        &self,
-        key: Bytes,
-        is_known: impl FnOnce(&ClusterMap) -> bool,
-        deadline: Deadline,
-    ) -> Result<(), ApiError> {
-        let store = self.system_range.store()?;
-        if store.get(key, deadline).await?.is_none() {
+        // A child has no record under its own ID until it is published.
+        let newest = self.system_range.store()?.newest_revision(deadline).await?;
+        let may_lack = |map: &ClusterMap| {
+            map.revision < newest
+                && !map.ranges.contains_key(&range)
+                && map.parent_of(range).is_none()
+        };
+        if !may_lack(&self.map.peek()) {
             return Ok(());
         }
-        self.reload_if(|map| !is_known(map), deadline).await
+        self.reload_if(may_lack, deadline).await
     }
 
     /// Refreshes the copy if range 0 is ahead of it. Cost and errors: as for

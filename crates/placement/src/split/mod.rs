@@ -83,6 +83,17 @@ pub struct Candidate {
     pub is_divergent: bool,
     /// The report of its leader, if that is about the published epoch.
     pub report: Option<Report>,
+    /// Its recent planned splits that did not happen.
+    pub failures: Failures,
+}
+
+/// The planned splits of a range that have ended without a new epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Failures {
+    /// Their number.
+    pub count: u32,
+    /// Whether the pause after the latest one still lasts.
+    pub is_paused: bool,
 }
 
 /// The report of a range's leader. Shares are in thousandths.

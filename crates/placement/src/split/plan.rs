@@ -34,11 +34,11 @@ pub fn plan_splits(
     let mut due = Vec::new();
     for (index, keyspace) in keyspaces.iter().enumerate().filter(|(_, k)| k.splits.may_split()) {
         let causes = causes(view, &surroundings, keyspace, &mut plan.waiting);
-        due.extend(
-            causes
-                .into_iter()
-                .map(|(id, cause)| (cause, Reverse(keyspace.ranges[&id].span.width()), id, index)),
-        );
+        due.extend(causes.into_iter().map(|(id, cause)| {
+            let Candidate { span, failures, .. } = &keyspace.ranges[&id];
+            // Those that keep failing come last: there may be enough of them to fill all slots.
+            (failures.count > 1, cause, Reverse(span.width()), id, index)
+        }));
     }
     due.sort_unstable();
     let count = |keyspace: &Keyspace| {
@@ -49,7 +49,7 @@ pub fn plan_splits(
     // Those without a leader make no progress, and must not hold up the others.
     let active = view.ranges.values().filter(|range| range.is_splitting && range.leader.is_some());
     let slots = SPLITS_AT_ONCE_MAX.saturating_sub(active.count());
-    for (cause, _, id, index) in due {
+    for (_, cause, _, id, index) in due {
         let begun = check(view, &keyspaces[index], id).and_then(|range| {
             if counts[index] >= RANGES_AFTER_SPLITS_MAX as usize {
                 Err(SplitWait::TooManyRanges)
@@ -140,7 +140,7 @@ fn check<'a>(
     keyspace: &Keyspace,
     id: RangeId,
 ) -> Result<&'a Range, SplitWait> {
-    let Candidate { span, is_unfilled, is_divergent, report, .. } = &keyspace.ranges[&id];
+    let Candidate { span, is_unfilled, is_divergent, report, failures, .. } = &keyspace.ranges[&id];
     let unless = |is_in_the_way: bool, wait| if is_in_the_way { Err(wait) } else { Ok(()) };
     unless(span.halves().is_none(), SplitWait::TooNarrow)?;
     unless(keyspace.is_unsettled, SplitWait::KeyspaceIsUnsettled)?;
@@ -162,6 +162,7 @@ fn check<'a>(
         return Err(SplitWait::Behind(*node));
     }
     unless(report.loose_attachments > 0, SplitWait::LooseAttachments(report.loose_attachments))?;
+    unless(failures.is_paused, SplitWait::Failed(failures.count))?;
     Ok(range)
 }
 

@@ -39,6 +39,8 @@ pub enum SplitWait {
         /// The bytes that it has.
         free_bytes: u64,
     },
+    /// This many planned splits in a row have not happened, and the next one waits for a pause.
+    Failed(u32),
     /// As many splits are in progress as may be.
     Queued,
 }
@@ -75,6 +77,11 @@ impl fmt::Display for SplitWait {
                  split and the unfinished ones; free up disk space or add a node",
                 free_bytes / 1_000_000,
                 needed_bytes / 1_000_000
+            ),
+            Self::Failed(1) => "its last split was cancelled; retrying in a few seconds",
+            Self::Failed(count) => &format!(
+                "its last {count} splits were cancelled; retrying within 10 minutes; see the log \
+                 of its leader for the reason"
             ),
             Self::Queued => "queued behind the splits of other ranges",
         };

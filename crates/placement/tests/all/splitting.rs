@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use holdfast_model::{LogIndex, NodeId, RangeEpoch, RangeId, Span, Splits};
 use holdfast_placement::split::{
-    Candidate, FENCE_AFTER, Keyspace, Parent, ParentStep, Report, SPLITS_AT_ONCE_MAX, SplitCause,
-    SplitPlan, SplitWait, may_publish, parent_step, plan_splits,
+    Candidate, FENCE_AFTER, Failures, Keyspace, Parent, ParentStep, Report, SPLITS_AT_ONCE_MAX,
+    SplitCause, SplitPlan, SplitWait, may_publish, parent_step, plan_splits,
 };
 use holdfast_placement::{
     CannotMove, Cause, DEAD_AFTER_DEFAULT, Decision, Node, Reason, manual_move, plan_moves,
@@ -101,7 +101,15 @@ impl World {
 
 fn candidate(span: Span, stored_bytes: u64) -> Candidate {
     let report = Some(Report { stored_bytes, upper_keys_milli: Some(500), ..Report::default() });
-    Candidate { span, is_requested: false, is_unfilled: false, is_divergent: false, report }
+    let failures = Failures::default();
+    Candidate {
+        span,
+        is_requested: false,
+        is_unfilled: false,
+        is_divergent: false,
+        report,
+        failures,
+    }
 }
 
 /// Lets a cluster with one range of `bytes` grow from three to `nodes`. `seed` decides the sizes of
@@ -283,6 +291,23 @@ fn split_waits_until_its_range_is_healthy_and_calm() {
         world.cluster.write(&[decision]);
     });
     assert_eq!(moving, SplitWait::Moving);
+}
+
+#[test]
+fn range_whose_splits_keep_failing_pauses_and_then_comes_last() {
+    let mut world = World::new(Splits::Auto, 40 * GIB);
+    world.split(FIRST, 500);
+    world.rewrite();
+    world.first().is_requested = true;
+    let mut plan = |count, is_paused| {
+        world.first().failures = Failures { count, is_paused };
+        world.plan()
+    };
+    let (manual, automatic) = ((FIRST, SplitCause::Manual), (RangeId(2), SplitCause::Size));
+    let waiting = [(FIRST, SplitWait::Failed(1))].into();
+    assert_eq!(plan(1, true), SplitPlan { splits: vec![automatic], waiting });
+    assert_eq!(plan(1, false).splits, [manual, automatic]);
+    assert_eq!(plan(2, false).splits, [automatic, manual]);
 }
 
 #[test]

@@ -1,0 +1,68 @@
+//! The planner's memory of planned splits that did not happen, and the pauses that follow them.
+//!
+//! It is derived from the copy of range 0 and is not stored. A node that has just started may plan
+//! such a split early.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use holdfast_model::RangeId;
+use holdfast_placement::split::Failures;
+
+use crate::system_range::layout::Records;
+
+/// The pause after the first failure, which is usually a move that has overtaken the split.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The longest pause. Failures are forgotten this long after their pause has ended.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// A planned split as it was last seen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Attempt {
+    epoch: u64,
+    child: u64,
+}
+
+/// The failures of one range at one epoch.
+#[derive(Debug)]
+struct Series {
+    epoch: u64,
+    count: u32,
+    paused_until: Duration,
+}
+
+/// The planned and the failed splits, by parent.
+#[derive(Debug, Default)]
+pub(super) struct FailedSplits {
+    planned: BTreeMap<RangeId, Attempt>,
+    failed: BTreeMap<RangeId, Series>,
+}
+
+impl FailedSplits {
+    /// Notes the planned splits that have ended without a new epoch since the last call.
+    pub(super) fn observe(&mut self, records: &Records, now: Duration) {
+        let is_at = |id, epoch| records.published(id).is_some_and(|range| range.epoch == epoch);
+        self.failed.retain(|id, one| is_at(*id, one.epoch) && now < one.paused_until + PAUSE_MAX);
+        let planned = records.splits.iter().filter_map(|(id, known)| {
+            let child = known.value.child.as_ref()?.id;
+            Some((*id, Attempt { epoch: known.value.epoch, child }))
+        });
+        for (id, attempt) in std::mem::replace(&mut self.planned, planned.collect()) {
+            if self.planned.get(&id) != Some(&attempt) && is_at(id, attempt.epoch) {
+                let before = self.failed.get(&id).map_or(0, |series| series.count);
+                let pause = PAUSE_MIN.saturating_mul(2_u32.saturating_pow(before)).min(PAUSE_MAX);
+                let (epoch, count) = (attempt.epoch, before.saturating_add(1));
+                self.failed.insert(id, Series { epoch, count, paused_until: now + pause });
+            }
+        }
+    }
+
+    /// Returns the failures of the ranges that have any.
+    pub(super) fn by_range(&self, now: Duration) -> BTreeMap<RangeId, Failures> {
+        let failures = |series: &Series| Failures {
+            count: series.count,
+            is_paused: now < series.paused_until,
+        };
+        self.failed.iter().map(|(id, series)| (*id, failures(series))).collect()
+    }
+}
