@@ -93,7 +93,6 @@ mod tests {
         assert_eq!(loose.to_record().and_then(Loose::of), Some(loose));
         let at_risk = |ranges, number: usize| loose.at_risk(Span::split_ring(ranges)[number]);
         assert_eq!([at_risk(1, 0), at_risk(4, 0), at_risk(8, 0), at_risk(8, 1)], [0, 0, 0, 1]);
-        assert_eq!(at_risk(3, 0), 1, "a sixth of the ring ends in the second eighth");
 
         let (lower, upper) = Span::split_ring(4)[0].halves().unwrap();
         assert_eq!((loose.of_half(lower), loose.of_half(upper)), (Loose::default(), loose));

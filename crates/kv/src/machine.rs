@@ -285,7 +285,7 @@ impl StateMachine {
     /// accepted; `None` if it will be refused, or is no split.
     ///
     /// Changes nothing, and returns the same on every replica. Nothing else may be applied before
-    /// `entry`. Cost: memory only, except for one seek if the span is not aligned to 2^32.
+    /// `entry`. Cost: memory only.
     ///
     /// # Errors
     /// As [`StateMachine::prepare`].

@@ -607,10 +607,10 @@ impl<'a> Working<'a> {
             found.as_ref().map_or(true, |(key, _)| !self.is_cleared(family, key))
         };
         merge(stored.filter(is_left), overlay, |key, found| {
-            let is_skipped = !is_owned(self.span, family, &key)
-                && !(family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED));
+            let is_visited = is_owned(self.span, family, &key)
+                || family == Family::Expiry && defect!(FOREIGN_ENTRY_COUNTED);
             match found {
-                _ if is_skipped => Ok(Visit::On),
+                _ if !is_visited => Ok(Visit::On),
                 Merged::Stored(record) => visit(key, record.value),
                 Merged::Overlaid(value) => visit(key, value),
             }

@@ -93,46 +93,23 @@ impl Applier<'_> {
         let Some((lower, upper)) = config.span.halves() else {
             return refused(SplitObstacle::TooNarrow);
         };
-        match self.work.loose.at_risk(config.span) + self.parted_at(upper.start)? {
+        match self.work.loose.at_risk(config.span) {
             0 => Ok((lower, upper)),
             count => refused(SplitObstacle::LooseAttachments { count }),
         }
     }
 
-    /// Returns the number of attachments that share the upper 32 bits with their lease, and yet
-    /// lie beyond `border`. That needs a keyspace whose initial ranges were not a power of two.
-    fn parted_at(&self, border: u64) -> Result<u64> {
-        let (first, last) = (LeaseId::new(border, 0), LeaseId::new(border, u32::MAX));
-        let mut count = 0;
-        if first.position() != border {
-            self.visit_attachments(first, last, |_, at| {
-                count += u64::from((border..=last.0).contains(&at));
-            })?;
-        }
-        Ok(count)
-    }
-
     /// Counts all loose attachments. Cost: reads every lease and attachment of the range.
     pub(super) fn scan_loose(&self) -> Result<Loose> {
         let mut loose = Loose::default();
-        self.visit_attachments(LeaseId(0), LeaseId(u64::MAX), |id, at| loose.count(id, at, 1))?;
-        Ok(loose)
-    }
-
-    /// Visits the attachments of the leases from `first` to `last`, with their positions.
-    fn visit_attachments(
-        &self,
-        first: LeaseId,
-        last: LeaseId,
-        mut visit: impl FnMut(LeaseId, u64),
-    ) -> Result<()> {
-        let interval = (lease_key(first), attachments_of(last).1);
-        self.work.visit_records(Family::Lease, interval, |key, _| {
+        let all = (lease_key(LeaseId(0)), attachments_of(LeaseId(u64::MAX)).1);
+        self.work.visit_records(Family::Lease, all, |key, _| {
             if let (id, true) = lease_from_key(&key)? {
-                visit(id, position(attachment_from_key(&key)?.name()));
+                loose.count(id, position(attachment_from_key(&key)?.name()), 1);
             }
             Ok(Visit::On)
-        })
+        })?;
+        Ok(loose)
     }
 
     /// Adds `change` to the loose attachments, if `attachment` is one and they are counted.

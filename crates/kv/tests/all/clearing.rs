@@ -184,11 +184,12 @@ fn engine_is_told_of_the_span_again_after_a_power_cut_before_or_after_it_is_dura
     assert_eq!(world.reader().state_hash().expect("hash"), hash);
     // Without the flush the durable state does not contain the new span, so no key may be dropped.
     let world = halved(false);
-    run_jobs(&world.machine);
     assert_eq!(live(&world, Family::Data), 600);
     assert_eq!(live_after_crash(&world), 600);
     let world = world.after_power_cut(1);
-    world.flush();
+    // The engine flushes the new span by itself, and drops keys only then.
+    run_jobs(&world.machine);
+    assert_eq!(world.machine.durable_applied(), world.machine.applied());
     assert_eq!(live(&world, Family::Data), kept);
     assert_eq!(world.reader().state_hash().expect("hash"), hash);
 }

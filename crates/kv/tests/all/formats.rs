@@ -10,9 +10,10 @@ use holdfast_env::real::RealDisk;
 use holdfast_kv::command::*;
 use holdfast_kv::{AuthAnswer, BackupPart, BackupRequest, Kind, Operation, Outcome};
 use holdfast_lsm::Family;
-use holdfast_model::{ClientId, History, Span};
+use holdfast_model::{ClientId, History, LeaseId, RangeEpoch, Span};
 use prost::Message;
 
+use crate::splits::{keys_in, plan, range_with, split, splittable};
 use crate::world::{World, configure};
 
 fn golden(name: &str) -> PathBuf {
@@ -359,6 +360,29 @@ fn the_records_of_backups_keep_their_bytes() {
         lines.push(format!("Saved {} = {}\n", name.escape_ascii(), hex(&content)));
     }
     compare("backup-v1.txt", &lines.concat());
+}
+
+#[test]
+fn commands_and_records_of_splits_keep_their_bytes() {
+    let mut parent = range_with(Span::ALL);
+    let planned = Split { planned_on: 4, ..plan(&parent, 2) };
+    let at_epoch = Command::single(Operation::Noop(())).planned_for(RangeEpoch(3));
+    let mut lines = vec![
+        format!("split {}\n", hex(&Envelope::pack_split(1_234, Some(-7), &planned))),
+        format!("configure {}\n", hex(&Command::single(splittable(Span::ALL)).to_bytes())),
+        format!("planned {}\n", hex(&at_epoch.to_bytes())),
+    ];
+    parent.one(SessionOpen { client: ClientId(5).to_bytes().to_vec().into() });
+    let eighth = Span::split_ring(8)[5];
+    let (key, lease) = (keys_in(eighth).next().expect("a key"), LeaseId::new(eighth.start, 1).0);
+    parent.one(LeaseGrant::new(lease, 60_000));
+    parent.one(Put { key: key.into(), lease, ..Put::default() });
+    // This range is both a child and a parent.
+    let mut child = split(&mut parent, 2);
+    split(&mut child, 3);
+    lines.extend([Family::Session, Family::Meta].map(|family| records(&child, family)).concat());
+    lines.push(format!("hash {:016x}\n", child.reader().state_hash().expect("hash")));
+    compare("splits-v3.txt", &lines.concat());
 }
 
 fn records(world: &World, family: Family) -> Vec<String> {

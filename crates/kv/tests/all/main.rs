@@ -20,6 +20,7 @@ mod readers;
 mod recovery;
 mod script;
 mod scripts;
+mod splits;
 mod stream;
 mod users;
 mod world;

@@ -506,7 +506,7 @@ fn a_repeat_whose_answer_needs_an_older_version_is_long() {
         let command = Command {
             session: Some(SessionTag { client: client.clone(), watermark: 0 }),
             items: vec![Item { seq: 1, operation: Some(operation) }],
-            user: None,
+            ..Command::default()
         };
         for expected in [false, is_long] {
             let envelope = world.envelope(vec![command.clone()]);

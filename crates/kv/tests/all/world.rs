@@ -167,7 +167,23 @@ fn open_in(disk: &SimDisk, options: EngineOptions, shared: SharedOptions) -> Sta
     open_sharing(disk, options, shared)
 }
 
+/// Opens a state machine in another directory, beside the usual one.
+pub fn open_at(disk: &SimDisk, directory: &Path, seed: u64) -> StateMachine {
+    let shared = Arc::new(Shared::new(SharedOptions::default()).expect("options"));
+    shared.allow_summaries();
+    open_engine(disk, (directory, seed), EngineOptions::default(), shared)
+}
+
 fn open_sharing(disk: &SimDisk, options: EngineOptions, shared: Arc<Shared>) -> StateMachine {
+    open_engine(disk, (Path::new("/r1"), 1), options, shared)
+}
+
+fn open_engine(
+    disk: &SimDisk,
+    (directory, seed): (&Path, u64),
+    options: EngineOptions,
+    shared: Arc<Shared>,
+) -> StateMachine {
     let options = EngineOptions {
         expires_at: Some(ExpiresAt(record_expires_at_ms)),
         head_bytes: Some(HeadBytes(record_head_bytes)),
@@ -175,8 +191,8 @@ fn open_sharing(disk: &SimDisk, options: EngineOptions, shared: Arc<Shared>) -> 
     };
     let engine = Engine::open(
         Arc::new(disk.clone()),
-        Arc::new(SimEntropy::new(1)),
-        Path::new("/r1"),
+        Arc::new(SimEntropy::new(seed)),
+        directory,
         shared,
         Arc::new(|| u64::MAX),
         options,

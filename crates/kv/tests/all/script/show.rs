@@ -68,6 +68,7 @@ pub fn outcome(outcome: &Outcome) -> String {
         Outcome::Alarms(alarms) => format!("alarms {alarms:?}"),
         Outcome::EtcdAuth(answer) => format!("users: {}", users(answer)),
         Outcome::Configured(config) => format!("configured {} epoch {}", config.span, config.epoch),
+        Outcome::Split { epoch } => format!("split at epoch {epoch}"),
         Outcome::Marked { revision, clock_ms, .. } => format!("marked {revision} at {clock_ms}"),
         Outcome::Filled { suspended, cursor, revision, is_empty, .. } => {
             filled(*suspended, cursor, revision.0, *is_empty)
