@@ -1,6 +1,6 @@
 //! Errors of watches.
 
-use holdfast_model::Revision;
+use holdfast_model::{RangeEpoch, Revision};
 
 /// A watch could not begin or go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,6 +26,13 @@ pub enum WatchError {
     /// The range is suspended. Once it serves again, a watch can resume unless it was advanced.
     #[error("range is suspended")]
     Suspended,
+    /// The range no longer has the span for which the watch began. Resume in each half at the same
+    /// revision.
+    #[error("range has split and is now at epoch {epoch}")]
+    Split {
+        /// The range's current epoch.
+        epoch: RangeEpoch,
+    },
     /// The replica is stopping or has stopped; resume elsewhere.
     #[error("replica has stopped")]
     Stopped,

@@ -338,8 +338,7 @@ impl ReplicaHistory {
         if since.0 + 1 < oldest.0 && !holdfast_env::defect!(WATCH_LOSES_COMPACTED) {
             return Err(WatchError::Compacted { oldest });
         }
-        let epoch = reader.range_config().map_or(RangeEpoch(0), |config| config.epoch);
-        Ok(self.shared.find(self.owner, epoch, since))
+        Ok(self.shared.find(self.owner, epoch_of(reader), since))
     }
 
     /// Reads a part of the history after `since`.
@@ -354,7 +353,7 @@ impl ReplicaHistory {
         let shared = self.shared.clone();
         let owner = self.owner;
         let read = move || {
-            let epoch = reader.range_config().map_or(RangeEpoch(0), |config| config.epoch);
+            let epoch = epoch_of(&reader);
             let upto = reader.point().revision;
             let page = reader.changes(since, upto, shared.part_bytes_max(), false)?;
             let part = Arc::new(HistoryPart::new(owner, epoch, since, page));
@@ -366,6 +365,9 @@ impl ReplicaHistory {
             Ok(Ok(part)) => Ok(part),
             Ok(Err(holdfast_kv::Error::Compacted { oldest })) => {
                 Err(WatchError::Compacted { oldest })
+            }
+            Ok(Err(holdfast_kv::Error::WrongSpan { epoch })) if epoch.0 != 0 => {
+                Err(WatchError::Split { epoch })
             }
             Ok(Err(error)) => {
                 tracing::warn!(range, %error, "cannot read the range's history for a watch");
@@ -381,6 +383,11 @@ impl ReplicaHistory {
             }
         }
     }
+}
+
+/// Returns the epoch at which a watch reads. A part of a later one lacks half of its events.
+fn epoch_of(reader: &Reader) -> RangeEpoch {
+    reader.planned_epoch().unwrap_or_default()
 }
 
 impl Drop for ReplicaHistory {

@@ -7,6 +7,7 @@
 //! * A watch gets each revision that it wants once, whole and in order, or an item that ends it.
 //! * All watches of a replica together hold a bounded number of bytes, and one revision for each
 //!   watch that has nothing else to deliver.
+//! * A watch covers one span: it delivers no revision in part because its range has split.
 //! * A watch that is not polled, because its client does not read, holds up no other one.
 
 mod error;

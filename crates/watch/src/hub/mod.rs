@@ -245,6 +245,19 @@ impl Hub {
         state.lock_waiters = LockWaiters::default();
     }
 
+    /// Ends the watches and the waits for locks that began before the split at `point`. Call it
+    /// after the split was applied.
+    ///
+    /// A watch first delivers what it has in memory, and then ends with [`WatchError::Split`] at a
+    /// revision from which both halves can resume. A caller that waits for a lock looks at its
+    /// state again, and so learns whether the lock has left the range.
+    pub fn split(&self, point: ReadPoint) {
+        // Each watch compares the range's epoch with its own before it continues. So it also
+        // notices a split that came with a snapshot.
+        self.jumped(point);
+        self.history.forget();
+    }
+
     /// Ends all watches.
     pub fn stop(&self) {
         let point = {

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use holdfast_env::defect;
 use holdfast_kv::{Reader, RevisionEvents};
-use holdfast_model::Revision;
+use holdfast_model::{RangeEpoch, Revision};
 use holdfast_runtime::{BoxFuture, Pool};
 use tokio::sync::mpsc;
 
@@ -56,6 +56,7 @@ struct LiveFeed {
 #[derive(Clone)]
 struct Source {
     history: Arc<ReplicaHistory>,
+    /// Fails every read once the range has split.
     reader: Reader,
     pool: Pool,
     filter: Arc<WatchFilter>,
@@ -85,13 +86,19 @@ pub struct WatchStream {
 }
 
 impl Hub {
-    /// Begins a watch.
+    /// Begins a watch on the span that the range has now, or at the epoch for which `reader` is
+    /// [planned](Reader::planned_for).
+    ///
+    /// # Errors
+    /// [`WatchError::Split`] if the range is at another epoch, or has lost the watched key in a
+    /// split. The others as described there.
     pub fn watch(
         self: &Arc<Self>,
         reader: Reader,
         pool: Pool,
         filter: WatchFilter,
     ) -> Result<WatchStream, WatchError> {
+        let reader = for_one_span(&reader, &filter)?;
         let mut state = self.state.lock();
         if state.stopped {
             return Err(WatchError::Stopped);
@@ -188,7 +195,35 @@ impl Hub {
     }
 }
 
+/// Returns a reader for the epoch at which a watch begins.
+fn for_one_span(reader: &Reader, filter: &WatchFilter) -> Result<Reader, WatchError> {
+    let config = reader.range_config();
+    // While a snapshot is installed the epoch is unknown. If it is higher, the watch ends at once.
+    let current = config.map_or(RangeEpoch(1), |config| config.epoch);
+    if let (Some(config), Some(key)) = (config, filter.single_key())
+        && current > RangeEpoch(1)
+        && !config.owns(key)
+    {
+        return Err(WatchError::Split { epoch: current });
+    }
+    let reader = reader.planned_for(reader.planned_epoch().unwrap_or(current));
+    check_epoch(&reader).map(|()| reader)
+}
+
+/// Fails if the range is at another epoch than the one that `reader` is planned for.
+fn check_epoch(reader: &Reader) -> Result<(), WatchError> {
+    match reader.range_config().map(|config| config.epoch) {
+        Some(epoch) if Some(epoch) != reader.planned_epoch() => Err(WatchError::Split { epoch }),
+        _ => Ok(()),
+    }
+}
+
 impl WatchStream {
+    /// Returns the epoch of the span that the watch covers.
+    pub fn epoch(&self) -> RangeEpoch {
+        self.source.reader.planned_epoch().unwrap_or_default()
+    }
+
     /// Returns the next item; `None` after a [`HubItem::Canceled`]. Cancel safe: the next call
     /// goes on with what this one reads.
     pub async fn next(&mut self) -> Option<HubItem> {
@@ -322,6 +357,8 @@ impl WatchStream {
     /// Ends the watch, and returns its last item.
     fn end(&mut self, reason: WatchError) -> HubItem {
         self.ended = true;
+        // After a split every read fails, and each half has a history of its own.
+        let reason = check_epoch(&self.source.reader).err().unwrap_or(reason);
         HubItem::Canceled { resume: self.next, reason }
     }
 
@@ -331,7 +368,8 @@ impl WatchStream {
             self.progress = false;
             self.mode = Mode::Live(feed);
         }
-        // Only now: a suspension that this misses has yet to end live delivery.
+        // Only now: a split or a suspension that this misses has yet to end live delivery.
+        check_epoch(&self.source.reader)?;
         if self.source.reader.is_suspended() {
             return Err(WatchError::Suspended);
         }
