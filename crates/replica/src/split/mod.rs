@@ -121,6 +121,10 @@ impl Replica {
             return Ok(());
         }
         inner.check_published()?;
+        // The seed needs a flush, and the range could not apply deletions while it waits for one.
+        if self.refuses_growth() || inner.journal.is_disk_full() {
+            return Err(refused("the range is out of disk space"));
+        }
         if !defect!(SPLIT_IGNORES_MEMBERS) {
             self.check_members(&split, planned_on)?;
         }

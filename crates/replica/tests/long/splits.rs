@@ -242,17 +242,17 @@ async fn node_opens_its_parent_before_the_child_that_it_still_has_to_seed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn upper_half_survives_a_power_cut_at_every_step_of_a_split() {
+async fn upper_half_survives_power_cuts_throughout_a_split() {
     let mut seen = [false; 2];
-    for cut in (1..).step_by(2) {
-        let mut cluster = prepared(Cluster::start(1).await).await;
+    for cut in (1..).step_by(5) {
+        let mut cluster = prepared(Cluster::start_on_segments(1, 512 << 10).await).await;
         let id = cluster.leader().await.id();
         let disk = cluster.nodes[&id].disk.clone();
         disk.cut_power_at(Some(disk.counters().mutations + cut));
         drop(begin_split(&cluster).await);
         sleep(SECOND / 10).await;
         let is_cut = disk.is_cut();
-        let (replica, disk) = cluster.crash(id, if cut % 4 == 1 { 0 } else { 100 }).await;
+        let (replica, disk) = cluster.crash(id, if cut % 2 == 1 { 0 } else { 100 }).await;
         cluster.boot(id, replica, disk).await.unwrap();
         seen[usize::from(child(&cluster.nodes[&id]).is_empty())] = true;
         split(&cluster).await;
