@@ -70,9 +70,11 @@ impl Registry {
         state.unreadable.clone()
     }
 
-    /// Transfers the leadership of the replicas that have needed a bad sector.
+    /// Transfers the leadership of the replicas that have needed a bad sector, or cannot seed the
+    /// child of their split.
     pub(super) fn relieve_hindered_leaders(&self) {
-        let hindered = std::mem::take(&mut self.inner.store.sectors.0.lock().hindered);
+        let mut hindered = std::mem::take(&mut self.inner.store.sectors.0.lock().hindered);
+        hindered.extend(self.stuck_parents());
         let all = self.hosted();
         for hosted in hindered.iter().filter_map(|group| all.get(&group.range)) {
             let Some(to) = self.next_voter(hosted).filter(|_| hosted.leads()) else { continue };
@@ -86,7 +88,7 @@ impl Registry {
             let replica = hosted.replica.clone();
             holdfast_runtime::spawn(async move {
                 if let Err(error) = replica.transfer_leader(Some(to)).await {
-                    tracing::debug!(%error, "a leader with a bad sector has found no successor");
+                    tracing::debug!(%error, "a hindered leader has found no successor");
                 }
             });
         }

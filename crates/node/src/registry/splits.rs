@@ -45,9 +45,7 @@ impl Relatives for Family {
 
     fn has_empty_child(&self, parent: GroupId) -> bool {
         let Some(registry) = self.registry() else { return false };
-        let mut children = registry.inner.empty_children.lock();
-        children.retain(|child, _| registry.has_empty_log(*child));
-        children.values().any(|of| *of == parent) && !defect!(CLOSED_CHILD_SKIPPED)
+        registry.parents_of_empty_children().contains(&parent) && !defect!(CLOSED_CHILD_SKIPPED)
     }
 
     fn expects_seed(&self, child: GroupId) -> bool {
@@ -80,6 +78,21 @@ impl Registry {
         join_all(parents.iter().map(|parent| parent.replica.flush_ahead())).await;
     }
 
+    /// Returns the leaders that apply nothing while their child is empty. Their followers may have
+    /// passed the split.
+    pub(super) fn stuck_parents(&self) -> Vec<GroupId> {
+        let is_stuck = |parent: &GroupId| {
+            self.running(*parent).is_some_and(|hosted| hosted.replica.is_commit_stalled())
+        };
+        self.parents_of_empty_children().into_iter().filter(is_stuck).collect()
+    }
+
+    fn parents_of_empty_children(&self) -> Vec<GroupId> {
+        let mut children = self.inner.empty_children.lock();
+        children.retain(|child, _| self.has_empty_log(*child));
+        children.values().copied().collect()
+    }
+
     /// Whether the journal has a log for `group`, and nothing in it.
     fn has_empty_log(&self, group: GroupId) -> bool {
         let journal = self.journal();
@@ -87,11 +100,11 @@ impl Registry {
     }
 
     /// Whether a child may have no data, and may still run. Needs no lock: once false, it stays so.
+    /// A child that has only failed in this process counts, since it runs again after a restart.
     fn needs_seed(&self, child: GroupId) -> bool {
         let is_reseeded = defect!(SEEDED_TWICE) && self.running(child).is_some();
         (self.has_empty_log(child) || is_reseeded)
             && self.highest_removed(child.range) < Some(child.replica)
-            && !self.inner.retired.lock().contains_key(&child)
     }
 
     async fn seed(&self, seeding: Seeding) -> Result<(), Error> {
@@ -107,7 +120,8 @@ impl Registry {
         if !self.needs_seed(child) {
             return Ok(());
         }
-        let Some(hosted) = self.running(child) else {
+        // One that has failed is about to be taken out, and must not be started again.
+        let Some(hosted) = self.running(child).filter(|one| one.replica.failure().is_none()) else {
             let closed = Error::Timeout("the new replica is not open yet");
             return if defect!(CLOSED_CHILD_SKIPPED) { Ok(()) } else { Err(closed) };
         };

@@ -22,6 +22,7 @@ mod renewals;
 mod sessions;
 mod sleep;
 mod snapshots;
+mod split_watches;
 mod splits;
 mod stalls;
 mod timers;
