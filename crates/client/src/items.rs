@@ -134,7 +134,7 @@ impl Client {
     fn by_range(&self, open: Vec<Open>) -> Vec<Request<Unwritten>> {
         self.inner.cache.finish_installing();
         let routes = self.inner.cache.routes();
-        let mut parts: BTreeMap<Option<RangeId>, (Option<Arc<Range>>, Vec<Open>)> = BTreeMap::new();
+        let mut parts: BTreeMap<Option<RangeId>, (_, Vec<Open>)> = BTreeMap::new();
         for one in open {
             let range = routes.range_at(&self.keyspace, place_of(&one.item)).ok();
             let part = parts.entry(range.map(|range| range.id()));

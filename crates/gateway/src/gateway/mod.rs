@@ -73,7 +73,7 @@ pub(crate) struct Shared {
     disk: Arc<DiskReader>,
     memory: Arc<AnswerMemory>,
     timer: Arc<RequestTimer>,
-    hot_keys: Arc<HotKeyCounter>,
+    pub hot_keys: Arc<HotKeyCounter>,
     arrivals: Arrivals,
     /// The places of the counts of keys that are in progress.
     counts: Arc<Semaphore>,

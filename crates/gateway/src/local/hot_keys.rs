@@ -12,7 +12,7 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
 use holdfast_kv::command::{EtcdOperation, EtcdTxn, Txn, TxnOperation};
 use holdfast_kv::{EtcdResult, TxnResult};
-use holdfast_model::RangeId;
+use holdfast_model::{RangeId, Span};
 use holdfast_wire::v1;
 
 use crate::api::{ApiError, ReadLevel};
@@ -108,6 +108,17 @@ impl HotKeyCounter {
         let (keys, ranges) = hot_keys.report(now);
         let minutes = if with_history { hot_keys.minutes(now) } else { Vec::new() };
         v1::HotKeysResponse { keys, ranges, minutes, ..v1::HotKeysResponse::default() }
+    }
+}
+
+impl crate::api::Gateway {
+    /// Returns a view of the requests that the ranges with the given spans have served here in the
+    /// last minute: their number in a sample, and the share of the upper half in thousandths.
+    pub fn range_requests(
+        &self,
+    ) -> impl Fn(&BTreeMap<RangeId, Span>) -> BTreeMap<RangeId, (u64, Option<u32>)> + use<> {
+        let counter = self.shared.hot_keys.clone();
+        move |spans| counter.counts.lock().requests(counter.clock.monotonic(), spans)
     }
 }
 

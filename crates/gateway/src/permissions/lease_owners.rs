@@ -33,6 +33,9 @@ impl Authorizer {
         deadline: Deadline,
     ) -> Result<(), ApiError> {
         for (id, keys) in Attached::of(operation).0 {
+            if is_foreign(reader, id) {
+                continue;
+            }
             let read = move |reader: &kv::Reader| reader.lease_owner(id);
             let owner = self.disk.read_disk(Effort::Lookup, deadline, reader, read).await?;
             let owner = std::str::from_utf8(&owner).unwrap_or_default();
@@ -49,6 +52,12 @@ impl Authorizer {
         }
         Ok(())
     }
+}
+
+/// Whether a lease belongs to another range. It needs no permission here, since this range refuses
+/// every use of it, and reading it would be mistaken for a split.
+pub(super) fn is_foreign(reader: &kv::Reader, lease: LeaseId) -> bool {
+    reader.range_config().is_some_and(|config| !config.span.contains(lease.position()))
 }
 
 /// The keys that an operation may attach to leases, in any branch. Validation bounds its depth.

@@ -28,6 +28,7 @@ use holdfast_runtime::Deadline;
 use tokio::sync::watch::Receiver;
 
 use super::Authorizer;
+use super::lease_owners::is_foreign;
 use crate::api::{ApiError, RequiredRole};
 use crate::auth::{Access, Identity, Keys, Verb};
 use crate::disk::{Effort, engine_error};
@@ -327,7 +328,7 @@ impl Authorizer {
         if caller.may_all(access)? {
             return Ok(());
         }
-        for id in leases {
+        for id in leases.into_iter().filter(|id| !is_foreign(reader, *id)) {
             let mut after = Bytes::new();
             loop {
                 let from = after.clone();
