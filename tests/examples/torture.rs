@@ -1,7 +1,7 @@
 //! Tests real processes from the command line; the last line is a summary.
 //!
 //! ```text
-//! torture run [--minutes 10] [--seconds 90] [--events 0] [--seed 1000] [--only kind,…]
+//! torture run [--minutes 10] [--seconds 90] [--events 0] [--seed 2000] [--only kind,…]
 //!             [--with kind,…] [--stand 4] [--strikes 2]
 //!             [--sdk python|go [--defect repeat-increment|drop-event|hide-loss]]
 //! torture availability [--events 30] [--only kill,pause,isolate,transfer,stop]
@@ -27,7 +27,7 @@ use holdfast_tests::nemesis::Kind;
 use holdfast_tests::punctuality;
 use holdfast_tests::runner::{self, Flags};
 use holdfast_tests::sdk::{self, Defect, Language, Sdk};
-use holdfast_tests::torture::{SIZED_FROM, Torture, upgrade};
+use holdfast_tests::torture::{SPLITS_FROM, Torture, upgrade};
 use holdfast_tests::trials::{self, Event, Trial};
 
 const COMMANDS: &str = "run, availability, leases, abuse, upgrade or judge?";
@@ -52,7 +52,7 @@ async fn torture(rest: &[String]) -> Result<bool> {
     let flags = Flags::parse(rest, &[&known[..], &["sdk", "defect"]].concat())?;
     let minutes = flags.number("minutes", 10)?;
     let torture = Torture {
-        seed: flags.number("seed", SIZED_FROM)?,
+        seed: flags.number("seed", SPLITS_FROM)?,
         time: Duration::from_secs(flags.number("seconds", minutes * 60)?),
         events: usize::try_from(flags.number("events", 0)?)?,
         kinds: flags.named("only", &Kind::ALL)?,

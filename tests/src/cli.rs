@@ -20,6 +20,8 @@ pub struct Cli {
     endpoints: String,
     /// The token or API key that commands present.
     token: Option<String>,
+    /// The binary, if it is not the one that was built with this test.
+    program: Option<PathBuf>,
 }
 
 /// The output and exit code of a program.
@@ -176,13 +178,19 @@ fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<Vec<u8>> {
 impl Cli {
     /// Returns a client for the nodes at `endpoints`.
     pub fn new(endpoints: &[String]) -> Self {
-        Self { endpoints: endpoints.join(","), token: None }
+        Self { endpoints: endpoints.join(","), token: None, program: None }
     }
 
     /// Returns a client for the same nodes that presents a token or an API key.
     #[must_use]
     pub fn with_token(&self, token: &str) -> Self {
-        Self { endpoints: self.endpoints.clone(), token: Some(token.to_owned()) }
+        Self { token: Some(token.to_owned()), ..self.clone() }
+    }
+
+    /// Returns a client for the same nodes that runs `program`, another version of `holdfast`.
+    #[must_use]
+    pub fn with_program(&self, program: impl Into<PathBuf>) -> Self {
+        Self { program: Some(program.into()), ..self.clone() }
     }
 
     /// Exchanges the password of `user` for a token.
@@ -196,7 +204,7 @@ impl Cli {
 
     /// Returns the command `holdfast ARGUMENTS…`.
     pub fn command<A: AsRef<str>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
-        let mut command = Command::new(binary("holdfast"));
+        let mut command = Command::new(self.program.clone().unwrap_or_else(|| binary("holdfast")));
         command.env("HOLDFAST_ENDPOINTS", &self.endpoints);
         command.envs(self.token.iter().map(|token| ("HOLDFAST_TOKEN", token)));
         // `load` stores its progress here, so that nothing outside `target/` is written.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use holdfast_client::{Client, Environment};
+use holdfast_client::{Client, Environment, Splits};
 use holdfast_runtime::net::Net;
 use holdfast_wire::v1;
 
@@ -43,17 +43,28 @@ pub struct Options {
     has_volume: bool,
     kept: Option<PathBuf>,
     program: Option<PathBuf>,
+    splits: Option<Splits>,
 }
 
 impl Options {
-    /// Returns options for this many nodes that form one cluster.
+    /// Returns options for this many nodes that form one cluster. Its keyspace `default` has eight
+    /// ranges that never split.
     pub fn nodes(nodes: usize) -> Self {
         Self { nodes, ..Self::default() }
     }
 
-    /// Returns options for one node, started with `--single`.
+    /// Returns options for one node, started with `--single`. Its keyspace `default` has one range
+    /// that splits automatically.
     pub fn single() -> Self {
         Self { nodes: 1, is_single: true, ..Self::default() }
+    }
+
+    /// Sets whether the ranges of the keyspace `default` split. It starts with one range if they
+    /// may, and with eight otherwise.
+    #[must_use]
+    pub fn splits(mut self, splits: Splits) -> Self {
+        self.splits = Some(splits);
+        self.set(format!("cluster.splits={}", splits.name()))
     }
 
     /// Configures the nodes, but neither starts them nor creates the cluster.
@@ -113,6 +124,8 @@ pub struct Cluster {
     addresses: Addresses,
     /// Arguments that every node starts with.
     arguments: Vec<String>,
+    /// The setting that the request for the bootstrap has.
+    splits: v1::Splits,
     nodes: Vec<Node>,
     /// Number of nodes that there ever were.
     made: usize,
@@ -181,10 +194,18 @@ impl Cluster {
             nodes.push(node);
         }
         let links = options.is_linked.then(|| Links::new(callers));
-        let made = nodes.len();
-        let old_logs = Vec::new();
-        let net = None;
-        Ok(Self { root, addresses, arguments, nodes, made, old_logs, links, net, _place: place })
+        Ok(Self {
+            root,
+            addresses,
+            arguments,
+            splits: options.splits.map_or(v1::Splits::Unspecified, Into::into),
+            made: nodes.len(),
+            nodes,
+            old_logs: Vec::new(),
+            links,
+            net: None,
+            _place: place,
+        })
     }
 
     async fn start_and_found(&mut self, options: &Options) -> Result<()> {
@@ -213,6 +234,7 @@ impl Cluster {
         let request = v1::InitRequest {
             peer_addresses: self.nodes.iter().map(|node| node.peer.clone()).collect(),
             replication_factor: 0,
+            splits: self.splits.into(),
         };
         let mut request = tonic::Request::new(request);
         request.set_timeout(HEALTHY_LIMIT);

@@ -34,6 +34,7 @@ mod scenario;
 pub mod score;
 pub mod sdk;
 mod seaweed;
+mod splits;
 pub mod torture;
 pub mod trials;
 mod wait;
@@ -55,6 +56,7 @@ pub use report::Report;
 pub use rpc::{RawCodec, Rpc, refusal};
 pub use scenario::{exclusive_scenario, exclusive_shared, scenario, shared};
 pub use seaweed::Seaweed;
+pub use splits::split_into;
 pub use wait::eventually;
 
 /// Records from Debian's package index (key TAB value), as a sample of input for `holdfast load`.

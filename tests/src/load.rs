@@ -223,12 +223,14 @@ impl Load {
         if !self.is_done {
             self.actors.await?;
         }
-        Ok(Stopped { workload: self.workload, watchers: self.watchers, recorder: self.recorder })
+        let Self { client, workload, watchers, recorder, .. } = self;
+        Ok(Stopped { client, workload, watchers, recorder })
     }
 }
 
 /// A load whose clients have stopped.
 pub struct Stopped {
+    client: Client,
     workload: Workload,
     watchers: JoinHandle<()>,
     recorder: Recorder,
@@ -243,6 +245,14 @@ impl Stopped {
         let settled = self.workload.conclude().await;
         self.watchers.await?;
         settled.map_err(|why| anyhow!(why))?;
+        let (map, keyspace) = (self.client.map(), self.client.keyspace_name());
+        let ranges = map.ranges_of(keyspace).unwrap_or_default();
+        let has_split = ranges.iter().any(|range| range.epoch.0 > 1);
+        // Older versions have no request for the current map.
+        if has_split || map.keyspace(keyspace).is_ok_and(|own| own.splits.may_split()) {
+            let map = crate::splits::published_map(&self.client).await?;
+            self.recorder.note_ranges(&map, keyspace, |_| None);
+        }
         Ok(Seen(self.recorder))
     }
 }

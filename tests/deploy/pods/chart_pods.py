@@ -132,6 +132,8 @@ class Cases:
     def cluster_grows_to_five_and_shrinks_to_three(self) -> None:
         release = self.cluster(Namespace("sizes"), {})
         first, template = release.node(0), release.stateful_set["template"]
+        # The three ranges of a new cluster may be too few to give every node a replica.
+        first.holdfast("keyspace", "alter", "default", "--ranges=8", "--wait")
         release.upgrade({"replicas": 5})
         expect(release.stateful_set["template"] == template, "growing must not restart pods")
         for ordinal in (3, 4):

@@ -40,6 +40,8 @@ pub struct Surroundings {
     pub role: String,
     /// A range that no request changes.
     pub quiet_range: u64,
+    /// A range that may split.
+    pub splitting_range: u64,
     /// The id of the node.
     pub node: u64,
     /// The node's address for others, as a URL.
@@ -180,6 +182,7 @@ impl Surroundings {
             ("LeaseRevokeRequest", "ID") => Some(Value::I64(NEW_LEASE.cast_signed())),
             ("LeaseRevokeRequest", "lease_id") => Some(Value::U64(NEW_LEASE)),
             ("StateHashRequest", "range_id") => Some(Value::U64(self.quiet_range)),
+            ("SplitRangeRequest", "range_id") => Some(Value::U64(self.splitting_range)),
             ("BackupReadRequest", "keyspace_id") => Some(Value::U64(self.keyspace_id)),
             ("FillRequest" | "ImportRequest" | "AdvanceRequest", "range_id") => {
                 Some(Value::U64(self.range))

@@ -35,6 +35,10 @@ const SHOWN_MAX: usize = 60;
 
 /// Fields that are never changed: a node would look for others at these addresses.
 const LEFT_ALONE: [&str; 1] = ["holdfast.v1.InitRequest.peer_addresses"];
+/// The number of ranges into which a keyspace splits. It gets [`FEW_RANGES`] instead of 1,000,
+/// which is valid too and would keep the node busy for minutes.
+const RANGES: &str = "holdfast.v1.AlterKeyspaceRequest.ranges";
+const FEW_RANGES: u32 = 9;
 /// Names that are never empty, because every request needs its own: a second one for the same lock
 /// or election would wait indefinitely.
 const NEVER_EMPTY: [&str; 2] = ["v3lockpb.LockRequest.name", "v3electionpb.CampaignRequest.name"];
@@ -84,6 +88,11 @@ fn unusual(field: &FieldDescriptor) -> Vec<Value> {
         Kind::Bool => vec![Value::Bool(false), Value::Bool(true)],
         Kind::String => texts.map(Value::String).collect(),
         Kind::Bytes => texts.map(|text| Value::Bytes(text.into())).collect(),
+        kind if name == RANGES => {
+            let few =
+                |value| if value == Value::U32(1_000) { Value::U32(FEW_RANGES) } else { value };
+            borders(&kind).into_iter().map(few).collect()
+        }
         kind => borders(&kind),
     }
 }

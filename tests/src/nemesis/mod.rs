@@ -12,6 +12,7 @@
 //! | `resources` | file descriptors and memory at their limit |
 //! | `snapshot` | a node killed while it receives a snapshot, a snapshot that arrives damaged |
 //! | `turnover` | nodes that join, even a single one, leave or are replaced; moves, kills in them |
+//! | `splits` | ranges that split, kills in their splits |
 //!
 //! Owns: how each fault is injected, ended, and proven to have taken effect.
 //! Must never know: what clients ask meanwhile, what is concluded from their history.
@@ -32,6 +33,7 @@ mod network;
 mod process;
 mod resources;
 mod snapshot;
+mod splits;
 mod turnover;
 mod version;
 
@@ -45,6 +47,7 @@ use holdfast_testkit::Random;
 
 use crate::cluster::Cluster;
 
+pub use splits::SplitCounts;
 pub use turnover::Turnovers;
 pub(crate) use turnover::share;
 
@@ -66,6 +69,8 @@ pub struct Field<'a> {
     pub has_majority: bool,
     /// Figures about nodes that came and went.
     pub turnovers: Turnovers,
+    /// Figures about ranges that have split.
+    pub splits: SplitCounts,
     /// Nodes that a nemesis currently affects.
     taken: BTreeSet<usize>,
 }
@@ -86,6 +91,7 @@ impl<'a> Field<'a> {
             is_weak_reserved: false,
             has_majority: true,
             turnovers: Turnovers::default(),
+            splits: SplitCounts::default(),
             taken: BTreeSet::new(),
         }
     }
@@ -230,12 +236,14 @@ pub enum Kind {
     KillInMove,
     GrowFromOne,
     OtherVersion,
+    SplitRanges,
+    KillInSplit,
 }
 
 impl Kind {
     /// All kinds that a torture draws from. [`Kind::OtherVersion`] is missing, because it needs
     /// nodes that started with another version.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 44] = [
         Self::KillLeader,
         Self::Isolate,
         Self::Pause,
@@ -278,6 +286,8 @@ impl Kind {
         Self::CorruptJournal,
         Self::LostDirectory,
         Self::CorruptManifest,
+        Self::SplitRanges,
+        Self::KillInSplit,
     ];
 
     /// Returns the family of the kind. Kinds that act together must belong to different families.
@@ -322,6 +332,7 @@ impl Kind {
             | Self::MoveReplicas
             | Self::KillInMove
             | Self::GrowFromOne => 9,
+            Self::SplitRanges | Self::KillInSplit => 10,
         }
     }
 
@@ -351,6 +362,11 @@ impl Kind {
         self.family() == 9
     }
 
+    /// Whether ranges split, which the keyspace of the load must allow.
+    pub fn is_split(self) -> bool {
+        self.family() == 10
+    }
+
     /// Returns the number of nodes, of `size`, that the fault may keep from their work at once.
     pub fn struck_max(self, size: usize) -> usize {
         match self {
@@ -362,7 +378,7 @@ impl Kind {
             Self::GrowFromOne => size / 2,
             Self::Loss | Self::Delay | Self::Reset | Self::Bandwidth | Self::DiskBusy => 0,
             Self::DrainNode | Self::MoveReplicas | Self::KillInMove => 0,
-            _ if matches!(self.family(), 2 | 5) => 0,
+            _ if matches!(self.family(), 2 | 5 | 10) => 0,
             _ => 1,
         }
     }
@@ -400,7 +416,8 @@ impl Kind {
             6 => resources::of(self),
             7 => snapshot::of(self),
             8 => Box::new(version::Other::default()),
-            _ => turnover::of(self),
+            9 => turnover::of(self),
+            _ => splits::of(self),
         }
     }
 }

@@ -2,15 +2,16 @@
 
 use std::path::Path;
 
-use holdfast_testkit::sim::KillInMove;
+use holdfast_testkit::sim::{FaultInSplit, KillInMove};
 
 use super::{Outcome, before};
 use crate::figure::Figure;
 use crate::report::Report;
-use crate::torture::SIZED_FROM;
+use crate::torture::SPLITS_FROM;
 use crate::trials::Event;
 use crate::trials::abuse::RSS_MAX_MIB;
 use crate::trials::availability::KILL_P50_MAX_MS;
+use crate::trials::splits::{many, rewrite, spread};
 use crate::trials::turnover::{SHARE_MAX, SLOWER_MAX, STALL_MAX_MS};
 
 /// Returns the rows of a part: all of them, whether or not the outcome has their values.
@@ -30,7 +31,7 @@ pub struct ScorecardPart {
 /// the folder of the necessary programs.
 pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
     let program = |name: &str| programs.join(name).display().to_string();
-    let (torture, simulate) = (program("torture"), program("simulate"));
+    let (torture, simulate, trials) = (program("torture"), program("simulate"), program("trials"));
     let part = |name, command, figures: Rows| ScorecardPart { name, command, figures };
     let runner = |name, command: String, figures: Rows| {
         part(name, command + r#" --json "$REPORT_JSON""#, figures)
@@ -41,9 +42,14 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
         runner("leases", format!("{torture} leases --grants 5000 --seed {seed}"), leases),
         part("fuzz", fuzz_command(), fuzz),
         part("schedules", format!("{simulate} leases 5000 {seed}"), schedules),
-        runner("moves", format!("{} --only turnover --scale 4", program("trials")), moves),
+        runner("moves", format!("{trials} --only turnover --scale 4"), moves),
         runner("turnover", turnover_command(&torture, seed), turnover),
         part("steps", format!("{simulate} steps 200 {seed}"), steps),
+        runner("splits", format!("{trials} --only splits"), splits),
+        runner("rewrite", format!("{trials} --only rewrite --scale 25"), rewritten),
+        runner("spread", format!("{trials} --only spread --scale 25"), spread_out),
+        part("split-steps", format!("{simulate} splits 200 {seed}"), split_steps),
+        runner("split-pairs", split_pairs_command(&torture, seed), split_pairs),
         runner("pairs", pairs_command(&torture, seed), pairs),
         part("storage", storage_command(seed), storage),
         part("defects", "make --no-print-directory defects".into(), defects),
@@ -57,7 +63,7 @@ pub fn parts(programs: &Path, seed: u64) -> Vec<ScorecardPart> {
 /// Among its clusters are those with the sizes that users have. It goes on until watches have
 /// delivered enough events.
 fn torture_command(torture: &str, seed: u64) -> String {
-    format!("{torture} run --seconds 720 --events 1000000 --seed {}", SIZED_FROM + seed)
+    format!("{torture} run --seconds 720 --events 1000000 --seed {}", SPLITS_FROM + seed)
 }
 
 /// The number of targets is that of the tests that ran, not that of folders with inputs.
@@ -79,6 +85,14 @@ fn pairs_command(torture: &str, seed: u64) -> String {
     format!(
         "{torture} run --seconds 1 --strikes 1 --seed {seed} --with isolate,disk-full,pause \
          --only drain-node,replace-node,move-replicas,kill-in-move,grow-from-one"
+    )
+}
+
+/// Splits with and without kills, beside a partition, a crash, a full disk, moves and a lost node.
+fn split_pairs_command(torture: &str, seed: u64) -> String {
+    format!(
+        "{torture} run --seconds 1 --strikes 1 --seed {seed} --only split-ranges,kill-in-split \
+         --with isolate,kill-all,disk-full,move-replicas,lost-directory"
     )
 }
 
@@ -158,6 +172,50 @@ fn pairs(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
     ]
 }
 
+fn splits(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
+    let (ranges, time) = ("ranges without a violation", "time for all splits");
+    let name = "ranges split from one under all workloads, without a violation";
+    vec![
+        Figure::at_least(name, report.value(ranges), many::RANGES as f64),
+        Figure::at_most("… time", report.value(time), many::TIME_MAX.as_secs_f64(), "s"),
+        none("… failed requests", report.value("failed requests"), "requests"),
+    ]
+}
+
+fn rewritten(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
+    let pause = |(half, limit): (&str, f64)| {
+        let pause = report.value(&format!("write pause in the {half} half"));
+        let name = format!("write pause in the {half} half while a range of 2.5 GiB splits");
+        Figure::at_most(name, pause, limit, "ms")
+    };
+    let disk = report.value("peak disk usage, of the range's size");
+    let slower = report.value("p99 of puts in the rewrite, of quiet");
+    let mut rows = rewrite::PAUSES_MAX_MS.map(pause).to_vec();
+    rows.extend([
+        none("… snapshots", report.value("nodes that received a snapshot"), "nodes"),
+        Figure::at_most("… peak disk usage", disk, rewrite::DISK_MAX, "× its size"),
+        Figure::at_most("… puts, p99", slower, rewrite::SLOWER_MAX, "× that of quiet nodes"),
+    ]);
+    rows
+}
+
+fn spread_out(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
+    let share = |what: &str| report.value(&format!("{what} data on a node, of its share"));
+    let name = "least data on a node after one range has spread over five";
+    let least = Figure::at_least(name, share("least"), spread::SHARE_MIN);
+    let most = Figure::at_most("… most data", share("most"), spread::SHARE_MAX, "× its share");
+    vec![Figure { unit: most.unit.clone(), ..least }, most]
+}
+
+fn split_pairs(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
+    let least = |name, figure, limit| Figure::at_least(name, report.value(figure), limit);
+    vec![
+        least("splits combined with other faults, real processes", "splits", 20.0),
+        least("… nodes killed during a split", "parties of splits killed", 5.0),
+        unbroken(report, "… violations", &["linearizable", "lost", "once", "watches", "hashes"]),
+    ]
+}
+
 fn availability(Outcome { report, .. }: &Outcome) -> Vec<Figure> {
     let p50 = report.value("no write after kill, p50");
     let p99 = |name, event: Event| {
@@ -200,6 +258,15 @@ fn steps(outcome: &Outcome) -> Vec<Figure> {
     vec![
         least(line, "kills at the steps of a move", "kills", 200.0),
         least(line, "… combinations of step and role", "pairs", KillInMove::CASES as f64),
+        none("… that failed", before(line, "bad"), "runs"),
+    ]
+}
+
+fn split_steps(outcome: &Outcome) -> Vec<Figure> {
+    let line = outcome.line("splits: ");
+    vec![
+        least(line, "faults at the steps of a split", "faults", 200.0),
+        least(line, "… combinations of step, role and fault", "cases", FaultInSplit::CASES as f64),
         none("… that failed", before(line, "bad"), "runs"),
     ]
 }
@@ -280,8 +347,8 @@ mod tests {
 
     use super::*;
     use crate::figure::Verdict;
-    use crate::nemesis::Turnovers;
-    use crate::torture::{RunCounts, Sum};
+    use crate::nemesis::{SplitCounts, Turnovers};
+    use crate::torture::{Grown, RunCounts, Sum};
     use crate::trials;
 
     const CHECKERS: &str = "bank fencing hashes lifetimes linearizable lost once revisions sets \
@@ -306,6 +373,7 @@ mod tests {
             events: 50_000,
             proofs: vec![String::new(); 2],
             turnovers: Turnovers { count: 1, kills: 1, stalls, shares: vec![1.3] },
+            splits: SplitCounts { finished: 1, kills: 1 },
             judged: CHECKERS.split(' ').map(|checker| (checker, 1)).collect(),
             failed: Vec::new(),
         };
@@ -334,6 +402,20 @@ mod tests {
         reported(trials::turnover::stalls(vec![time]).into_iter().chain(puts))
     }
 
+    /// Returns the outcome of splits into 1,024 ranges that took `seconds`.
+    fn grown(seconds: u64, failed: Vec<String>) -> Outcome {
+        let took = Duration::from_secs(seconds);
+        reported(many::figures(1_024, &Grown { took, operations: 9, failed }))
+    }
+
+    /// Returns the outcome of the split of a large range whose figures exceed their limits by
+    /// `excess`.
+    fn large_split(excess: u8) -> Outcome {
+        let pauses = [200, 500].map(|ms| Duration::from_millis(ms + u64::from(excess)));
+        let (snapshots, factor) = (excess.into(), 2.0 + f64::from(excess));
+        reported(rewrite::Measured { pauses, snapshots, disk: factor, slower: factor }.figures())
+    }
+
     /// Returns a character for each row of the part `name`: `+` if it is met, and `-` if not.
     fn verdicts(name: &str, outcome: &Outcome) -> String {
         let parts = parts(Path::new("."), 1);
@@ -358,6 +440,11 @@ mod tests {
             ("turnover", tortured(|_| {}, false)),
             ("pairs", tortured(|_| {}, false)),
             ("moves", moved(200)),
+            ("splits", grown(120, Vec::new())),
+            ("rewrite", large_split(0)),
+            ("spread", reported(spread::figures(&[75, 100, 125]))),
+            ("split-pairs", tortured(|_| {}, false)),
+            ("split-steps", printed("splits: 200 faults survived, 200 cases of step, 0 bad")),
             ("availability", available(500)),
             ("leases", reported(trials::lifetimes::figures(5_000, 9, 2))),
             ("abuse", reported(trials::abuse::figures(1_152, 9))),
@@ -382,7 +469,7 @@ mod tests {
     fn the_torture_has_clusters_with_the_sizes_of_users_whatever_the_seed() {
         let parts = parts(Path::new("."), 0);
         let torture = parts.iter().find(|part| part.name == "torture").expect("it is a part");
-        assert!(torture.command.contains(&format!("--seed {SIZED_FROM} ")), "{torture:?}");
+        assert!(torture.command.contains(&format!("--seed {SPLITS_FROM} ")), "{torture:?}");
     }
 
     #[test]
@@ -393,6 +480,9 @@ mod tests {
         };
         assert_eq!(verdicts("turnover", &tortured(slow, false)), "--");
         assert_eq!(verdicts("moves", &moved(201)), "---");
+        assert_eq!(verdicts("splits", &grown(121, vec![String::new()])), "+--");
+        assert_eq!(verdicts("rewrite", &large_split(1)), "-----");
+        assert_eq!(verdicts("spread", &reported(spread::figures(&[74, 100, 126]))), "--");
         assert_eq!(verdicts("availability", &available(501)), "++--+++");
         assert_eq!(verdicts("availability", &available(2_500)), "-+--+++");
         assert_eq!(verdicts("availability", &available(2_501)), "------+");

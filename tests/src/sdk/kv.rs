@@ -17,6 +17,8 @@ use super::protocol::{Entry, Failure, Fields, encode};
 use super::watches::Watches;
 
 /// The ranges of the load's keyspace. Revisions count per range, and the SDKs know no map.
+///
+/// Around a split, the range of a key may be the parent or the child. The checkers accept both.
 #[derive(Clone)]
 pub(super) struct Ranges(pub Client);
 
@@ -25,6 +27,13 @@ impl Ranges {
         let map = self.0.map();
         let found = map.lookup(self.0.keyspace_name(), position(key.as_bytes()));
         found.map_or(0, |range| range.id.0)
+    }
+
+    /// Whether two keys are in the same range, according to one map.
+    pub fn are_together(&self, one: &str, other: &str) -> bool {
+        let map = self.0.map();
+        let range = map.lookup(self.0.keyspace_name(), position(one.as_bytes()));
+        range.is_ok_and(|range| range.span.contains(position(other.as_bytes())))
     }
 }
 

@@ -90,6 +90,8 @@ pub struct Sdk {
     pub language: Language,
     /// The faults that every run injects before its strikes.
     pub faults: Vec<Fault>,
+    /// Whether ranges split during these faults even if no strike splits any.
+    pub has_splits: bool,
     /// The defect to add; a run with one is expected to fail.
     pub defect: Option<Defect>,
     /// The driver's command line, which is not empty.
@@ -113,7 +115,8 @@ impl Sdk {
         ensure!(output.status.success(), "{check:?} failed with {}: {text}", output.status);
         let command: Vec<String> = text.lines().map(str::to_owned).collect();
         ensure!(!command.is_empty(), "{check:?} printed no command");
-        Ok(Some(Self { language, faults: Fault::ALL.to_vec(), defect: None, command }))
+        let faults = Fault::ALL.to_vec();
+        Ok(Some(Self { language, faults, has_splits: false, defect: None, command }))
     }
 }
 

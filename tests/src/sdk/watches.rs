@@ -112,8 +112,11 @@ impl Collector {
     /// Adds `event` to the open batch. Only an event of another revision shows that a batch is
     /// complete, so the last one is never published.
     fn add(&self, open: &mut Delivered, event: Event) {
-        let (range, revision) = (self.ranges.of(&event.key), event.revision());
-        if (range, revision) != (open.range, open.revision) {
+        let revision = event.revision();
+        // The range of the open batch may have split since its first event.
+        let is_together = |last: &Event| self.ranges.are_together(&last.key, &event.key);
+        if revision != open.revision || !open.events.last().is_some_and(is_together) {
+            let range = self.ranges.of(&event.key);
             let next = Delivered { range, revision, ..Delivered::default() };
             let complete = std::mem::replace(open, next);
             if !complete.events.is_empty() {

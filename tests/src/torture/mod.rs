@@ -12,12 +12,15 @@
 //!   nodes.
 //! * Seeds below 1,000 give all clusters small memtables and logs; with later ones, every other
 //!   cluster has the usual ones.
+//! * With seeds below 2,000, ranges split only if those nemeses are selected by name.
 //! * A run fails if a nemesis is not proven, or if there is too little to judge.
 //! * The history of a failed run is kept, together with the logs of its nodes.
 
 mod etcd;
+mod growth;
 mod hashes;
 mod order;
+mod released_cli;
 mod run;
 mod sdk;
 mod sum;
@@ -28,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures_util::future::LocalBoxFuture;
+use holdfast_client::Splits;
 use holdfast_testkit::Random;
 
 use crate::cluster::{Cluster, Options};
@@ -37,6 +41,7 @@ use crate::sdk::{LEFT_OUT, Sdk};
 
 use order::Order;
 
+pub use growth::{Grown, Growth};
 pub use run::{Strike, run};
 pub use sdk::run_sdk;
 pub use sum::RunCounts;
@@ -49,6 +54,8 @@ const RUNS_PER_CLUSTER: usize = 5;
 const SMALL_DISK_BYTES: u64 = 768 << 20;
 /// The first seed whose clusters differ in their sizes.
 pub const SIZED_FROM: u64 = 1_000;
+/// The first seed with which ranges split even if no kinds are selected.
+pub const SPLITS_FROM: u64 = 2_000;
 
 /// The parameters of a torture.
 #[derive(Clone, Debug)]
@@ -80,7 +87,10 @@ pub fn options(nodes: usize) -> Options {
 
 /// Like [`options`], with memtables and logs as long as they are in production.
 fn usual(nodes: usize) -> Options {
-    let options = if nodes == 1 { Options::single() } else { Options::nodes(nodes) };
+    let options = match nodes {
+        1 => Options::single().splits(Splits::Never),
+        _ => Options::nodes(nodes),
+    };
     options
         .linked()
         .small_disk(nodes, SMALL_DISK_BYTES)
@@ -127,12 +137,15 @@ impl Torture {
 
     /// Returns the kinds of nemeses to use.
     fn chosen_kinds(&self) -> Result<Vec<Kind>> {
-        let all = if self.sdk.is_some() { sdk::kinds() } else { Kind::ALL.to_vec() };
+        let mut all = if self.sdk.is_some() { sdk::kinds() } else { Kind::ALL.to_vec() };
         for kind in self.kinds.iter().chain(&self.partners) {
             let names: Vec<String> = all.iter().map(ToString::to_string).collect();
             let fits = self.sdk.is_none() || all.contains(kind);
             ensure!(fits, "{kind} cannot be used with an SDK; choose from {}", names.join(","));
         }
+        // A partner is never combined with its own family.
+        let has_splits = self.seed >= SPLITS_FROM && !self.partners.iter().any(|k| k.is_split());
+        all.retain(|kind| has_splits || !kind.is_split());
         Ok(if self.kinds.is_empty() { all } else { self.kinds.clone() })
     }
 
@@ -240,6 +253,17 @@ mod tests {
         let is_over = |seconds, events| torture(1).is_over(Duration::from_secs(seconds), events);
         assert!(!is_over(59, 10) && is_over(60, 10));
         assert!(!is_over(119, 9) && is_over(120, 9));
+    }
+
+    #[test]
+    fn earlier_seeds_split_ranges_only_on_request() {
+        let kinds = |torture: Torture| torture.chosen_kinds().unwrap();
+        assert_eq!(kinds(torture(SPLITS_FROM - 1)), Kind::ALL[..42]);
+        assert_eq!(kinds(torture(SPLITS_FROM)), Kind::ALL);
+        let selected = vec![Kind::KillInSplit];
+        assert_eq!(kinds(Torture { kinds: selected.clone(), ..torture(1) }), selected);
+        let others = kinds(Torture { partners: selected, ..torture(SPLITS_FROM) });
+        assert!(others.len() == 42 && others.iter().all(|one| one.goes_with(Kind::KillInSplit)));
     }
 
     #[test]

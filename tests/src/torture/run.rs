@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures_util::future::join;
-use holdfast_client::{Client, Environment, History};
+use holdfast_client::{Client, Environment, History, Splits};
 use holdfast_testkit::Random;
 use holdfast_testkit::check::{Quota, Verdict};
 use holdfast_testkit::restores::Restores;
@@ -20,8 +20,9 @@ use crate::cluster::Cluster;
 use crate::load::{DEMANDED, Load, failures, fault, keep_history};
 use crate::nemesis::{Field, Kind, Nemesis};
 use crate::noise::Noise;
+use crate::splits::SPLITS_LIMIT;
 
-/// Number of ranges of the load.
+/// Number of ranges of the load, before any split.
 pub(super) const RANGES: u32 = 4;
 /// Deadline of each request.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -74,6 +75,11 @@ impl Strike {
         self.kinds.iter().any(|kind| kind.is_destructive())
     }
 
+    /// Whether ranges split.
+    pub fn has_splits(&self) -> bool {
+        self.kinds.iter().any(|kind| kind.is_split())
+    }
+
     /// Whether it needs a cluster of a single node.
     pub fn needs_single_node(&self) -> bool {
         self.kinds.contains(&Kind::GrowFromOne)
@@ -98,6 +104,9 @@ impl fmt::Display for Strike {
 fn plan(seed: u64, strikes: &[Strike]) -> Plan {
     let is_turnover = |strike: &&Strike| strike.kinds.iter().any(|kind| kind.is_turnover());
     let turnovers = strikes.iter().filter(is_turnover).map(|_| PAUSES_PER_TURNOVER);
+    // Every kill in a split is followed by a wait for the restarted node.
+    let kills = strikes.iter().filter(|strike| strike.kinds.contains(&Kind::KillInSplit));
+    let turnovers = turnovers.chain(kills.map(|_| 1));
     Plan {
         operations: OPERATIONS_MAX,
         watchers: 15,
@@ -105,6 +114,12 @@ fn plan(seed: u64, strikes: &[Strike]) -> Plan {
         pause_max: PAUSE_MAX * (1 + turnovers.sum::<u32>()),
         ..Plan::new(seed, "t/")
     }
+}
+
+/// Returns the handle that creates the keyspace of a load. Only if it `splits`, the request has a
+/// setting that older versions do not know.
+pub(super) fn creator(admin: &Client, splits: bool) -> holdfast_client::Cluster {
+    if splits { admin.cluster().splits(Splits::Manual) } else { admin.cluster() }
 }
 
 /// Runs a load on `cluster`, in a keyspace of its own, with one of `strikes` after the other for
@@ -124,7 +139,8 @@ pub async fn run(
     // With a replica on every node, a majority of nodes is also a majority of replicas. A single
     // node is about to become three.
     let replicas = u32::try_from(cluster.size().max(3))?;
-    admin.cluster().create_keyspace(&keyspace, RANGES, replicas, history).await?;
+    let creator = creator(&admin, strikes.iter().any(Strike::has_splits));
+    creator.create_keyspace(&keyspace, RANGES, replicas, history).await?;
     let client = admin.keyspace(&keyspace).with_deadline(DEADLINE)?;
     let load = Load::start(&client, plan(seed, strikes));
     let (recorder, workload) = (load.recorder().clone(), load.workload().clone());
@@ -184,7 +200,10 @@ async fn stricken(
         let cuts = restores.check_every_cut().await.map_err(|why| anyhow!("restores: {why}"))?;
         ensure!(cuts >= 2, "no evidence: {cuts} cuts were restored");
     }
-    let turnovers = field.turnovers;
+    let (turnovers, splits) = (field.turnovers, field.splits);
+    if strikes.iter().any(Strike::has_splits) {
+        cluster.splits_finished(client, lost, SPLITS_LIMIT).await.context("at the end")?;
+    }
     let hashes = hashes::take(cluster, client.keyspace_name(), seen.recorder(), lost).await;
     let hashes = hashes.context("hashes of replicas")?;
     ensure!(hashes >= RANGES as usize * 2, "no evidence: {hashes} hashes of {RANGES} ranges");
@@ -205,6 +224,7 @@ async fn stricken(
         failed: failures(&history).into_iter().map(|call| format!("{call:?}")).collect(),
         proofs,
         turnovers,
+        splits,
         judged,
     };
     Ok((counts, lost))

@@ -10,12 +10,13 @@ use holdfast_testkit::check::{Evidence, judge};
 use holdfast_testkit::history::{self, Output};
 use holdfast_testkit::workload::{self, Plan};
 
-use super::run::{ADMIN_DEADLINE, DEADLINE, RANGES, Strike, quota, strike_all};
+use super::run::{ADMIN_DEADLINE, DEADLINE, RANGES, Strike, creator, quota, strike_all};
 use super::sum::RunCounts;
 use crate::cluster::Cluster;
 use crate::load::{Load, failures, keep_history, punctuality};
 use crate::nemesis::{Field, Kind};
 use crate::sdk::{Fault, Pair, Sdk, checkers};
+use crate::splits::{SPLITS_LIMIT, request_split};
 use crate::wait::eventually;
 
 /// Retention of old versions: longer than any fault, so that every watch can be resumed.
@@ -24,15 +25,18 @@ const HISTORY: Duration = Duration::from_secs(600);
 const INCREMENTS_MIN: usize = 40;
 /// … within this time.
 const START_LIMIT: Duration = Duration::from_secs(60);
+/// Number of splits that are requested with each fault of an SDK, if it has any.
+const SPLITS_PER_FAULT: usize = 2;
 /// Minimum number of lock grants in every run.
 const GRANTS_MIN: usize = 5;
 /// Minimum number of facts that each checker must judge.
 const FACTS_MIN: usize = 5;
 
-/// Returns the nemeses that an SDK can notice: those of processes, the network and leaders. Wrong
-/// clocks are missing, because an SDK's verdict on a lock relies on the rate of the cluster's.
+/// Returns the nemeses that an SDK can notice: those of processes, the network, leaders and splits.
+/// Wrong clocks are missing, because an SDK's verdict on a lock relies on the rate of the
+/// cluster's.
 pub(super) fn kinds() -> Vec<Kind> {
-    let fits = |kind: &Kind| kind.family() <= 2 && *kind != Kind::WrongClocks;
+    let fits = |kind: &Kind| (kind.family() <= 2 || kind.is_split()) && *kind != Kind::WrongClocks;
     Kind::ALL.into_iter().filter(fits).collect()
 }
 
@@ -67,7 +71,8 @@ pub async fn run_sdk(
     let keyspace = format!("torture-{seed:x}");
     let admin = cluster.client().await?.with_deadline(ADMIN_DEADLINE)?;
     let (replicas, history) = (u32::try_from(cluster.size())?, Some(History::Duration(HISTORY)));
-    admin.cluster().create_keyspace(&keyspace, RANGES, replicas, history).await?;
+    let creator = creator(&admin, sdk.has_splits || strikes.iter().any(Strike::has_splits));
+    creator.create_keyspace(&keyspace, RANGES, replicas, history).await?;
     let client = admin.keyspace(&keyspace).with_deadline(DEADLINE)?;
     // The client's map must know the keyspace, because it supplies the range of every key.
     client.get("map").await?;
@@ -111,11 +116,23 @@ impl Run<'_> {
         started.await?;
         let mut field = Field::new(cluster, client.clone(), Random::new(load.seed()));
         let mut proofs = Vec::new();
+        // A run with splits also has them during the faults that are aimed at a driver.
+        let has_splits = self.sdk.has_splits || self.strikes.iter().any(Strike::has_splits);
         for fault in &self.sdk.faults {
+            for _ in (0..SPLITS_PER_FAULT).filter(|_| has_splits) {
+                let pick = field.random.u64();
+                eventually(START_LIMIT, async || request_split(client, pick).await).await?;
+            }
             let proof = fault.inject(&mut field, self.pair, &load, self.stand).await;
             proofs.push(proof.context(fault.to_string())?);
         }
         proofs.extend(strike_all(&mut field, &load, self.strikes, self.stand).await?);
+        let mut splits = field.splits;
+        if has_splits {
+            let ranges = cluster.splits_finished(client, None, SPLITS_LIMIT).await?;
+            splits.finished = ranges.saturating_sub(RANGES as usize);
+            ensure!(splits.finished > 0, "no evidence: no range has split");
+        }
         let history = load.stop().await?.history()?;
         let losses = self.pair.judge_holders().await?;
         // On a blocking thread, because the checkers' searches take long.
@@ -125,7 +142,7 @@ impl Run<'_> {
         let losses_min = if self.sdk.faults.contains(&Fault::PauseDriver) { 2 } else { 0 };
         ensure!(losses >= losses_min, "no evidence: {losses} lost locks and leases");
         counts.judged.insert("holders", losses);
-        Ok(counts)
+        Ok(RunCounts { splits, ..counts })
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 
 use crate::figure::Figure;
-use crate::nemesis::{Kind, Turnovers};
+use crate::nemesis::{Kind, SplitCounts, Turnovers};
 use crate::report::Report;
 
 /// The result of one run.
@@ -21,6 +21,8 @@ pub struct RunCounts {
     pub proofs: Vec<String>,
     /// Figures about nodes that came and went.
     pub turnovers: Turnovers,
+    /// Figures about ranges that have split.
+    pub splits: SplitCounts,
     /// Number of facts that each checker has judged and accepted.
     pub judged: BTreeMap<&'static str, usize>,
 }
@@ -34,6 +36,7 @@ pub(crate) struct Sum {
     operations: usize,
     events: usize,
     turnovers: Turnovers,
+    splits: SplitCounts,
     judged: BTreeMap<&'static str, usize>,
     failed: Vec<u64>,
     skipped: BTreeMap<String, &'static str>,
@@ -52,11 +55,13 @@ impl Sum {
     pub fn add(&mut self, seed: u64, nodes: usize, names: &str, done: Result<RunCounts>) -> String {
         self.runs += 1;
         match done {
-            Ok(RunCounts { operations, events, proofs, turnovers, judged, .. }) => {
+            Ok(RunCounts { operations, events, proofs, turnovers, splits, judged, .. }) => {
                 self.nemeses += proofs.len();
                 self.operations += operations;
                 self.events += events;
                 self.turnovers.add(turnovers);
+                self.splits.finished += splits.finished;
+                self.splits.kills += splits.kills;
                 let counts = format!("{operations} operations, {events} events");
                 let proofs = proofs.join("\n    ");
                 let run = format!("run {seed}: {nodes} nodes, {names}: good; {counts}");
@@ -94,6 +99,8 @@ impl Sum {
             Figure::count("events", self.events),
             Figure::count("turnovers", count),
             Figure::count("parties of moves killed", kills),
+            Figure::count("splits", self.splits.finished),
+            Figure::count("parties of splits killed", self.splits.kills),
         ]);
         for (checker, facts) in self.judged {
             report.record([Figure::count(format!("judged by {checker}"), facts)]);

@@ -9,7 +9,7 @@
 //! once, a node that was down receives a snapshot, and the hashes of all replicas are compared.
 //! If the older version knows users, they are changed and checked in every mixture, and across
 //! their migration. Once the upgrade is finalized, the older version must refuse to start and leave
-//! the data as it is.
+//! the data as it is. Its command line client must then work in a keyspace whose ranges split.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -19,6 +19,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::etcd::Traffic;
 use super::hashes;
+use super::released_cli::runs_through_splits;
 use super::run::{Strike, run};
 use super::sum::{RunCounts, Sum};
 use super::users::Users;
@@ -47,7 +48,8 @@ const SHOWN_MAX: usize = 3;
 /// retry. The future is in a box, so that it is not compiled again for the program that awaits it.
 ///
 /// # Errors
-/// If the cluster cannot be started, which is not a result of the upgrade.
+/// If the directory of `released` lacks the `holdfast` of that version, the cluster cannot be
+/// started, or a step after the last change of version fails.
 pub fn upgrade<'a>(
     released: &'a Path,
     seed: u64,
@@ -59,6 +61,8 @@ pub fn upgrade<'a>(
 }
 
 async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<Sum> {
+    let cli = released.with_file_name("holdfast");
+    ensure!(cli.is_file(), "{} is missing; `tests/released/build` builds it", cli.display());
     let options = Options::nodes(NODES)
         .linked()
         .program(released)
@@ -86,6 +90,7 @@ async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<S
     if let Some(users) = &mut users {
         users.change_and_check(&cluster).await.context("users after the restart")?;
     }
+    say(&runs_through_splits(&cluster, &cli).await.inspect_err(|_| cluster.print_logs())?);
     Ok(sum)
 }
 

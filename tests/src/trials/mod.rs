@@ -19,6 +19,7 @@ mod recovery;
 mod removal;
 mod restore;
 mod space;
+pub(crate) mod splits;
 mod stall;
 mod strangers;
 pub(crate) mod turnover;
@@ -71,6 +72,12 @@ pub enum Trial {
     Backups,
     /// Hundreds of ranges are recovered after two of three nodes are lost.
     Recovery,
+    /// One range is split into a thousand under every workload.
+    Splits,
+    /// A large range splits while clients write, and its halves are rewritten.
+    Rewrite,
+    /// A large range spreads over new nodes without a command.
+    Spread,
     /// Clients send more than nodes can take.
     Abuse {
         /// The duration of the abuse.
@@ -126,7 +133,7 @@ pub fn run(runner: &str, trials: Vec<Trial>, scale: u64) -> LocalBoxFuture<'_, R
 
 impl Trial {
     /// The trials of `make trials`, which have no parameter but the scale.
-    pub const SCALED: [Self; 13] = [
+    pub const SCALED: [Self; 16] = [
         Self::Drops,
         Self::Removal,
         Self::Memory,
@@ -140,6 +147,9 @@ impl Trial {
         Self::Strangers,
         Self::Backups,
         Self::Recovery,
+        Self::Splits,
+        Self::Rewrite,
+        Self::Spread,
     ];
 
     /// Runs the trial; fails if something cannot be measured, or a response is wrong.
@@ -158,6 +168,9 @@ impl Trial {
             Self::Strangers => strangers::trial(scale).await,
             Self::Backups => backups::trial(scale).await,
             Self::Recovery => recovery::trial(scale).await,
+            Self::Splits => splits::many::trial(scale).await,
+            Self::Rewrite => splits::rewrite::trial(scale).await,
+            Self::Spread => splits::spread::trial(scale).await,
             Self::Abuse { time, seed } => abuse::trial(time, seed).await,
             Self::Lifetimes { grants, seed } => lifetimes::trial(grants, seed).await,
             Self::Availability { event, count } => availability::trial(event, count).await,

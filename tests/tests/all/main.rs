@@ -23,6 +23,7 @@ mod queue_roles;
 mod refused_uploads;
 mod rest;
 mod reverse_proxy;
+mod splits;
 mod spread;
 #[path = "../support/mod.rs"]
 mod support;

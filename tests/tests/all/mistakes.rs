@@ -53,7 +53,8 @@ async fn count(client: &Client, prefix: &'static str) -> Result<usize> {
 
 #[test]
 fn undelete_undoes_exactly_the_last_prefix_deletion() {
-    scenario(Options::single(), async |cluster| {
+    // With eight ranges, a deletion has several revisions.
+    scenario(Options::single().splits(holdfast_client::Splits::Never), async |cluster| {
         let state = cluster.folder().join("state");
         let shell = Shell { cli: cluster.cli(), state: &state };
         let client = cluster.client().await?.with_deadline(PATIENCE)?;

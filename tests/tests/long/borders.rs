@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use holdfast_client::Splits;
 use holdfast_tests::borders::{
     self, Asked, Caller, HELD, KEYS, Numbers, OWNER, Surroundings, retold,
 };
@@ -31,7 +32,7 @@ const MAY_BE_REFUSED: [&str; 9] = [
     "holdfast.v1.Cluster.StateHash",
 ];
 
-/// Creates a keyspace with one range, keys and a lease.
+/// Creates a keyspace with one range, keys and a lease, and another one that may split.
 pub async fn surroundings(
     rpc: &Rpc,
     keyspace: &str,
@@ -42,6 +43,9 @@ pub async fn surroundings(
         v1::CreateKeyspaceRequest { name, ranges: 1, kind: kind.into(), ..Default::default() };
     let created = rpc.cluster().create_keyspace(patient(create)).await?.into_inner().keyspace;
     let id = created.context("no keyspace")?.id;
+    let (name, splits) = (format!("{keyspace}-splitting"), v1::Splits::Manual.into());
+    let create = v1::CreateKeyspaceRequest { name, splits, ..Default::default() };
+    let splitting = rpc.cluster().create_keyspace(patient(create)).await?.into_inner().keyspace;
     let map = rpc.cluster().map(v1::MapRequest {}).await?.into_inner();
     let range_of = |id| map.ranges.iter().find(|range| range.keyspace_id == id).context("no range");
     let range = range_of(id)?.id;
@@ -82,6 +86,7 @@ pub async fn surroundings(
         lease,
         role,
         quiet_range,
+        splitting_range: range_of(splitting.context("no keyspace")?.id)?.id,
         node: node.id,
         peer_url: format!("http://{}", node.peer_address),
         revision: 0,
@@ -113,9 +118,11 @@ fn in_keyspace<T>(keyspace: &str, message: T) -> Result<Request<T>> {
 }
 
 /// Returns options for a single node with a short default deadline, because some requests wait
-/// indefinitely, and with passwords that are cheap to hash, because many contain one.
+/// indefinitely, and with passwords that are cheap to hash, because many contain one. With eight
+/// ranges, the small numbers that requests try are all ranges of the keyspace `default`.
 fn alone() -> Options {
-    Options::single().set("limits.deadline_default_ms=2000").set("etcd.bcrypt_cost=4")
+    let options = Options::single().splits(Splits::Never);
+    options.set("limits.deadline_default_ms=2000").set("etcd.bcrypt_cost=4")
 }
 
 #[allow(clippy::print_stdout)] // Shows a reader of the output how many requests were sent.
@@ -195,33 +202,49 @@ fn no_number_in_a_resume_token_harms_a_node() {
     scenario(alone(), async |cluster| {
         let rpc = cluster.rpc(1).await?;
         let around = surroundings(&rpc, "tokens", v1::KeyspaceKind::Native).await?;
-        let scan = |resume_token| v1::ScanRequest {
-            keyspace: around.keyspace.clone(),
-            page_keys: 3,
-            resume_token,
-            ..Default::default()
-        };
-        let page = rpc.kv().scan(scan(Bytes::new())).await?.into_inner().message().await?;
-        let seen = page.context("no page")?.resume_token;
-        let watched = watch(&rpc, &around.keyspace, Bytes::new()).await??.resume_token;
-        for number in [Numbers::Revision, Numbers::Clock] {
-            for value in [0, 1, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, u64::MAX - 1, u64::MAX] {
-                let scanned = match rpc.kv().scan(scan(retold(&seen, number, value)?)).await {
-                    Ok(pages) => pages.into_inner().message().await.map(|_| ()),
-                    Err(status) => Err(status),
-                };
-                let token = retold(&watched, number, value)?;
-                let watched = watch(&rpc, &around.keyspace, token).await?.map(|_| ());
-                for (what, answer) in [("scan", scanned), ("watch", watched)] {
-                    let code = answer.as_ref().err().map(tonic::Status::code);
-                    let is_clear = code != Some(tonic::Code::Internal);
-                    ensure!(is_clear, "{what} with {number:?} {value}: {answer:?}");
-                }
-                ensure!(cluster.node_mut(1).is_running(), "{number:?} {value} ended the node");
-            }
-        }
+        try_tokens(cluster, &rpc, &around.keyspace, 1).await?;
+        cluster.cli().run("keyspace alter tokens --splits manual")?.expect_code(0)?;
+        holdfast_tests::eventually(PATIENCE, async || {
+            let keyspaces = rpc.cluster().map(v1::MapRequest {}).await?.into_inner().keyspaces;
+            let mut own = keyspaces.iter().filter(|one| one.name == around.keyspace);
+            ensure!(own.any(|one| one.splits() == v1::Splits::Manual), "{keyspaces:?}");
+            Ok(())
+        })
+        .await?;
+        try_tokens(cluster, &rpc, &around.keyspace, 2).await?;
         is_fine(cluster, "tokens", &Asked::default(), true)
     });
+}
+
+/// Resumes a scan and a watch from tokens of `version` with unusual numbers.
+async fn try_tokens(cluster: &mut Cluster, rpc: &Rpc, keyspace: &str, version: u8) -> Result<()> {
+    let scan = |resume_token| v1::ScanRequest {
+        keyspace: keyspace.to_owned(),
+        page_keys: 3,
+        resume_token,
+        ..Default::default()
+    };
+    let page = rpc.kv().scan(scan(Bytes::new())).await?.into_inner().message().await?;
+    let seen = page.context("no page")?.resume_token;
+    let watched = watch(rpc, keyspace, Bytes::new()).await??.resume_token;
+    ensure!(seen.get(1) == Some(&version), "{seen:?} does not have version {version}");
+    for number in [Numbers::Revision, Numbers::Clock] {
+        for value in [0, 1, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, u64::MAX - 1, u64::MAX] {
+            let scanned = match rpc.kv().scan(scan(retold(&seen, number, value)?)).await {
+                Ok(pages) => pages.into_inner().message().await.map(|_| ()),
+                Err(status) => Err(status),
+            };
+            let token = retold(&watched, number, value)?;
+            let watched = watch(rpc, keyspace, token).await?.map(|_| ());
+            for (what, answer) in [("scan", scanned), ("watch", watched)] {
+                let code = answer.as_ref().err().map(tonic::Status::code);
+                let is_clear = code != Some(tonic::Code::Internal);
+                ensure!(is_clear, "{what} with {number:?} {value}: {answer:?}");
+            }
+            ensure!(cluster.node_mut(1).is_running(), "{number:?} {value} ended the node");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the first answer to a watch that resumes from a token.

@@ -5,8 +5,17 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use holdfast_client::Splits;
 use holdfast_tests::{Cluster, Options, Running, binary, eventually, refusal, scenario};
 use holdfast_wire::v1::{ErrorCode, InitRequest};
+
+/// Requires that the keyspace `default` has this number of ranges and this setting for splits.
+async fn default_has(cluster: &Cluster, ranges: u32, splits: Splits) -> Result<()> {
+    let map = cluster.client().await?.cluster().map().await?;
+    let default = map.keyspace("default")?;
+    ensure!((default.ranges, default.splits) == (ranges, splits), "{default:?}");
+    Ok(())
+}
 
 #[test]
 fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
@@ -27,11 +36,13 @@ fn empty_nodes_become_a_cluster_only_when_told_and_only_once() {
         let founded = cluster.found().await?;
         ensure!(!founded.already && founded.nodes.len() == 3, "{founded:?}");
         cluster.healthy().await?;
+        // The request has no setting for splits, like that of an older client.
+        default_has(cluster, 8, Splits::Never).await?;
         let again = cluster.found().await?;
         ensure!(again.already && again.cluster_id == founded.cluster_id, "{again:?}");
         // Part of an existing cluster cannot be made into another cluster.
         let peers = vec![cluster.node(2).peer.clone(), cluster.node(3).peer.clone()];
-        let request = InitRequest { peer_addresses: peers, replication_factor: 0 };
+        let request = InitRequest { peer_addresses: peers, ..InitRequest::default() };
         let answer = cluster.rpc(2).await?.cluster().init(request).await;
         let (_, info) = refusal(answer)?;
         ensure!(info.code() == ErrorCode::FailedPrecondition, "{info:?}");
@@ -83,6 +94,7 @@ fn founders_bootstrap_a_cluster_once_all_of_them_are_up() {
         }
         cluster.node_mut(2).start()?;
         cluster.healthy().await?;
+        default_has(cluster, 1, Splits::Auto).await?;
         cluster.cli().run("put k v")?.expect_code(0)?;
         Ok(())
     });
@@ -98,7 +110,7 @@ fn a_wiped_node_joins_its_cluster_as_a_new_one_and_cannot_found_a_second_cluster
         let status = cluster.status(2).await?;
         ensure!(status.node_id == 4, "it is node {}", status.node_id);
         let peers = vec![cluster.node(2).peer.clone()];
-        let request = InitRequest { peer_addresses: peers, replication_factor: 0 };
+        let request = InitRequest { peer_addresses: peers, ..InitRequest::default() };
         let answer = cluster.rpc(2).await?.cluster().init(request).await;
         ensure!(answer.is_err(), "it founded a cluster of its own");
         let answer = cluster.cli().run("-o raw get k")?.expect_code(0)?;
@@ -297,6 +309,7 @@ fn a_node_that_has_moved_is_found_there_or_ends_and_names_both_addresses() {
 fn a_single_node_serves_and_keeps_its_data_and_an_empty_one_refuses_seeds() {
     scenario(Options::single(), async |cluster| {
         let client = cluster.client().await?;
+        default_has(cluster, 1, Splits::Auto).await?;
         client.put("k", "v").await?;
         cluster.node_mut(1).kill()?;
         cluster.node_mut(1).start()?;

@@ -198,8 +198,8 @@ fn five_nodes_report_a_zone_that_is_cut_off_and_two_lost_nodes() {
         // The majority must hold range 0 to create a keyspace that the zone does not know.
         agree(cluster, &cluster.cli(), &all, is_healthy).await?;
         cut(true);
-        eventually(LIMIT, async || cluster.cli_at(3).run("keyspace create late")?.expect_code(0))
-            .await?;
+        let create = "keyspace create late --ranges 8";
+        eventually(LIMIT, async || cluster.cli_at(3).run(create)?.expect_code(0)).await?;
         let ranges = |cli: Cli| -> Result<usize> {
             let listed = cli.run("-o json cluster ranges")?.expect_code(0)?.text();
             Ok(serde_json::from_str::<Vec<Value>>(&listed)?.len())

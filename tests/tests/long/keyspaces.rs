@@ -83,7 +83,8 @@ fn with_nodes_down_a_factor_of_1_needs_yes_and_a_count_is_complete_or_missing() 
 
 #[test]
 fn any_permission_in_a_keyspace_allows_to_count_it_even_beyond_its_rate() {
-    scenario(Options::single(), async |cluster| {
+    // With eight ranges, a count takes more requests than the rate allows.
+    scenario(Options::single().splits(holdfast_client::Splits::Never), async |cluster| {
         let cli = cluster.cli();
         for line in [
             "mset a=1 b=2 c=3",

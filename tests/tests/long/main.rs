@@ -46,6 +46,7 @@ mod runbook;
 mod sdks;
 mod semaphores;
 mod snapshots;
+mod splits;
 #[path = "../support/mod.rs"]
 mod support;
 mod torture;

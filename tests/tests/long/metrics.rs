@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, Operation, ReadLevel};
+use holdfast_client::{Client, Operation, ReadLevel, Splits};
+use holdfast_testkit::Random;
 use holdfast_tests::{Cluster, Options, eventually, http_get_as, refusal, scenario, shared};
 use holdfast_wire::v1;
 use tokio::sync::Mutex;
@@ -374,6 +375,35 @@ async fn move_replicas(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     Ok(())
 }
 
+/// Splits all ranges of a keyspace, until each metric about splits has moved. The keyspace has
+/// enough data that its rewrite takes a while.
+async fn split_ranges(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
+    const EXPECTED: [&str; 3] =
+        ["holdfast_splits", "holdfast_finished_splits", "holdfast_foreign_bytes"];
+    cluster.cli().run("keyspace create splitting --splits manual")?.expect_code(0)?;
+    let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("splitting");
+    let mut random = Random::new(1);
+    for ranges in [2, 4, 8, 16, 32] {
+        let batch = (0..1_000).fold(client.batch(), |batch, n| {
+            let value = (0..1_000).flat_map(|_| random.u64().to_le_bytes());
+            batch.put(format!("{ranges}/{n}"), value.collect::<Vec<u8>>())
+        });
+        batch.await?.into_iter().try_for_each(|result| result.map(drop))?;
+        let alter = format!("keyspace alter splitting --ranges {ranges} --wait");
+        let mut altering = cluster.cli().start(alter.split(' '))?;
+        let end = Instant::now() + PATIENCE;
+        while altering.is_running() && Instant::now() < end {
+            moved.look(cluster, 3);
+        }
+        altering.finish()?.expect_code(0)?;
+        moved.look(cluster, 3);
+        if moved.has(&EXPECTED) {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("not all of {EXPECTED:?} moved")
+}
+
 /// Runs three nodes, damages one of them and kills it.
 async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     let client = cluster.client().await?;
@@ -383,6 +413,7 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
     moved.look(cluster, 3);
     drop(watch);
     move_replicas(cluster, moved).await?;
+    split_ranges(cluster, moved).await?;
     cluster.node_mut(3).stop().await?;
     damage(cluster)?;
     cluster.node_mut(3).start()?;
@@ -414,6 +445,7 @@ async fn move_cluster(cluster: &mut Cluster, moved: &mut Moved) -> Result<()> {
 fn every_metric_moves() {
     let mut moved = Moved::default();
     let small = Options::single()
+        .splits(Splits::Never)
         .set("engine.memtable_bytes=1048576")
         .set("engine.memtable_budget_bytes=8388608")
         .set("engine.cache_bytes=1048576")

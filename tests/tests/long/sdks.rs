@@ -1,4 +1,4 @@
-//! The SDKs for Python and Go under faults: the short version of `make torture SDK=…`.
+//! The SDKs for Python and Go under faults and splits: a short `make torture SDK=…`.
 #![allow(clippy::print_stderr)]
 
 use std::time::Duration;
@@ -18,8 +18,9 @@ fn passes_unless_defective(language: Language, defect: Defect, findings: &[&str]
     };
     scenario(Options::nodes(3), async |cluster| {
         sdk.faults = vec![Fault::KillUsedNode, Fault::LoseResponses, Fault::PauseDriver];
+        sdk.has_splits = true;
         run_sdk(cluster, &sdk, 1, &[], STAND).await?;
-        (sdk.faults, sdk.defect) = (Vec::new(), Some(defect));
+        (sdk.faults, sdk.has_splits, sdk.defect) = (Vec::new(), false, Some(defect));
         let failed = run_sdk(cluster, &sdk, 2, &[], STAND).await.err();
         let text = failed.with_context(|| format!("{defect} was not found"))?.to_string();
         ensure!(findings.iter().any(|finding| text.contains(finding)), "{defect}: {text}");
