@@ -83,6 +83,8 @@ struct Run<'a> {
     attempt: Option<u64>,
     /// Whether range 0 is available.
     reads_system_range: bool,
+    /// The ranges that it has forced.
+    forced: BTreeSet<RangeId>,
     /// Whether it has written its last transaction.
     has_mended: bool,
     /// Its current activity, for the case that time runs out.
@@ -153,6 +155,7 @@ impl Coordinator {
             deadline,
             attempt: None,
             reads_system_range: false,
+            forced: BTreeSet::new(),
             has_mended: false,
             activity: "waiting for another recovery on this node".into(),
             done: BTreeMap::new(),
@@ -356,22 +359,19 @@ impl Run<'_> {
             ranges: &round.inventory.remains,
             has_read_system_range: self.reads_system_range,
         });
+        let unsettled = round.inventory.unsettled(&round.surveys, &self.forced);
         match step {
             RecoveryStep::Stop => return Err("another recovery has taken over".into()),
             RecoveryStep::Fence { attempt, nodes, held } => {
                 self.fence(&round.surveys, attempt, &nodes, &held).await?;
             }
             RecoveryStep::Read => self.reads_system_range = true,
-            RecoveryStep::Force(survivors) => {
-                self.force(round, &survivors).await?;
-                // At once, because a forced range serves its whole span.
-                let forced: BTreeSet<_> = survivors.iter().map(|(range, _)| range.0).collect();
-                self.reshape(round, |range| forced.contains(&range)).await?;
-            }
-            RecoveryStep::Recreate(_) | RecoveryStep::Mend
-                if !round.inventory.misshapen(&round.surveys).is_empty() =>
+            RecoveryStep::Force(survivors) => self.force(round, &survivors).await?,
+            // These steps give up the children that are empty now.
+            RecoveryStep::Discard(_) | RecoveryStep::Recreate(_) | RecoveryStep::Mend
+                if self.reads_system_range && !unsettled.is_empty() =>
             {
-                self.reshape(round, |_| true).await?;
+                self.force(round, &unsettled).await?;
             }
             RecoveryStep::Discard(replicas) => self.discard(&round.surveys, &replicas).await?,
             RecoveryStep::Recreate(ranges) => self.recreate(round, &ranges).await?,
@@ -413,42 +413,27 @@ impl Run<'_> {
         stall_point("recovery forces ranges").await;
         let beginnings = Beginnings::of(round);
         let mut by_node: BTreeMap<NodeId, Vec<ForcedRange>> = BTreeMap::new();
+        let divided = round.inventory.divided();
         for (range, Survivor { node, replica, last }) in survivors {
+            let shape = divided.get(range).map(|range| (range.epoch, range.start, range.end));
+            let (epoch, start, end) = shape.unwrap_or_default();
             by_node.entry(*node).or_default().push(ForcedRange {
                 range_id: range.0,
                 replica_id: replica.0,
                 last: Some(EntryId { term: last.term, leader: last.leader, index: last.index }),
                 term: beginnings.term(*range),
                 floor: beginnings.floor(*range),
-                ..ForcedRange::default()
+                epoch,
+                start,
+                end,
             });
         }
         let attempt = self.attempt.unwrap_or(0);
         let step = |(node, ranges)| (node, Step::Force(ForceStep { attempt, ranges }));
         let steps: Vec<_> = by_node.into_iter().map(step).collect();
-        self.coordinator.execute(&round.surveys, steps).await
-    }
-
-    /// Gives the forced ranges that `is_due` accepts the spans and epochs of the inventory.
-    async fn reshape(&mut self, round: &Round, is_due: impl Fn(u64) -> bool) -> Result<(), String> {
-        self.activity = "adjusting the spans of ranges that have split".into();
-        let cluster = Bytes::copy_from_slice(&self.coordinator.own.cluster().to_bytes());
-        let mut by_node: BTreeMap<NodeId, Vec<EmptyRange>> = BTreeMap::new();
-        for (listed, range, survivor) in round.inventory.misshapen(&round.surveys) {
-            if !is_due(range.id) {
-                continue;
-            }
-            let Survivor { node, replica, .. } = survivor;
-            let replicas = vec![v1::Replica { id: replica.0, node_id: node.0, voter: true }];
-            let range = v1::Range { replicas, ..range.clone() };
-            let keyspaces = slice::from_ref(&listed.keyspace);
-            let descriptor = descriptors(&cluster, keyspaces, &[range], node).pop();
-            by_node.entry(node).or_default().push(EmptyRange { descriptor, ..<_>::default() });
-        }
-        let attempt = self.attempt.unwrap_or(0);
-        let step = |(node, ranges)| (node, Step::CreateEmpty(CreateEmptyStep { attempt, ranges }));
-        let steps: Vec<_> = by_node.into_iter().map(step).collect();
-        self.coordinator.execute(&round.surveys, steps).await
+        self.coordinator.execute(&round.surveys, steps).await?;
+        self.forced.extend(survivors.iter().map(|(range, _)| *range));
+        Ok(())
     }
 
     async fn discard(

@@ -47,6 +47,8 @@ pub(super) struct Listed {
     pub(super) rejoined: BTreeSet<RangeId>,
     /// The children that are removed: those of void splits, and those of the rejoined ranges.
     pub(super) leftovers: BTreeSet<RangeId>,
+    /// The ranges with an empty child, which a `Split` in their logs may still seed.
+    pub(super) splitting: BTreeSet<RangeId>,
 }
 
 /// The keyspaces of the cluster, and what remains of their ranges.
@@ -160,18 +162,35 @@ impl Inventory {
         Ok(())
     }
 
-    /// Returns the ranges whose survivors have applied another span or epoch than they must have.
-    pub(super) fn misshapen(&self, surveys: &Surveys) -> Vec<(&Listed, &v1::Range, Survivor)> {
+    /// Returns the ranges of the keyspaces that have split. Their survivors get these spans and
+    /// epochs as they are forced.
+    pub(super) fn divided(&self) -> BTreeMap<RangeId, &v1::Range> {
+        let split = self.kept.values().filter(|listed| listed.has_split);
+        split.flat_map(|listed| &listed.ranges).map(|(id, range)| (*id, range)).collect()
+    }
+
+    /// Returns the survivors that have to be forced although they are the only members already,
+    /// because their spans are not final. This coordinator has `forced` some ranges itself.
+    pub(super) fn unsettled(
+        &self,
+        surveys: &Surveys,
+        forced: &BTreeSet<RangeId>,
+    ) -> Vec<(RangeId, Survivor)> {
         let split = self.ranges().filter(|(listed, ..)| listed.has_split);
-        let misshapen = split.filter_map(|(listed, range, remains)| {
-            let (Fate::Force { survivor, .. } | Fate::Forced(survivor)) = remains.fate() else {
-                return None;
-            };
-            let applied = applied_by(surveys, survivor)?;
-            let differs = (span_of(&applied), applied.epoch) != (span_of(range), range.epoch);
-            differs.then_some((listed, range, survivor))
+        let unsettled = split.filter_map(|(listed, range, remains)| {
+            let Fate::Forced(survivor) = remains.fate() else { return None };
+            let id = RangeId(range.id);
+            let replica = surveys.replica(survivor.node, survivor.replica)?;
+            // After a restart, it may not have reached a `Split` in its log yet.
+            let is_replaying = replica.applied_index < replica.membership.as_ref()?.position?.index;
+            // It may always have been alone, and only a new membership makes it refuse a `Split`.
+            let may_split = listed.splitting.contains(&id) && !forced.contains(&id);
+            let differs = applied_by(surveys, survivor).is_some_and(|applied| {
+                (span_of(&applied), applied.epoch) != (span_of(range), range.epoch)
+            });
+            (is_replaying || may_split || differs).then_some((id, survivor))
         });
-        misshapen.collect()
+        unsettled.collect()
     }
 
     /// Returns each range to keep, with its keyspace and its remains.
@@ -190,8 +209,8 @@ impl Listed {
         source: Source,
     ) -> Self {
         ranges.values_mut().for_each(|range| range.child = None);
-        let (rejoined, leftovers) = (BTreeSet::new(), BTreeSet::new());
-        Self { keyspace, ranges, source, has_split: false, rejoined, leftovers }
+        let [rejoined, leftovers, splitting] = <[BTreeSet<RangeId>; 3]>::default();
+        Self { keyspace, ranges, source, has_split: false, rejoined, leftovers, splitting }
     }
 
     /// Returns the refusal of a recovery because the spans contradict each other.

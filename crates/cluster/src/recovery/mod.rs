@@ -8,7 +8,6 @@ mod inventory;
 mod mend;
 mod participant;
 mod plan;
-mod reshape;
 mod splits;
 mod surveys;
 #[cfg(test)]

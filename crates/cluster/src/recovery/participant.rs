@@ -26,8 +26,7 @@ use holdfast_wire::peer::v1::{
 };
 use holdfast_wire::v1;
 
-use super::reshape::reshape;
-use crate::deps::{LocalReplicas, NodeFiles, OtherNodes, RecoveringReplicas, SystemDeps};
+use crate::deps::{NodeFiles, OtherNodes, RecoveringReplicas, SystemDeps};
 use crate::shared::Shared;
 use crate::shared::own_node::{OwnNode, Phase};
 use crate::system_range::SystemRange;
@@ -44,7 +43,6 @@ pub struct Participant {
     files: Arc<dyn NodeFiles>,
     transport: Arc<dyn OtherNodes>,
     replicas: Arc<dyn RecoveringReplicas>,
-    registry: Arc<dyn LocalReplicas>,
     map: Arc<MapCache>,
     pool: Pool,
     versions: Versions,
@@ -65,7 +63,6 @@ impl Participant {
             files: deps.files.clone(),
             transport: deps.transport.clone(),
             replicas: deps.recovering.clone(),
-            registry: deps.registry.clone(),
             map: deps.map.clone(),
             pool: deps.pool.clone(),
             versions: deps.versions.clone(),
@@ -222,13 +219,7 @@ impl Participant {
         };
         self.check_held(step.attempt, step.ranges.iter().map(id))?;
         let created = step.ranges.into_iter().map(|empty| async move {
-            let id = id(&empty);
-            let hosted = self.registry.hosted().get(&RangeId(id)).cloned();
-            let done = match empty.term {
-                0 => reshape(hosted.as_deref(), &empty).await,
-                _ => self.replicas.create_empty(empty).await,
-            };
-            result(id, done.map(Some))
+            result(id(&empty), self.replicas.create_empty(empty).await.map(Some))
         });
         Ok(stream::iter(created).buffered(RANGES_AT_ONCE).collect().await)
     }

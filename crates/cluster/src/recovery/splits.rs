@@ -106,9 +106,9 @@ impl<'a> Evidence<'a> {
             holding: remains.get(&range.id).map_or(Holding::Nothing, |left| self.holding(left)),
             ..*range
         };
-        let Some(portions) = divide_ring(known.values().map(with_holding).collect()) else {
-            return false;
-        };
+        let mut ranges: Vec<_> = known.values().map(with_holding).collect();
+        disregard_void_seeds(&mut ranges, remains);
+        let Some(portions) = divide_ring(ranges) else { return false };
         listed.ranges.clear();
         for portion in portions {
             let id = portion.range.unwrap_or(RangeId(self.next_id));
@@ -122,6 +122,12 @@ impl<'a> Evidence<'a> {
             !listed.ranges.contains_key(&range.id) && !self.may_continue(range, remains)
         };
         listed.leftovers = known.values().filter(is_left_over).map(|range| range.id).collect();
+        let is_empty = |id: &&RangeId| {
+            let replicas = remains.get(id).map_or(&[][..], |left| &left.replicas);
+            !replicas.is_empty() && replicas.iter().all(|one| one.last.is_none())
+        };
+        let parents = known.keys().filter(is_empty).filter_map(|child| self.parents.get(child));
+        listed.splitting = parents.copied().collect();
         listed.has_split = true;
         listed.keyspace.ranges = u32::try_from(listed.ranges.len()).unwrap_or(u32::MAX);
         if listed.source == Source::Replicas {
@@ -170,6 +176,19 @@ impl<'a> Evidence<'a> {
                 let applied = applied_by(self.surveys, survivor);
                 applied.map_or(Holding::Everything, |range| Holding::Survivor(span_of(&range)))
             }
+        }
+    }
+}
+
+/// Disregards the data of a child that has nothing but its seed, if a later range with data has its
+/// place. Forcing a deposed leader has applied a `Split` that was void. `ranges` ascend by ID.
+fn disregard_void_seeds(ranges: &mut [KnownRange], remains: &Remains) {
+    let mut taken = BTreeSet::new();
+    for range in ranges.iter_mut().rev().filter(|range| range.holding != Holding::Nothing) {
+        let mut replicas = remains.get(&range.id).into_iter().flat_map(|left| &left.replicas);
+        let is_seed = replicas.all(|one| one.last.is_none_or(|last| last.term == 0));
+        if !taken.insert(range.span.start) && is_seed {
+            range.holding = Holding::Nothing;
         }
     }
 }

@@ -5,6 +5,8 @@
 //!   snapshot transfers, drops the messages that it has queued, and ends the lease of a leader.
 //! * A restarted replica takes over the engine of its predecessor, with everything in it durable:
 //!   a state machine assumes that of the engine that it opens.
+//! * A forced replica has its new span before it serves anything, and never a wider one than its
+//!   log leaves it.
 //! * A replica that could not be restarted stays listed, and stopped, until the step is repeated.
 
 use std::sync::Arc;
@@ -13,9 +15,9 @@ use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use holdfast_journal::{GroupId, LogPosition};
-use holdfast_kv::Command;
-use holdfast_kv::command::{Advance, Configure, Suspend};
-use holdfast_model::{History, RangeId, ReplicaId};
+use holdfast_kv::command::{Advance, Configure, SPLITS_APPLY_VERSION, Suspend};
+use holdfast_kv::{Command, RangeConfig};
+use holdfast_model::{History, RangeEpoch, RangeId, ReplicaId, Span};
 use holdfast_replica::{Error, Force, Hosted, Replica};
 use holdfast_runtime::{Deadline, sleep};
 use holdfast_wire::peer::v1::{EmptyRange, EntryId, ForcedRange};
@@ -90,7 +92,8 @@ impl Registry {
         if last.is_none() || last < seen {
             return Ok(None);
         }
-        let commands = vec![Command::single(Advance { floor: forced.floor, order: 0 })];
+        let mut commands = configuration(&hosted, forced);
+        commands.push(Command::single(Advance { floor: forced.floor, order: 0 }));
         self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)
     }
 
@@ -231,6 +234,44 @@ impl Registry {
     }
 }
 
+/// Returns the commands that give a survivor the span and the epoch of `forced`, if it names any.
+fn configuration(hosted: &Hosted, forced: &ForcedRange) -> Vec<Command> {
+    let Some(span) = Span::new(forced.start, forced.end).filter(|_| forced.epoch != 0) else {
+        return Vec::new();
+    };
+    let epoch = RangeEpoch(forced.epoch);
+    if let Some(applied) = hosted.range_config() {
+        return narrowing(applied, span, epoch);
+    }
+    // The first configuration may be in its log, with a span that it has to give up.
+    let history = hosted.descriptor.history.and_then(|history| History::try_from(history).ok());
+    let (range, keyspace) = (hosted.range.id, hosted.range.keyspace);
+    let configure = Configure::new(range, keyspace, span, epoch, history.unwrap_or_default());
+    vec![Command::single(configure.with_apply_version(SPLITS_APPLY_VERSION))]
+}
+
+/// Returns the commands that lead to `span` and at least `epoch`, unless the entries after the
+/// `applied` ones split the range further. Then all are refused, since a child has the rest.
+///
+/// An epoch rises by at least one whenever the span is halved. Up to the epoch that splits alone
+/// would reach, the range therefore still has all of `span`.
+fn narrowing(applied: RangeConfig, span: Span, epoch: RangeEpoch) -> Vec<Command> {
+    if !applied.span.covers(span) {
+        return Vec::new();
+    }
+    let halvings = applied.span.width().ilog2() - span.width().ilog2();
+    let reached = RangeEpoch(applied.epoch.0.saturating_add(halvings.into()));
+    let configure = |epoch| {
+        let bare = Configure::new(applied.range, applied.keyspace, span, epoch, applied.history);
+        // Earlier behaviours do not skip all foreign records. A later one is not lowered.
+        let configure = bare.with_apply_version(SPLITS_APPLY_VERSION);
+        Command::single(configure.with_may_split(applied.may_split))
+    };
+    let narrowed = (halvings > 0).then(|| configure(reached));
+    let raised = (epoch > reached).then(|| configure(epoch).planned_for(reached));
+    narrowed.into_iter().chain(raised).collect()
+}
+
 /// Returns the entry since which a running replica is the only member of its range, if it is.
 fn alone_since(hosted: &Hosted) -> Option<EntryId> {
     let membership = hosted.replica.membership();
@@ -238,4 +279,37 @@ fn alone_since(hosted: &Hosted) -> Option<EntryId> {
     let is_alone = membership.members.keys().eq([&own]) && !membership.is_joint();
     let position = membership.position.filter(|_| is_alone && !hosted.replica.has_ended())?;
     (hosted.replica.reader().point().index >= position.index).then(|| entry_id(position))
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_model::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn epoch_beyond_that_of_splits_is_planned_for_the_state_that_has_the_span() {
+        let (range, keyspace, history) = (RangeId(7), KeyspaceId(1), History::Latest);
+        let applied = |span, epoch| RangeConfig {
+            range,
+            keyspace,
+            span,
+            epoch: RangeEpoch(epoch),
+            history,
+            apply_version: 3,
+            may_split: true,
+        };
+        let configure = |span, epoch| {
+            let bare = Configure::new(range, keyspace, span, RangeEpoch(epoch), history);
+            Command::single(bare.with_apply_version(3).with_may_split(true))
+        };
+        let (all, half) = (Span::ALL, Span::ALL.halves().unwrap().0);
+        let from_all = |span, epoch| narrowing(applied(all, 1), span, RangeEpoch(epoch));
+        assert!(from_all(all, 1).is_empty());
+        assert!(from_all(half, 2) == [configure(half, 2)]);
+        assert!(from_all(all, 3) == [configure(all, 3).planned_for(RangeEpoch(1))]);
+        let raised = configure(half, 4).planned_for(RangeEpoch(2));
+        assert!(from_all(half, 4) == [configure(half, 2), raised]);
+        assert!(narrowing(applied(half, 2), all, RangeEpoch(3)).is_empty(), "it is never widened");
+    }
 }

@@ -1,7 +1,11 @@
 //! Recoveries that find range 1000 of the keyspace `shop` at some step of a split.
 
+use std::collections::BTreeSet;
+
 use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
-use holdfast_wire::peer::v1::{EntryId, ReplicaSurvey, SurveyedConfig, replica_survey};
+use holdfast_wire::peer::v1::{
+    EntryId, RecoveryFence, ReplicaSurvey, SurveyedConfig, replica_survey,
+};
 use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor, SplitRecord};
 use holdfast_wire::v1::{self, RecoveryAction};
 
@@ -113,12 +117,29 @@ impl Scene {
         self.node.replicas.iter_mut().find(|replica| replica.range_id == range).unwrap()
     }
 
+    /// Makes the parent the only member of its held range since index 11.
+    fn isolate_parent(&mut self, applied_index: u64) {
+        let parent = self.replica(PARENT);
+        let alone = [v1::Replica { id: parent.replica_id, node_id: 1, voter: true }];
+        (parent.membership, parent.applied_index) = (Some(membership(&alone, 11)), applied_index);
+        let (lost_node_ids, held_range_ids) = (vec![2, 3], vec![PARENT]);
+        self.node.fence = Some(RecoveryFence { lost_node_ids, held_range_ids, ..<_>::default() });
+    }
+
+    /// Returns the ranges that a coordinator forces again after it has `forced` these.
+    fn unsettled(&self, forced: &[u64]) -> Vec<u64> {
+        let surveys = self.surveys();
+        let inventory = Inventory::of(&self.records, &surveys).unwrap();
+        let forced: BTreeSet<_> = forced.iter().copied().map(RangeId).collect();
+        inventory.unsettled(&surveys, &forced).into_iter().map(|(range, _)| range.0).collect()
+    }
+
     /// Gives the survivors their spans and finishes the recovery. Returns the ID, the span and the
     /// epoch of each range in the map.
     fn finish(&mut self) -> Vec<(u64, Span, u64)> {
         let surveys = self.surveys();
         let inventory = Inventory::of(&self.records, &surveys).unwrap();
-        for (_, range, _) in inventory.misshapen(&surveys) {
+        for range in inventory.divided().into_values() {
             self.replica(range.id).config = config(range.start, range.end, range.epoch);
         }
         self.recover();
@@ -169,6 +190,39 @@ fn parent_that_lacks_the_split_gives_up_the_span_of_a_surviving_child() {
     let (lower, upper) = Span::ALL.halves().unwrap();
     assert_eq!(scene.finish(), [(PARENT, lower, 2), (CHILD, upper, 2)]);
     assert_eq!(scene.replica(PARENT).config, config(0, MIDDLE, 2));
+}
+
+#[test]
+fn only_member_with_an_empty_child_is_forced_once_and_whenever_it_replays_its_log() {
+    let mut scene = Scene::splitting(Recorded::Planned, Recorded::Planned, Reached::Logged);
+    scene.isolate_parent(11);
+    assert_eq!(scene.unsettled(&[]), [PARENT]);
+    assert!(scene.unsettled(&[PARENT]).is_empty());
+    scene.isolate_parent(8);
+    assert_eq!(scene.unsettled(&[PARENT]), [PARENT]);
+}
+
+#[test]
+fn only_member_is_forced_until_it_has_the_epoch_of_an_undone_split() {
+    let mut scene = Scene::splitting(Recorded::Published, Recorded::Published, Reached::Nothing);
+    scene.isolate_parent(11);
+    assert_eq!(scene.unsettled(&[PARENT]), [PARENT]);
+    scene.replica(PARENT).config = config(0, 0, 3);
+    assert!(scene.unsettled(&[]).is_empty());
+}
+
+#[test]
+fn seed_of_a_void_split_yields_to_the_child_of_a_later_one() {
+    let mut scene = Scene::splitting(Recorded::Planned, Recorded::Planned, Reached::Applied);
+    let mut later = scene.replica(CHILD).clone();
+    later.range_id = CHILD + 1;
+    later.last = Some(EntryId { term: 1, leader: 1, index: 30 });
+    scene.node.replicas.push(later);
+    let inventory = Inventory::of(&scene.records, &scene.surveys()).unwrap();
+    assert!(inventory.divided().into_keys().eq([PARENT, CHILD + 1].map(RangeId)));
+    assert_eq!(inventory.kept[&1].leftovers, BTreeSet::from([RangeId(CHILD)]));
+    scene.replica(CHILD).last = Some(EntryId { term: 1, leader: 1, index: 10 });
+    assert!(scene.plan().is_err(), "both may have acknowledged writes");
 }
 
 #[test]
