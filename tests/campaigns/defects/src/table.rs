@@ -13,7 +13,7 @@ use holdfast_env::defects::Defect;
 pub enum Scenario {
     /// A test of a crate.
     Test {
-        /// The name of the test program.
+        /// The name of the test program. That of unit tests is the name of their library.
         suite: &'static str,
         /// The module of the test.
         module: &'static str,
@@ -114,6 +114,14 @@ const fn lsm(module: &'static str, name: &'static str) -> Scenario {
     Scenario::Test { suite: "lsm", module, name }
 }
 
+const fn gateway(module: &'static str, name: &'static str) -> Scenario {
+    Scenario::Test { suite: "holdfast_gateway", module, name }
+}
+
+const fn cluster(module: &'static str, name: &'static str) -> Scenario {
+    Scenario::Test { suite: "holdfast_cluster", module, name }
+}
+
 const fn storage(campaign: &'static str, last: u64) -> Scenario {
     Scenario::Storage { campaign, first: 1, last }
 }
@@ -135,10 +143,8 @@ const fn or_simulations(test: Scenario) -> [Scenario; 7] {
 
 const SCRIPTS: Scenario = kv("scripts", "every_script_gives_what_it_claims");
 const EVIDENCE: Scenario = placement("leading", "evidence_is_written_after_the_position_has_moved");
-const RECOVERIES: Scenario = placement(
-    "recovery",
-    "every_schedule_keeps_what_the_plan_promised_and_ends_fully_replicated",
-);
+const RECOVERIES: Scenario =
+    placement("recovery", "every_schedule_keeps_what_the_plan_promised_and_ends_fully_replicated");
 const NEWCOMERS: Scenario = placement(
     "leading",
     "newcomers_are_created_and_enter_in_one_entry_on_the_planned_position_only",
@@ -146,6 +152,22 @@ const NEWCOMERS: Scenario = placement(
 const EXPIRED_COUNTS: Scenario =
     kv("counts", "expired_key_is_not_counted_before_or_after_its_removal");
 const ONCE: Scenario = kv("exactly_once", "attempts_of_one_number_run_once_and_answer_alike");
+const HELD_SNAPSHOT: Scenario =
+    replica("splits", "snapshot_of_the_parent_waits_for_the_map_and_not_for_an_entry");
+const LATE_SEEDS: Scenario =
+    replica("splits", "late_seeds_join_the_leader_that_empty_children_have_elected");
+const EPOCHS: Scenario = gateway(
+    "local::epochs::tests",
+    "planned_request_is_served_only_at_its_epoch_and_none_by_an_empty_replica",
+);
+const DIVIDED_WATCH: Scenario = gateway(
+    "testing::splits",
+    "watch_delivers_each_event_once_across_a_split_and_a_node_with_an_old_map",
+);
+const MISSED_SPLIT: Scenario = testkit(
+    "splits",
+    "a_node_that_has_missed_a_split_serves_no_token_or_read_point_of_the_halves_from_the_whole",
+);
 
 /// Every defect, with the scenarios that must catch it.
 pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
@@ -450,5 +472,196 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     (
         d::REFUSAL_DECIDES_UNKNOWN,
         &[client("retries", "a_refusal_after_an_unknown_attempt_leaves_the_outcome_unknown")],
+    ),
+    (
+        d::SPLIT_BEFORE_CHILDREN,
+        &[placement("splitting", "split_is_proposed_only_when_every_node_has_its_child")],
+    ),
+    (
+        d::APPLY_CREATES_CHILD,
+        &[testkit(
+            "split_faults",
+            "a_child_that_was_destroyed_before_its_seed_is_not_created_again",
+        )],
+    ),
+    (
+        d::SEED_AFTER_APPLY,
+        &[LATE_SEEDS, replica("splits", "seed_waits_for_disk_space_and_leaves_no_links_behind")],
+    ),
+    (
+        d::CLOSED_CHILD_SKIPPED,
+        &[testkit(
+            "split_faults",
+            "a_parent_waits_for_a_child_that_failed_to_open_and_seeds_it_after_a_repair",
+        )],
+    ),
+    (
+        d::SEEDED_TWICE,
+        &[
+            testkit(
+                "split_faults",
+                "a_parent_that_applies_its_split_again_leaves_its_seeded_child_alone",
+            ),
+            testkit("splits", "children_are_seeded_once_if_all_nodes_lose_power_while_they_seed"),
+        ],
+    ),
+    (
+        d::CHILD_FOUNDED_EMPTY,
+        &[
+            replica("splits", "empty_children_are_never_bootstrapped"),
+            testkit("splits", "one_split_under_load_fails_no_request_and_sends_no_snapshot"),
+        ],
+    ),
+    (d::SNAPSHOT_BEFORE_PUBLISHED, &[HELD_SNAPSHOT]),
+    (
+        d::MOVE_BEFORE_PUBLISHED,
+        &[replica("splits", "no_leader_changes_the_members_between_a_split_and_its_publication")],
+    ),
+    (
+        d::PUBLISHED_BEFORE_COMMIT,
+        &[placement("splitting", "child_publishes_only_after_it_has_committed_an_entry")],
+    ),
+    (d::RELEASED_BY_ENTRY, &[HELD_SNAPSHOT]),
+    (
+        d::EMPTY_CHILD_ABSTAINS,
+        &[replica("splits", "seeded_children_keep_their_votes_of_a_higher_term"), LATE_SEEDS],
+    ),
+    (
+        d::SPLIT_IGNORES_MEMBERS,
+        &[kv("splits::state", "split_is_refused_after_a_change_of_members_or_epoch")],
+    ),
+    (
+        d::VOID_BY_UNCOMMITTED,
+        &[placement(
+            "splitting",
+            "split_is_void_only_after_a_newer_membership_is_applied_at_the_old_epoch",
+        )],
+    ),
+    (
+        d::LEASE_READ_SKIPS_APPLY,
+        &[
+            replica(
+                "splits",
+                "parent_that_waits_for_a_seed_serves_no_lease_read_and_can_be_stopped",
+            ),
+            testkit("splits", "no_read_is_stale_while_the_leader_is_the_last_to_seed"),
+        ],
+    ),
+    (
+        d::NEWER_EPOCH_SERVED,
+        &[
+            EPOCHS,
+            gateway(
+                "testing::splits",
+                "requests_for_many_keys_reach_each_key_once_while_the_split_is_not_published",
+            ),
+        ],
+    ),
+    (d::OLDER_EPOCH_SERVED, &[EPOCHS]),
+    (d::CHILD_FROM_SPLIT, &[DIVIDED_WATCH]),
+    (
+        d::TOKEN_FITTED_TO_MAP,
+        &[
+            DIVIDED_WATCH,
+            gateway(
+                "testing::splits",
+                "scan_continues_in_both_halves_from_a_cursor_and_from_any_token",
+            ),
+            gateway(
+                "testing::splits",
+                "scans_of_both_halves_by_id_do_not_overlap_at_a_node_with_an_old_map",
+            ),
+            MISSED_SPLIT,
+        ],
+    ),
+    (
+        d::UNKNOWN_POINT_IGNORED,
+        &[
+            gateway(
+                "testing::splits",
+                "follower_read_with_a_point_of_an_unknown_range_is_linearizable",
+            ),
+            MISSED_SPLIT,
+        ],
+    ),
+    (
+        d::CHILD_FORGETS_ANSWERS,
+        &[
+            kv("splits::sessions", "retry_is_answered_by_the_half_that_has_its_key"),
+            kv("splits::sessions", "transaction_whose_keys_were_divided_is_still_recognised"),
+        ],
+    ),
+    (
+        d::INHERITED_OPENED,
+        &[kv("splits::sessions", "young_child_refuses_to_open_an_inherited_session_but_serves_it")],
+    ),
+    (
+        d::EXPIRED_AT_ONCE,
+        &[gateway(
+            "testing::splits",
+            "session_that_a_new_child_lacks_expires_only_after_its_publication",
+        )],
+    ),
+    (
+        d::STALE_STAYS_STALE,
+        &[kv("splits::sessions", "only_a_young_child_reports_a_stale_number_as_expired")],
+    ),
+    (
+        d::SDK_IGNORES_EPOCH,
+        &[
+            client(
+                "splits",
+                "session_opened_after_a_split_leads_to_the_planned_child_until_it_is_published",
+            ),
+            client("splits", "session_opened_after_a_split_waits_for_a_map_that_shows_it"),
+        ],
+    ),
+    (
+        d::WRONG_SPAN_REMEMBERED,
+        &[
+            kv("splits::sessions", "foreign_command_leaves_the_session_alone"),
+            kv("splits::sessions", "wrong_span_is_remembered_only_by_older_behaviours"),
+        ],
+    ),
+    (
+        d::DELETED_TWICE,
+        &[
+            kv("splits::sessions", "deleted_keys_are_reported_once_over_generations"),
+            kv("splits::sessions", "child_reports_that_an_inherited_deletion_left_keys"),
+        ],
+    ),
+    (
+        d::FOREIGN_LEASE_RENEWED,
+        &[kv("splits::state", "renewal_reports_a_foreign_lease_and_renews_the_others")],
+    ),
+    (d::LINKED_FILE_SHORTENED, &[lsm("links", "removing_one_sibling_leaves_the_other_intact")]),
+    (
+        d::CHILD_EPOCH_RESTARTS,
+        &[
+            lsm("links", "rewrite_continues_after_restarts_and_further_splits"),
+            lsm("links", "both_halves_drop_all_foreign_records_without_a_write_in_twice_the_space"),
+        ],
+    ),
+    (
+        d::FOREIGN_ENTRY_COUNTED,
+        &[kv("splits::foreign", "foreign_entries_do_not_count_towards_the_limit_of_expire")],
+    ),
+    (
+        d::CHILD_CLOCK_FROM_WALL,
+        &[
+            replica("splits", "child_continues_the_range_time_of_its_parent_and_renews_its_leases"),
+            testkit(
+                "splits",
+                "a_lock_and_a_lease_outlast_a_split_under_a_leader_with_a_wrong_wall_clock",
+            ),
+        ],
+    ),
+    (d::PARENT_PUBLISHED_ALONE, &[cluster("splits::tests", "parent_is_never_published_alone")]),
+    (
+        d::HALVES_COUNT_DOUBLE,
+        &[
+            cluster("quotas::sizes::tests", "sum_has_every_key_once_at_each_step_of_a_split"),
+            testkit("splits", "a_split_does_not_use_up_a_quota"),
+        ],
     ),
 ];
