@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_env::Clock;
 use holdfast_model::{LogIndex, RangeId, ReplicaId};
 use holdfast_placement::{NodeState, Reason};
-use holdfast_replica::GroupId;
+use holdfast_replica::{GroupId, Replica};
 use holdfast_runtime::Stop;
 use holdfast_wire::system::v1::NodeRecord;
 
@@ -152,7 +152,7 @@ impl MoveStatus {
         let takers = takers(&records);
         let hosted = self.registry.hosted();
         let missing = hosted.iter().filter(|(_, hosted)| hosted.leads()).map(|(range, hosted)| {
-            let voters = hosted.replica.membership().voters.last().map_or(0, BTreeSet::len);
+            let voters = dependable_voters(&hosted.replica);
             let wanted = match range {
                 RangeId(0) => SYSTEM_VOTERS_MIN,
                 _ => wanted.get(&hosted.range.keyspace.0).copied().unwrap_or(0),
@@ -161,6 +161,13 @@ impl MoveStatus {
         });
         missing.filter(|(_, missing)| *missing > 0).collect()
     }
+}
+
+/// Returns the size of the smallest set of voters that the range may still need a majority of. A
+/// range that grows depends on its old voters until the new ones alone are committed.
+fn dependable_voters(replica: &Replica) -> usize {
+    let memberships = [replica.membership(), replica.committed_membership()];
+    memberships.iter().flat_map(|known| &known.voters).map(BTreeSet::len).min().unwrap_or(0)
 }
 
 /// Counts the ranges that should get or lose replicas and whose move cannot begin, for these
