@@ -118,10 +118,9 @@ impl Stores {
         let log = new_log(&journal, &health);
         let state = StateMachine::open(engine.clone()).unwrap();
         let reader = state.reader();
-        let timings = Timings::default();
         let last = Box::new(LastStamp::default);
         let leadership =
-            Leadership::new(clock.clone(), NodeId(1), timings, Box::new(|| None), last);
+            Leadership::new(clock.clone(), NodeId(1), Timings::default(), Box::new(|| None), last);
         let history = ReplicaHistory::new(WatchHistory::new(1 << 20));
         let hub = Hub::new(WATCHES, history, reader.point());
         let machine = Machine {

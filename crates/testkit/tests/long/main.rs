@@ -13,5 +13,7 @@ mod scheduled;
 mod sectors;
 mod sim;
 #[allow(clippy::unwrap_used)]
+mod split_faults;
+#[allow(clippy::unwrap_used)]
 mod splits;
 mod turnover;

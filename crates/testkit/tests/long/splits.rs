@@ -35,14 +35,14 @@ use holdfast_testkit::workload::Kind;
 use crate::runs::for_each;
 
 /// The keyspace that scripts write to.
-const SIDE: &str = "side";
-const SECOND: Duration = Duration::from_secs(1);
+pub const SIDE: &str = "side";
+pub const SECOND: Duration = Duration::from_secs(1);
 /// Interval at which slow conditions are checked.
 const LOOK: Duration = Duration::from_millis(250);
 /// The first position of the upper half of the ring.
 const MIDDLE: u64 = 1 << 63;
 
-type Played = Result<(), Violation>;
+pub type Played = Result<(), Violation>;
 
 /// Fails with the violation, the state of the ranges, and the last events of nodes and clients.
 #[track_caller]
@@ -51,7 +51,7 @@ fn assert_good(report: &Report) {
     panic!("seed {}: {violation}\n{}", report.seed, explanation(report));
 }
 
-fn explanation(report: &Report) -> String {
+pub fn explanation(report: &Report) -> String {
     let lines = report.trace.lines();
     let is_client =
         |line: &&String| line.get(13..15).is_some_and(|who| who == "a " || who.starts_with('c'));
@@ -76,12 +76,12 @@ fn assert_all_served(report: &Report) {
     assert!(failed.is_none(), "{failed:?}\n{}", explanation(report));
 }
 
-fn passed(report: &Report, mark: marks::Mark) -> u64 {
+pub fn passed(report: &Report, mark: marks::Mark) -> u64 {
     report.marks.iter().find(|(name, _)| *name == mark.name).map_or(0, |(_, times)| *times)
 }
 
 #[track_caller]
-fn play(
+pub fn play(
     options: Options,
     script: impl FnOnce(&mut Stage<'_>) -> Played + Send + 'static,
 ) -> Report {
@@ -96,13 +96,13 @@ fn faulty() -> Options {
 }
 
 /// Returns the options of a script that takes long or brings its own requests.
-fn light() -> Options {
+pub fn light() -> Options {
     let workloads = vec![Kind::Registers, Kind::Counters];
     Options { workloads, processes: 1, pause_max: Duration::from_millis(400), ..faulty() }
 }
 
 /// Creates [`SIDE`] with `ranges` ranges that may split, and the other settings of `admin`.
-fn create_side(stage: &mut Stage<'_>, ranges: u32, admin: fn(Admin) -> Admin) -> Played {
+pub fn create_side(stage: &mut Stage<'_>, ranges: u32, admin: fn(Admin) -> Admin) -> Played {
     stage.ask(async move |client| {
         let admin = admin(client.cluster().splits(Splits::Manual));
         admin.create_keyspace(SIDE, ranges, 0, None).await.unwrap();
@@ -118,7 +118,7 @@ fn split(stage: &mut Stage<'_>, keyspace: &str) -> Played {
 
 /// Requests the split of the first range of `keyspace`, and runs until `step`. Returns that range
 /// and the machines of its voters, the leader first.
-fn split_until(
+pub fn split_until(
     stage: &mut Stage<'_>,
     keyspace: &str,
     step: SplitStep,
@@ -157,7 +157,7 @@ fn keys(numbers: Range<u32>) -> Vec<String> {
 }
 
 /// Writes the keys with these numbers to [`SIDE`], with values that do not compress.
-async fn fill(client: &Client, numbers: Range<u32>, value_bytes: usize) {
+pub async fn fill(client: &Client, numbers: Range<u32>, value_bytes: usize) {
     let (client, mut random) = (client.keyspace(SIDE), Random::new(1));
     for part in keys(numbers).chunks(8) {
         let puts = part.iter().map(|key| {
