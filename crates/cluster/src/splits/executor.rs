@@ -358,7 +358,10 @@ async fn propose(
     }
     let child = RangeDescriptor::try_from(child.clone()).map_err(|error| error.to_string())?;
     stall_point("parent proposes its split").await;
-    replica.split(&child, epoch, planned_on).await.map_err(|error| error.to_string())?;
+    replica.split(&child, epoch, planned_on).await.map_err(|error| match error {
+        holdfast_replica::Error::Membership(reason) => reason,
+        other => other.to_string(),
+    })?;
     turn.memory.lock().problem = None;
     Ok(())
 }
