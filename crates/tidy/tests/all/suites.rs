@@ -23,10 +23,11 @@ fn no_test_is_ignored() {
 }
 
 #[test]
-fn every_test_program_is_called_all_or_long() {
+fn every_test_program_has_a_name_that_is_selected() {
+    const NAMES: [&str; 3] = ["all", "long", "simulator"];
     let mut found = Vec::new();
     for package in Workspace::load().members {
-        let others = package.tests.iter().filter(|name| !["all", "long"].contains(&name.as_str()));
+        let others = package.tests.iter().filter(|name| !NAMES.contains(&name.as_str()));
         found.extend(others.map(|name| format!("{}: {name}", package.name)));
     }
     none(found, "test programs that neither `make test` nor `make test-long` runs:");
