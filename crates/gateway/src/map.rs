@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast_model::{ClusterMap, RangeDescriptor, Revision};
+use holdfast_model::{ClusterMap, RangeDescriptor, RangeId, Revision};
 use holdfast_runtime::Deadline;
 use tokio::sync::watch;
 
@@ -24,6 +24,8 @@ pub struct MapCache {
     current: ArcSwap<ClusterMap>,
     /// The revision of `current`.
     revision: AtomicU64,
+    /// The highest ID of a range in any map of this cluster so far.
+    highest_range: AtomicU64,
     changes: watch::Sender<Arc<ClusterMap>>,
     shown: watch::Sender<Shown>,
     /// The gateway's private copy, which may be ahead by splits.
@@ -47,6 +49,7 @@ impl MapCache {
         Self {
             current,
             revision,
+            highest_range: AtomicU64::new(highest_range(&map)),
             routes: Routes::new(Arc::clone(&map)),
             changes: watch::Sender::new(map),
             shown: watch::Sender::default(),
@@ -69,6 +72,12 @@ impl MapCache {
         Revision(self.revision.load(Ordering::Acquire))
     }
 
+    /// The highest ID of a range in any map so far. A range up to this one that a later map lacks,
+    /// also as a planned child, has been dropped.
+    pub(crate) fn highest_range(&self) -> RangeId {
+        RangeId(self.highest_range.load(Ordering::Acquire))
+    }
+
     /// Returns a channel that holds the newest map and signals changes.
     pub fn watch(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.changes.subscribe()
@@ -89,10 +98,12 @@ impl MapCache {
                 return false;
             }
             news = is_urgent(newest, &map);
+            let before = if newest.cluster == map.cluster { self.highest_range().0 } else { 0 };
             self.revision.store(map.revision.0, Ordering::Release);
             *newest = Arc::new(map);
             self.routes.follow(newest);
             self.current.store(Arc::clone(newest));
+            self.highest_range.store(before.max(highest_range(newest)), Ordering::Release);
             true
         });
         if let Some(is_urgent) = news {
@@ -102,6 +113,10 @@ impl MapCache {
             });
         }
     }
+}
+
+fn highest_range(map: &ClusterMap) -> u64 {
+    map.ranges.keys().next_back().map_or(0, |range| range.0)
 }
 
 /// Whether `new` shows more than other replicas of the ranges in `old`; `None` if it shows nothing

@@ -381,7 +381,8 @@ async fn split_ranges(cluster: &Cluster, moved: &mut Moved) -> Result<()> {
     const EXPECTED: [&str; 3] =
         ["holdfast_splits", "holdfast_finished_splits", "holdfast_foreign_bytes"];
     cluster.cli().run("keyspace create splitting --splits manual")?.expect_code(0)?;
-    let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("splitting");
+    let client = cluster.client().await?.with_deadline(Duration::from_secs(30))?;
+    let client = client.keyspace("splitting");
     let mut random = Random::new(1);
     for ranges in [2, 4, 8, 16, 32] {
         let batch = (0..1_000).fold(client.batch(), |batch, n| {

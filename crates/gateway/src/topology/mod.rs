@@ -7,7 +7,7 @@ mod intervals;
 mod keyspaces;
 mod parts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arc_swap::Guard;
@@ -160,8 +160,10 @@ impl Topology {
         if read.level != ReadLevel::Follower || read.min_points.is_empty() {
             return read.level;
         }
+        // Before the map, which must not be the older of the two.
+        let highest = self.map.highest_range();
         let map = self.routes();
-        match has_unknown_point(&map, read) || may_be_of_successor(&map, place, read) {
+        match has_unknown_point(&map, highest, read) || may_be_of_successor(&map, place, read) {
             true => ReadLevel::Linearizable,
             false => ReadLevel::Follower,
         }
@@ -295,11 +297,16 @@ fn locate<'a>(
     })
 }
 
-/// Whether a read has a point of a range that `map` lacks. That may be a child, in which the caller
-/// has written a key that a lagging replica of the parent would still return.
-fn has_unknown_point(map: &ClusterMap, read: &ReadOptions) -> bool {
-    let is_unknown = |range: &RangeId| range.0 != 0 && !map.ranges.contains_key(range);
-    read.min_points.iter().any(|(range, _)| is_unknown(range)) && !defect!(UNKNOWN_POINT_IGNORED)
+/// Whether a read has a point of a range that `map` does not have yet. That may be a child, in
+/// which the caller has written a key that a lagging replica of the parent would still return.
+/// Other ranges up to `highest` have been dropped.
+fn has_unknown_point(map: &ClusterMap, highest: RangeId, read: &ReadOptions) -> bool {
+    let given = read.min_points.iter().map(|(range, _)| *range);
+    let unknown: BTreeSet<RangeId> = given.filter(|id| !map.ranges.contains_key(id)).collect();
+    let Some(last) = unknown.last().filter(|last| last.0 != 0) else { return false };
+    let mut planned = map.ranges.values().filter_map(|range| range.child.as_deref());
+    (*last > highest || planned.any(|child| unknown.contains(&child.id)))
+        && !defect!(UNKNOWN_POINT_IGNORED)
 }
 
 /// Whether a read may be meant for a keyspace that has taken the name of the one in `map`, whose

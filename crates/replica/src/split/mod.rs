@@ -122,7 +122,7 @@ impl Replica {
         }
         inner.check_published()?;
         // The seed needs a flush, and the range could not apply deletions while it waits for one.
-        if self.refuses_growth() || inner.journal.is_disk_full() {
+        if inner.admission.refuses_growth() || inner.journal.is_disk_full() {
             return Err(refused("the range is out of disk space"));
         }
         if !defect!(SPLIT_IGNORES_MEMBERS) {

@@ -478,6 +478,20 @@ fn a_split_does_not_use_up_a_quota() {
 }
 
 #[test]
+fn a_keyspace_that_has_reached_its_quota_still_splits() {
+    play(light(), |stage| {
+        create_side(stage, 1, |admin| admin.quota(4 << 10))?;
+        stage.ask(async |client| {
+            fill(&client, 0..1, 8 << 10).await;
+            while client.keyspace(SIDE).put("more", "v").await.is_ok() {
+                sleep(LOOK).await;
+            }
+        })?;
+        split(stage, SIDE)
+    });
+}
+
+#[test]
 fn a_lock_and_a_lease_outlast_a_split_under_a_leader_with_a_wrong_wall_clock() {
     play(Options { faults: vec![FaultKind::ClockJump], ..light() }, |stage| {
         create_side(stage, 1, |admin| admin)?;
@@ -617,7 +631,7 @@ fn a_node_that_has_missed_a_split_serves_no_token_or_read_point_of_the_halves_fr
 #[test]
 fn a_restore_to_every_cut_during_splits_equals_the_history_at_that_cut() {
     let splits = Some(Splitting::ToRanges);
-    let options = Options { splits, has_backups: true, storm: 5 * SECOND, ..Options::scripted(1) };
+    let options = Options { splits, has_backups: true, storm: 5 * SECOND, faults: vec![], ..light() };
     let report = run_with(1, options);
     assert_good(&report);
     assert!(report.history.ranges().count() > 1);
