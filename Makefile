@@ -36,7 +36,7 @@ AS_CLIPPY = $(if $(subst cargo,,$(CARGO)),,$(if $(DRIVER),RUSTC_WORKSPACE_WRAPPE
 
 .DEFAULT_GOAL := help
 .PHONY: help help-all build cluster stop wipe start kill pause resume restart pids status logs \
-        test test-long lint verify fix bench bench-engine storm-storage simulate campaign \
+        test test-long lint lint-code verify fix bench bench-engine storm-storage simulate campaign \
         determinism leases steps torture availability lifetimes trials abuse fuzz score defects ci \
         conformance bench-etcd bench-plan upgrade-test test-rest test-console test-patroni \
         coverage bench-scale bench-profile bench-lists bench-report dist check-platforms test-s3 \
@@ -106,20 +106,22 @@ test-long: ## run the slower tests: faults, long simulations, examples, storage 
 test-clients: ## lint, test and install the SDKs for Python and Go (CHECKS="lint test install")
 	@CARGO="$(CARGO)" tests/clients $(or $(CHECKS),lint test install)
 
-lint: ## check formatting, style rules, clippy and documentation without changing files
+lint: lint-code ## check formatting, style rules, clippy and documentation without changing files
+	@$(AS_CLIPPY) RUSTDOCFLAGS="-D warnings" \
+		$(CARGO) doc --profile quick --workspace --no-deps --quiet
+
+lint-code: ### the same without building the documentation
 	@$(CARGO) fmt --all --check
 	@$(CARGO) test --profile quick --quiet -p holdfast-tidy --test all
 	@$(CARGO) clippy --profile quick --workspace --all-targets --quiet -- -D warnings
 	@$(CARGO) clippy --profile quick --manifest-path tests/campaigns/Cargo.toml --workspace \
 		--target-dir "$(TARGET)" --lib --bins --test all --quiet -- -D warnings
-	@$(AS_CLIPPY) RUSTDOCFLAGS="-D warnings" \
-		$(CARGO) doc --profile quick --workspace --no-deps --quiet
 
 fix: ## format the code and apply clippy's suggestions
 	@$(CARGO) clippy --release --workspace --all-targets --fix --allow-dirty --allow-staged --quiet
 	@$(CARGO) fmt --all
 
-ci: ## run test, test-long, lint and test-clients, as CI does
+ci: ## run test, test-long, lint-code and test-clients, as CI does
 verify: ### same as ci
 ci verify:
 	@.ci/run

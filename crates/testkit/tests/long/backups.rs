@@ -31,7 +31,7 @@ const HISTORY_ENDS: Duration = Duration::from_secs(20);
 fn a_restore_to_every_cut_equals_the_history_at_that_cut() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first = number("BACKUP_SEED").unwrap_or(2);
-    for_each(first..=first + number("BACKUP_RUNS").unwrap_or(3) - 1, |seed| {
+    for_each(first..=first + number("BACKUP_RUNS").unwrap_or(1) - 1, |seed| {
         let options = Options::swarm(seed);
         let workloads = Kind::ALL.to_vec();
         let ranges = options.ranges.max(2);

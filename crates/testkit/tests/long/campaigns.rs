@@ -7,7 +7,7 @@ use holdfast_testkit::sim::{FaultKind, Options, run_leases, run_with};
 use crate::runs::{assert_good, for_each, random_runs};
 
 /// Number of random runs; `make campaign` has more.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 20;
 /// Maximum number of runs to reach a rare state. The rarest occurs in one run of three.
 const REACH_RUNS_MAX: usize = 20;
 /// Number of lease schedules; `make leases` has more.

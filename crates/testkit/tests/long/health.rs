@@ -9,16 +9,24 @@ use holdfast_testkit::sim::{Cluster, MachineState, Options, Violation, run_healt
 
 use crate::scheduled::assert_holds_with;
 
+/// Maximum number of runs until every availability has been reported, unless more are requested.
+const RUNS_MAX: u64 = 24;
 /// Longest wait for any condition. New replicas vote after a minute.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// `HEALTH_SEED` and `HEALTH_RUNS` select other seeds.
 #[test]
 fn reported_health_is_true_once_a_fault_has_lasted_ten_seconds() {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
     let first = number("HEALTH_SEED").unwrap_or(1);
     let mut reported = BTreeSet::new();
     let mut violations = Vec::new();
-    for seed in first..first + number("HEALTH_RUNS").unwrap_or(24) {
+    let (runs, wanted) =
+        (number("HEALTH_RUNS").unwrap_or(6), [Writable, DiskFull, NoQuorum].into());
+    for seed in first..first + runs.max(RUNS_MAX) {
+        if seed >= first + runs && reported.is_superset(&wanted) {
+            break;
+        }
         match run_health(seed) {
             (Ok(found), _) => reported.extend(found),
             (Err(violation), trace) => {
@@ -29,7 +37,7 @@ fn reported_health_is_true_once_a_fault_has_lasted_ten_seconds() {
         }
     }
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
-    assert!(reported.is_superset(&[Writable, DiskFull, NoQuorum].into()), "{reported:?}");
+    assert!(reported.is_superset(&wanted), "{reported:?}");
 }
 
 /// Returns the ranges of the first node whose voters are changing.

@@ -631,7 +631,8 @@ fn a_node_that_has_missed_a_split_serves_no_token_or_read_point_of_the_halves_fr
 #[test]
 fn a_restore_to_every_cut_during_splits_equals_the_history_at_that_cut() {
     let splits = Some(Splitting::ToRanges);
-    let options = Options { splits, has_backups: true, storm: 5 * SECOND, faults: vec![], ..light() };
+    let options =
+        Options { splits, has_backups: true, storm: 5 * SECOND, faults: vec![], ..light() };
     let report = run_with(1, options);
     assert_good(&report);
     assert!(report.history.ranges().count() > 1);
