@@ -147,10 +147,6 @@ impl Surroundings {
             ("holdfast.v1.ClaimScheduleRequest", "runner_id") => bytes(OWNER),
             ("holdfast.v1.ClaimScheduleRequest" | "holdfast.v1.ForgetScheduleRequest", "name")
             | ("holdfast.v1.ReleaseMarksRequest", "holder") => text("schedule"),
-            // Other requests create hundreds of ranges, which would not all respond in time.
-            ("holdfast.v1.ReleaseMarksRequest", "keyspaces") => {
-                Some(Value::List(text(&self.keyspace).into_iter().collect()))
-            }
             ("authpb.Permission", "key") => bytes(b"k"),
             ("etcdserverpb.AuthRoleGrantPermissionRequest", "name") => text(&self.role),
             ("holdfast.v1.ScanRequest" | "holdfast.v1.WatchCreate", "resume_token") => None,

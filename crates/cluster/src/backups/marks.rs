@@ -41,13 +41,13 @@ impl BackupSchedules {
         let mut left = spans_of(&records, &request.keyspaces)?;
         let mut failure = None;
         loop {
-            let due = take_published(&mut left, &records);
             let mut releases = Vec::new();
-            for (range, ..) in &due {
-                releases.push(store.command_range(*range, release.clone().into(), deadline));
+            for (range, keyspace, wanted) in take_published(&mut left, &records) {
+                let released = store.command_range(range, release.clone().into(), deadline);
+                releases.push(async move { (keyspace, wanted, released.await) });
             }
             let released = few_at_once(releases.into_iter(), RELEASES_AT_ONCE, |now| now * 2).await;
-            for ((_, keyspace, wanted), outcome) in due.into_iter().zip(released) {
+            for (keyspace, wanted, outcome) in released {
                 match outcome {
                     Ok(Outcome::Marked { span, .. }) if !span.covers(wanted) => {
                         left.insert((keyspace, span.end), wanted.end);
