@@ -342,6 +342,9 @@ mod tests {
             quota_bytes: 2 << 30,
             limits: KeyspaceLimits { keys: 1, operations_per_second: 2, bytes_per_second: 3 },
             suspended: false,
+            splits: Splits::Auto,
+            range_bytes: 1 << 30,
+            ranges_requested: 4,
         };
         map.keyspaces.insert(keyspace.name.clone(), keyspace);
         for (i, span) in Span::split_ring(2).into_iter().enumerate() {
@@ -357,6 +360,7 @@ mod tests {
                     role: ReplicaRole::Voter,
                 }],
                 leader: Some(NodeId(1)),
+                child: None,
             });
         }
         for (has_users, is_partial) in [(false, false), (true, false), (true, true)] {

@@ -138,6 +138,20 @@ struct Cursor {
 #[async_trait]
 impl Watching for Cursor {
     async fn next(&mut self) -> Result<Delivered, WatchEnd> {
+        loop {
+            // An empty batch would be a bookmark of its range. Around a split, the map may still
+            // name the parent for a revision of the child.
+            let batch = self.filtered().await?;
+            if !batch.events.is_empty() {
+                return Ok(batch);
+            }
+        }
+    }
+}
+
+impl Cursor {
+    /// Returns the next batch, without the events that the workload filters out.
+    async fn filtered(&mut self) -> Result<Delivered, WatchEnd> {
         let next = self.next;
         let feed = self.feed.wait_for(|feed| feed.has_ended || feed.batches.len() > next).await;
         let batch = feed.ok().and_then(|feed| feed.batches.get(next).cloned());
