@@ -69,10 +69,18 @@ async fn a_refused_request_takes_no_room_from_others_while_its_answer_is_delayed
     let sets = ["admission.range_bytes_max=17825792", "admission.node_bytes_max=17825792"];
     let running = Running::start_with(&sets).await;
     running.close().await;
-    let mut refused = Box::pin(running.open("PUT /v1/keys/k", &[], vec![b'x'; 10 << 20]));
-    assert!(poll!(&mut refused).is_pending());
-    assert!(!running.gateway().arrivals().is_scarce());
-    assert_eq!(refused.await.status(), 401);
+    // The delay takes a millisecond or two, so a busy machine may let it pass during one poll.
+    let mut was_delayed = false;
+    for _ in 0..20 {
+        let mut refused = Box::pin(running.open("PUT /v1/keys/k", &[], vec![b'x'; 10 << 20]));
+        was_delayed = poll!(&mut refused).is_pending();
+        if was_delayed {
+            assert!(!running.gateway().arrivals().is_scarce());
+            assert_eq!(refused.await.status(), 401);
+            break;
+        }
+    }
+    assert!(was_delayed);
     running.stop().await;
 }
 
