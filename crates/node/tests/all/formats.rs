@@ -52,6 +52,7 @@ fn raised(name: &str, mut bytes: Vec<u8>) -> Vec<u8> {
             seal(&mut bytes, end - 24, end - 84..end - 16, seed);
         }
         _ if name.ends_with(".blob") => {
+            bytes[8] = 2;
             let seed = born(&bytes, 16, 0);
             seal(&mut bytes, 8, 0..32, seed);
         }
@@ -86,6 +87,7 @@ async fn a_file_of_a_newer_format_ends_the_start_by_its_name_before_anything_is_
         let (found, known) = match kind {
             "VERSION" => (NEWEST + 1, NEWEST),
             ".tbl" => (4, 3),
+            ".blob" => (3, 2),
             _ => (2, 1),
         };
         assert!(error.contains(&format!("format {found}")), "{error}");

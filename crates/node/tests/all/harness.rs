@@ -38,9 +38,9 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a single node, founded and serving.
+    /// Starts a single node, founded and serving, with eight ranges in `default`.
     pub async fn single() -> Self {
-        let running = Self::start(true, &[]).await;
+        let running = Self::start(true, &["cluster.splits=never"]).await;
         running.ready().await;
         running
     }

@@ -480,9 +480,9 @@ fn a_split_does_not_use_up_a_quota() {
 #[test]
 fn a_keyspace_that_has_reached_its_quota_still_splits() {
     play(light(), |stage| {
-        create_side(stage, 1, |admin| admin.quota(4 << 10))?;
+        create_side(stage, 1, |admin| admin.quota(64 << 10))?;
         stage.ask(async |client| {
-            fill(&client, 0..1, 8 << 10).await;
+            fill(&client, 0..1, 128 << 10).await;
             while client.keyspace(SIDE).put("more", "v").await.is_ok() {
                 sleep(LOOK).await;
             }
