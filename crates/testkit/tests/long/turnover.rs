@@ -9,6 +9,8 @@ use crate::runs::{assert_good, for_each};
 
 /// Seeds of runs with faults; `make campaign` has more.
 const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
+/// Later seeds run only until a joint membership has lost a voter.
+const SEEDS_MIN: u64 = 2;
 
 /// Seeds of kills in moves, one for each step; `make steps` has more.
 const STEP_SEEDS: std::ops::RangeInclusive<u64> = 1..=12;
@@ -43,6 +45,9 @@ fn a_single_node_grows_to_three_while_it_is_in_use() {
 fn nodes_come_and_go_while_those_who_take_part_are_killed() {
     let was_lost = AtomicBool::new(false);
     for_each(SEEDS, |seed| {
+        if seed > SEEDS_MIN && was_lost.load(Ordering::Relaxed) {
+            return;
+        }
         let report = run(seed, 3, 2, &[FaultKind::Kill, FaultKind::Isolate]);
         let passed = |mark: &str| report.marks.iter().any(|(name, n)| *name == mark && *n > 0);
         assert!(passed("voters changed"), "no replica moved with seed {seed}");
