@@ -482,12 +482,13 @@ fn a_keyspace_that_has_reached_its_quota_still_splits() {
     play(light(), |stage| {
         create_side(stage, 1, |admin| admin.quota(64 << 10))?;
         stage.ask(async |client| {
-            fill(&client, 0..1, 128 << 10).await;
+            fill(&client, 0..1, 96 << 10).await;
             while client.keyspace(SIDE).put("more", "v").await.is_ok() {
                 sleep(LOOK).await;
             }
         })?;
-        split(stage, SIDE)
+        split(stage, SIDE)?;
+        stage.ask(async |client| drop(client.keyspace(SIDE).delete(key(0)).await.unwrap()))
     });
 }
 
