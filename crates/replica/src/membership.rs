@@ -105,7 +105,7 @@ impl Replica {
     ///
     /// # Errors
     /// [`Error::NotLeader`], also from a new leader that no quorum has answered yet: try again;
-    /// [`Error::Membership`], also while a change of voters is under way or a split is not
+    /// [`Error::Membership`], also while a change of voters is in progress or a split is not
     /// published; [`Error::Timeout`]: it may still happen.
     pub fn add_learners(
         &self,
