@@ -676,6 +676,15 @@ impl cluster_server::Cluster for Node {
     ) -> Answer<v1::SplitRangeResponse> {
         self.change().await;
         let v1::SplitRangeRequest { range_id, epoch } = request.into_inner();
+        if !self.map.ranges.contains_key(&RangeId(range_id)) {
+            let code = v1::ErrorCode::UnknownKeyspace.into();
+            let message = format!("range {range_id} does not exist");
+            return Err(holdfast_wire::status_of(v1::ErrorInfo {
+                code,
+                message,
+                ..<_>::default()
+            }));
+        }
         let (keyspace, cause) = ("default".to_owned(), "manual".to_owned());
         let split = Some(v1::Split { range_id, keyspace, epoch, cause, ..<_>::default() });
         self.split.lock().unwrap().clone_from(&split);

@@ -31,6 +31,14 @@ fn a_split_that_outlasts_the_wait_is_not_reported_as_failed() {
 }
 
 #[test]
+fn a_range_that_does_not_exist_is_not_called_a_keyspace() {
+    let output = run(&Mock::start(), "cluster split 9999");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    let text = said(&output);
+    assert!(text.contains("range 9999 does not exist") && !text.contains("keyspace"), "{text}");
+}
+
+#[test]
 fn settings_for_splits_that_an_older_node_ignores_are_an_error() {
     let mock = Mock::start();
     for (line, text) in [
