@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use holdfast_admin as admin;
 use holdfast_admin::health::health;
-use holdfast_client::Split;
+use holdfast_client::{Error, Split};
 use holdfast_model::{ClusterMap, DEFAULT_KEYSPACE, KeyspaceDescriptor, RangeId, Splits};
 use serde_json::json;
 
@@ -36,7 +36,11 @@ pub async fn start(cli: &Cli, range: u64, waits: bool) -> Result<Exit> {
     let map = admin::map(&cli.endpoints, cli.timeout()).await.ok();
     let known = map.as_ref().and_then(|map| map.ranges.get(&RangeId(range)));
     // With the epoch, a retry cannot split the lower half again.
-    let split = cluster.split_range(RangeId(range), known.map(|known| known.epoch)).await?;
+    let split = match cluster.split_range(RangeId(range), known.map(|known| known.epoch)).await {
+        // An unknown range has the error code of an unknown keyspace.
+        Err(Error::UnknownKeyspace(text)) => return Err(refused(text)),
+        split => split?,
+    };
     let document = |child: Option<RangeId>| {
         json!({
             "range": range, "keyspace": split.keyspace, "epoch": split.epoch.0,

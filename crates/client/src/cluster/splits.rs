@@ -98,6 +98,7 @@ impl Cluster {
     /// range with a higher epoch than [`Split::epoch`].
     ///
     /// # Errors
+    /// * [`Error::UnknownKeyspace`] if no keyspace has the range.
     /// * [`Error::FailedPrecondition`] if the range cannot be split. The message gives the reason.
     /// * [`Error::Unimplemented`] if the responding node runs an older version.
     /// * [`Error::Unknown`] if the split may have been requested. Repeat the request with an epoch.
