@@ -861,6 +861,29 @@ mod tests {
     }
 
     #[test]
+    fn a_split_that_a_recovery_has_undone_is_no_evidence_for_the_next_one() {
+        let planned = |revision, child| {
+            let mut map = map(revision, 1);
+            let parent = map.ranges.get_mut(&RangeId(1)).unwrap();
+            parent.child = Some(Box::new(RangeDescriptor {
+                id: RangeId(child),
+                span: parent.span.halves().unwrap().1,
+                epoch: RangeEpoch(2),
+                ..parent.clone()
+            }));
+            map
+        };
+        let cache = cache();
+        cache.install(planned(1, 8));
+        cache.routes().range(RangeId(1)).unwrap().state.seen_epoch.store(2, Ordering::Relaxed);
+        cache.install(planned(2, 8));
+        assert!(cache.routes().range(RangeId(8)).is_some());
+        cache.install(map(3, 1));
+        cache.install(planned(4, 9));
+        assert!(cache.routes().range(RangeId(9)).is_none(), "that split has not happened");
+    }
+
+    #[test]
     fn an_older_map_and_another_clusters_map_are_refused() {
         let cache = cache();
         assert!(cache.install(map(5, 1)));
