@@ -689,7 +689,10 @@ fn build(map: ClusterMap, old: &Routes, pool: &Pool) -> Routes {
         let known = old.by_id.get(&descriptor.id);
         let state = known.map(|range| &range.state).or_else(|| old.hidden.get(&descriptor.id));
         let state = state.cloned().unwrap_or_default();
-        state.epoch.store(descriptor.epoch.0, Ordering::SeqCst);
+        if state.epoch.swap(descriptor.epoch.0, Ordering::SeqCst) > descriptor.epoch.0 {
+            // A recovery has undone a split. The next planned one needs evidence of its own.
+            state.seen_epoch.store(0, Ordering::Relaxed);
+        }
         let news = known.is_none_or(|range| range.descriptor.leader != descriptor.leader);
         if let (true, Some(leader)) = (news, descriptor.leader) {
             state.leader.store(leader.0, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //! Invariants:
 //! * A planned child is used only after a response of its parent, or its own, has shown the split.
 //! * That evidence is kept with the range and applied to every map that still lacks the child.
+//!   It is dropped once a map takes the split back.
 //! * Only the routes anticipate a split. The map that callers get is the published one.
 
 use std::sync::atomic::Ordering;
