@@ -11,7 +11,7 @@ use crate::method;
 use crate::options::{awaitable, with_deadline, with_read_options};
 use crate::types::{Entry, Origin, ReadLevel, Staleness};
 
-/// Maximum number of read points that nodes accept in one request.
+/// Maximum number of read points that nodes of all versions accept in one request.
 const POINTS_MAX: usize = 1_024;
 
 impl Client {
@@ -48,8 +48,8 @@ pub(crate) fn prefer(read: &v1::ReadOptions) -> Prefer {
     if read.level() == ReadLevel::Follower.to_wire() { Prefer::Nearest } else { Prefer::Leader }
 }
 
-/// Makes a read linearizable if it has more read points than nodes accept, as after a scan of many
-/// ranges. It then sees every state that an earlier response has shown.
+/// Makes a read linearizable if it has more than [`POINTS_MAX`] read points, as after a scan of
+/// many ranges. It then sees every state that an earlier response has shown.
 pub(crate) fn fit_points(read: &mut v1::ReadOptions) {
     if read.min_points.len() > POINTS_MAX {
         *read = v1::ReadOptions::default();
