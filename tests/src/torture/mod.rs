@@ -17,6 +17,7 @@
 //! * The history of a failed run is kept, together with the logs of its nodes.
 
 mod etcd;
+mod examples;
 mod growth;
 mod hashes;
 mod order;
@@ -41,6 +42,7 @@ use crate::sdk::{LEFT_OUT, Sdk};
 
 use order::Order;
 
+pub use examples::{Example, RELEASED_EXAMPLES, examples_run_through_splits};
 pub use growth::{Grown, Growth};
 pub use run::{Strike, run};
 pub use sdk::run_sdk;

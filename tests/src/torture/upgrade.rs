@@ -9,15 +9,18 @@
 //! once, a node that was down receives a snapshot, and the hashes of all replicas are compared.
 //! If the older version knows users, they are changed and checked in every mixture, and across
 //! their migration. Once the upgrade is finalized, the older version must refuse to start and leave
-//! the data as it is. Its command line client must then work in a keyspace whose ranges split.
+//! the data as it is. Its command line client and its example programs must then work in keyspaces
+//! whose ranges split.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::LocalBoxFuture;
+use holdfast_client::{SplitChanges, Splits};
 
 use super::etcd::Traffic;
+use super::examples::{Example, built_with, examples_run_through_splits};
 use super::hashes;
 use super::released_cli::runs_through_splits;
 use super::run::{Strike, run};
@@ -28,6 +31,7 @@ use crate::cluster::{Cluster, Options};
 use crate::nemesis::Kind;
 use crate::node::files;
 use crate::report::Report;
+use crate::splits::alter_splits;
 
 const NODES: usize = 3;
 /// The nemeses that each mixture must survive.
@@ -42,14 +46,16 @@ const KEYSPACES: [&str; 2] = ["etcd", "sys"];
 const REFUSAL_LIMIT: Duration = Duration::from_secs(30);
 /// Maximum number of failed calls in an error message.
 const SHOWN_MAX: usize = 3;
+/// The number of ranges into which the eight of the keyspace `default` split.
+const DEFAULT_RANGES: usize = 64;
 
 /// Changes three nodes from `released`, an older `holdfastd`, to the current version, back, and
 /// forward again. Passes the result of every step to `say`. No call may fail that the client can
 /// retry. The future is in a box, so that it is not compiled again for the program that awaits it.
 ///
 /// # Errors
-/// If the directory of `released` lacks the `holdfast` of that version, the cluster cannot be
-/// started, or a step after the last change of version fails.
+/// If the directory of `released` lacks the `holdfast` or an example of that version, the cluster
+/// cannot be started, or a step after the last change of version fails.
 pub fn upgrade<'a>(
     released: &'a Path,
     seed: u64,
@@ -62,7 +68,10 @@ pub fn upgrade<'a>(
 
 async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<Sum> {
     let cli = released.with_file_name("holdfast");
-    ensure!(cli.is_file(), "{} is missing; `tests/released/build` builds it", cli.display());
+    let examples = built_with(released);
+    for path in examples.iter().map(|example| &example.program).chain([&cli]) {
+        ensure!(path.is_file(), "{} is missing; `tests/released/build` builds it", path.display());
+    }
     let options = Options::nodes(NODES)
         .linked()
         .program(released)
@@ -91,7 +100,18 @@ async fn roll(released: &Path, seed: u64, say: &mut dyn FnMut(&str)) -> Result<S
         users.change_and_check(&cluster).await.context("users after the restart")?;
     }
     say(&runs_through_splits(&cluster, &cli).await.inspect_err(|_| cluster.print_logs())?);
+    say(&run_examples(&cluster, &examples).await.inspect_err(|_| cluster.print_logs())?);
     Ok(sum)
+}
+
+/// Lets the keyspace `default` split, and runs the examples of the older version meanwhile; returns
+/// a description. They present no token, so users must be disabled.
+async fn run_examples(cluster: &Cluster, examples: &[Example]) -> Result<String> {
+    let client = cluster.client().await?.keyspace("default");
+    let changes = SplitChanges { splits: Some(Splits::Manual), ..SplitChanges::default() };
+    alter_splits(&client, changes).await?;
+    let done = examples_run_through_splits(cluster, examples, DEFAULT_RANGES).await;
+    Ok(format!("the older examples: {}", done.context("the older examples")?))
 }
 
 /// Restarts one node with the other version; no call of a client may fail.
