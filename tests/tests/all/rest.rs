@@ -22,6 +22,8 @@ const UNSTABLE: [&str; 3] = ["revision", "fencing_token", "ttl_ms"];
 const ADDITIONS: usize = 50;
 /// Maximum number of times that they begin until one is faster than the other.
 const ROUNDS_MAX: usize = 10;
+/// Writes during which the node of a watch is killed.
+const WRITES: usize = 1_000;
 
 /// Prepares a shell script that is run in the root folder of the repository.
 fn script(text: &str) -> Command {
@@ -283,27 +285,36 @@ fn a_watch_goes_on_at_another_node_after_the_death_of_its_own() {
         let url = |i: usize| format!("http://{}/v1/watch?prefix=rest/", cluster.node(i).http);
         let (first, second) = (url(1), url(2));
         let ask = format!("curl -sf -o /dev/null -w '%header{{last-event-id}}' '{first}&wait=0'");
-        let mut last = run(&ask)?;
-        let watch = |url: &str, id: &str, seconds: u32| {
-            let text = format!("curl -sN --max-time {seconds} -H 'Last-Event-ID: {id}' '{url}'");
+        let mut last = eventually(READY_LIMIT, async || run(&ask)).await?;
+        let watch = |url: &str, id: &str, options: &str| {
+            let text = format!("curl -sN {options} -H 'Last-Event-ID: {id}' '{url}'");
             Running::start(script(&text), b"")
         };
-        let watching = watch(&first, &last, 60)?;
-        let client = cluster.client().await?;
-        let writing = tokio::spawn(write(client.clone(), 1_000));
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        let file = cluster.folder().join("events");
+        let watching = watch(&first, &last, &format!("--max-time 60 -o '{}'", file.display()))?;
+        let client = cluster.client().await?.with_deadline(READY_LIMIT)?;
+        let writing = tokio::spawn(write(client.clone(), WRITES));
+        eventually(READY_LIMIT, async || {
+            let changes = told(&fs::read_to_string(&file)?, &mut String::new())?;
+            ensure!(changes.len() >= 10, "the first node has told only {changes:?}");
+            Ok(())
+        })
+        .await?;
         cluster.node_mut(1).kill()?;
-        let mut changes = told(&watching.finish()?.text(), &mut last)?;
-        ensure!(!changes.is_empty(), "nothing was told before the node died");
+        watching.finish()?;
+        let mut changes = told(&fs::read_to_string(&file)?, &mut last)?;
         // Only the second node can tell this.
         client.put("rest/later", "x").await?;
-        loop {
+        // On a busy machine, a stream may end before it has told anything.
+        let mut short_streams = 0;
+        while short_streams < 10 {
             let was_over = writing.is_finished();
-            let stream = watch(&second, &last, 3)?.finish()?.text();
+            let stream = watch(&second, &last, "--max-time 3")?.finish()?.text();
             changes.extend(told(&stream, &mut last)?);
-            if was_over {
+            if was_over && changes.len() > WRITES {
                 break;
             }
+            short_streams += usize::from(was_over);
         }
         let mut written = writing.await??;
         written.push(("rest/later".to_owned(), "x".to_owned()));
