@@ -290,7 +290,7 @@ fn a_watch_goes_on_at_another_node_after_the_death_of_its_own() {
             let text = format!("curl -sN {options} -H 'Last-Event-ID: {id}' '{url}'");
             Running::start(script(&text), b"")
         };
-        let file = cluster.folder().join("events");
+        let file = cluster.node(2).folder().join("events");
         let watching = watch(&first, &last, &format!("--max-time 60 -o '{}'", file.display()))?;
         let client = cluster.client().await?.with_deadline(READY_LIMIT)?;
         let writing = tokio::spawn(write(client.clone(), WRITES));
