@@ -11,8 +11,8 @@ use holdfast_env::lock::Mutex;
 use holdfast_kv as kv;
 use holdfast_kv::command::{Put, RangeRead, Txn, TxnOperation, TxnStep};
 use holdfast_model::{
-    ClientId, ClusterMap, NodeId, RangeDescriptor, RangeEpoch, RangeId, Revision, Span, Splits,
-    position,
+    ClientId, ClusterMap, LeaseId, NodeId, RangeDescriptor, RangeEpoch, RangeId, Revision, Span,
+    Splits, position,
 };
 use holdfast_runtime::{sleep, timeout};
 use holdfast_wire::peer::v1::forward_read::Query as Asked;
@@ -65,7 +65,7 @@ struct State {
     has_split: bool,
     /// Whether the child knows no session.
     lacks_sessions: bool,
-    /// Whether the session has the result of a transaction.
+    /// Whether the session has the result of a transaction or of a grant.
     has_run: bool,
     /// The keys of all puts that were executed.
     written: Vec<Bytes>,
@@ -113,7 +113,9 @@ impl State {
     }
 
     fn write(&mut self, range: u64, command: kv::Command) -> Result<ForwardResponse, ApiError> {
-        let (header, span) = self.admit(range, command.epoch)?;
+        // The highest bit of the epoch marks a command that must not be executed.
+        let (planned, is_recall) = (command.epoch & (u64::MAX >> 1), command.epoch >> 63 == 1);
+        let (header, span) = self.admit(range, planned)?;
         let owns = |key: &Bytes| span.contains(position(key));
         let applied = |count| Ok(kv::Outcome::Applied(kv::Mutation { count, ..<_>::default() }));
         let mut run = |item: kv::Item| -> ItemResult {
@@ -126,7 +128,18 @@ impl State {
                 kv::Operation::DeleteRange(_) => {
                     applied(all_keys().into_iter().filter(owns).count() as u64)
                 }
-                kv::Operation::Txn(_) if self.has_run || !self.has_split => applied(0),
+                kv::Operation::Txn(_) if self.has_run || !(self.has_split || is_recall) => {
+                    applied(0)
+                }
+                kv::Operation::LeaseGrant(grant) if self.has_run => {
+                    Ok(kv::Outcome::Lease(kv::LeaseOutcome {
+                        id: LeaseId(grant.id),
+                        ttl_ms: grant.ttl_ms,
+                        expires_at_ms: grant.ttl_ms,
+                        keys_removed: 0,
+                        revision: header.revision,
+                    }))
+                }
                 _ => Err(ApiError::Split { epoch: header.epoch }),
             }
         };
@@ -422,6 +435,53 @@ async fn parted_transaction_is_refused_unless_an_earlier_attempt_ran() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_that_a_new_setting_or_split_rules_out_is_refused_unless_it_ran() {
+    let read = |eighth| {
+        let start = keys_in(eighth).next().unwrap();
+        TxnStep::from(TxnOperation::Range(RangeRead { start, limit: 1, ..RangeRead::default() }))
+    };
+    let intervals = Txn { success: vec![read(0), read(7)], ..Txn::default() };
+    for (has_split, shown) in [(false, Shown::Whole), (true, Shown::Published)] {
+        for has_run in [false, true] {
+            let state = State { has_split, has_run, ..State::default() };
+            let gateway = beside(&Arc::new(Halving(Mutex::new(state))), shown);
+            let keys = transaction(keys_in(0).chain(keys_in(7)));
+            let reads = Write { operation: intervals.clone().into(), ..transaction(keys_in(0)) };
+            let grant = LeaseGrant {
+                keyspace: String::new(),
+                ttl_ms: 5_000,
+                key: Bytes::new(),
+                id: LeaseId(0),
+                session: Some(SESSION),
+            };
+            let errors = [
+                gateway.write(&call(), keys).await.err(),
+                gateway.write(&call(), reads).await.err(),
+                gateway.services.coordination.lease_grant(&call(), grant).await.err(),
+            ];
+            let is_expected = |error: &Option<ApiError>| match error {
+                Some(error) => !has_run && matches!(error, ApiError::Invalid(_)),
+                None => has_run,
+            };
+            assert!(errors.iter().all(is_expected), "{has_split} {has_run}: {errors:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_of_a_parted_transaction_reports_a_lost_session() {
+    let node = split_node();
+    node.0.lock().lacks_sessions = true;
+    let gateway = beside(&node, Shown::Published);
+    let write = async || {
+        gateway.write(&call(), transaction(keys_in(7).chain(keys_in(0)))).await.unwrap_err()
+    };
+    assert_eq!(write().await.info().code(), v1::ErrorCode::NotHere);
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(write().await, ApiError::SessionExpired);
 }
 
 #[tokio::test(start_paused = true)]
