@@ -267,6 +267,21 @@ fn split_of_a_range_with_a_quorum_continues_unless_range_0_is_forced() {
 }
 
 #[test]
+fn parent_is_not_lossless_if_its_survivor_has_a_corrupt_child() {
+    for is_corrupt in [false, true] {
+        let mut scene = Scene::splitting(Recorded::Planned, Recorded::Planned, Reached::Logged);
+        // One of two voters has every committed entry.
+        let voters = &ranges(1, 1)[0].replicas[..2];
+        scene.replica(PARENT).membership = Some(membership(voters, 3));
+        if is_corrupt {
+            scene.replica(CHILD).set_state(replica_survey::State::Retired);
+        }
+        let parent = scene.plan().unwrap().ranges.remove(1);
+        assert_eq!((parent.range_id, parent.lossless), (PARENT, !is_corrupt));
+    }
+}
+
+#[test]
 fn drop_that_a_recovery_completes_removes_the_unpublished_child() {
     let mut scene = Scene::splitting(Recorded::Planned, Recorded::Planned, Reached::Applied);
     scene.records.keyspaces.get_mut("shop").unwrap().value.dropping = true;
