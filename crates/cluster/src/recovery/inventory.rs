@@ -49,6 +49,8 @@ pub(super) struct Listed {
     pub(super) leftovers: BTreeSet<RangeId>,
     /// The ranges with an empty child, which a `Split` in their logs may still seed.
     pub(super) splitting: BTreeSet<RangeId>,
+    /// The ranges whose survivor may have to drop a `Split`, because its child is corrupt.
+    pub(super) doubtful: BTreeSet<RangeId>,
 }
 
 /// The keyspaces of the cluster, and what remains of their ranges.
@@ -209,8 +211,9 @@ impl Listed {
         source: Source,
     ) -> Self {
         ranges.values_mut().for_each(|range| range.child = None);
-        let [rejoined, leftovers, splitting] = <[BTreeSet<RangeId>; 3]>::default();
-        Self { keyspace, ranges, source, has_split: false, rejoined, leftovers, splitting }
+        let [rejoined, leftovers, splitting, doubtful] = <[BTreeSet<RangeId>; 4]>::default();
+        let has_split = false;
+        Self { keyspace, ranges, source, has_split, rejoined, leftovers, splitting, doubtful }
     }
 
     /// Returns the refusal of a recovery because the spans contradict each other.

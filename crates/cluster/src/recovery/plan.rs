@@ -27,8 +27,8 @@ pub(super) fn plan(
             // It may have to be forced as well, but its survivor does not have the data.
             _ if unfilled.contains(&id) => (RecoveryAction::Fill, None, false),
             Fate::Force { survivor, is_lossless } => {
-                let is_lossless = is_lossless && !listed.rejoined.contains(&id);
-                (RecoveryAction::Force, Some(survivor), is_lossless)
+                let is_in_doubt = listed.rejoined.contains(&id) || listed.doubtful.contains(&id);
+                (RecoveryAction::Force, Some(survivor), is_lossless && !is_in_doubt)
             }
             Fate::Forced(survivor) => (RecoveryAction::Finish, Some(survivor), false),
             Fate::Healthy | Fate::Undecided(_) => continue,

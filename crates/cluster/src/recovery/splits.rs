@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{RangeEpoch, RangeId, Span};
 use holdfast_placement::recovery::{
-    Fate, Holding, KnownRange, RangeRemains, Survivor, divide_ring,
+    Condition, Fate, Holding, KnownRange, RangeRemains, Survivor, divide_ring,
 };
 use holdfast_wire::peer::v1::ReplicaSurvey;
 use holdfast_wire::v1;
@@ -128,6 +128,9 @@ impl<'a> Evidence<'a> {
         };
         let parents = known.keys().filter(is_empty).filter_map(|child| self.parents.get(child));
         listed.splitting = parents.copied().collect();
+        let absorbed = known.keys().filter(|child| !listed.ranges.contains_key(child));
+        let doubtful = absorbed.filter_map(|child| self.parent_of_corrupt(*child, remains));
+        listed.doubtful = doubtful.collect();
         listed.has_split = true;
         listed.keyspace.ranges = u32::try_from(listed.ranges.len()).unwrap_or(u32::MAX);
         if listed.source == Source::Replicas {
@@ -157,6 +160,14 @@ impl<'a> Evidence<'a> {
                 left.is_held = true;
             }
         }
+    }
+
+    /// Returns the parent of `child` if the replica that its survivor would seed is corrupt.
+    fn parent_of_corrupt(&self, child: RangeId, remains: &Remains) -> Option<RangeId> {
+        let parent = *self.parents.get(&child)?;
+        let Fate::Force { survivor, .. } = remains.get(&parent)?.fate() else { return None };
+        let beside = remains.get(&child)?.replicas.iter().find(|one| one.node == survivor.node)?;
+        (beside.condition == Condition::Retired).then_some(parent)
     }
 
     /// Whether a range is the child of a planned split that its parent's leader can finish.
