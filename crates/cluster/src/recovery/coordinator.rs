@@ -36,7 +36,7 @@ use prost::Message;
 use super::Participant;
 use super::inventory::Inventory;
 use super::mend::{self, Mending, OPERATIONS_MAX};
-use super::plan::{check_survivors, is_worse, plan};
+use super::plan::{check_survivors, is_worse, plan, reported};
 use super::surveys::{Surveys, listed};
 use crate::deps::SystemDeps;
 use crate::shared::Shared;
@@ -315,7 +315,7 @@ impl Run<'_> {
                 _ => known.is_none(),
             };
             if replaces {
-                self.done.insert(range.range_id, range.clone());
+                self.done.insert(range.range_id, reported(range, &self.confirmed));
             }
         }
     }

@@ -113,6 +113,17 @@ pub(super) fn is_worse(now: &v1::RecoveryPlan, confirmed: &v1::RecoveryPlan) -> 
         || now.ranges.iter().any(loses_more)
 }
 
+/// Returns `range` for the final report. A child that was seeded by the forcing of its parent lacks
+/// the same writes as that parent, however many of its own replicas remain.
+pub(super) fn reported(
+    range: &v1::RangeRecovery,
+    confirmed: &v1::RecoveryPlan,
+) -> v1::RangeRecovery {
+    let mut others = confirmed.ranges.iter().filter(|old| old.range_id != range.range_id);
+    let lossless = range.lossless && !others.any(|old| includes(old, range));
+    v1::RangeRecovery { lossless, ..range.clone() }
+}
+
 /// Whether the loss that was `confirmed` for one range includes that of another. Forcing a parent
 /// can apply a split, and a range that no node has heard of gets its ID only when it is created.
 fn includes(confirmed: &v1::RangeRecovery, part: &v1::RangeRecovery) -> bool {

@@ -10,6 +10,7 @@ use holdfast_wire::system::v1::{RangeRecord, ReplicaDescriptor, SplitRecord};
 use holdfast_wire::v1::{self, RecoveryAction};
 
 use super::{Inventory, Scene, is_worse, layout, membership, ranges};
+use crate::recovery::plan::reported;
 
 const PARENT: u64 = 1_000;
 const CHILD: u64 = 1_500;
@@ -279,6 +280,19 @@ fn parent_is_not_lossless_if_its_survivor_has_a_corrupt_child() {
         let parent = scene.plan().unwrap().ranges.remove(1);
         assert_eq!((parent.range_id, parent.lossless), (PARENT, !is_corrupt));
     }
+}
+
+#[test]
+fn child_that_a_force_seeds_is_reported_with_the_loss_of_its_parent() {
+    let mut scene = Scene::splitting(Recorded::Planned, Recorded::Planned, Reached::Logged);
+    let mut confirmed = scene.plan().unwrap();
+    scene.reach(Reached::Applied);
+    scene.replica(CHILD).membership = Some(membership(&child().replicas[..2], 0));
+    let seeded = scene.plan().unwrap().ranges.remove(2);
+    assert_eq!((seeded.range_id, seeded.lossless), (CHILD, true));
+    assert!(!reported(&seeded, &confirmed).lossless);
+    confirmed.ranges[1].lossless = true;
+    assert!(reported(&seeded, &confirmed).lossless);
 }
 
 #[test]
