@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! * The whole log is kept: its uncommitted end may have been acknowledged by a lost majority.
+//!   The exception is a `Split` that would drop the last copy of the upper half.
 //! * The membership is the last entry. After a crash before it, the replica is like a deposed
 //!   leader with the newest log of its range, and is forced again.
 //! * Range time continues as after a restart of all nodes.
@@ -16,9 +17,11 @@ use std::time::Duration;
 
 use holdfast_env::defect;
 use holdfast_journal::{Done, Entry, GroupId, Journal, LogPosition};
-use holdfast_kv::{Command, Envelope, Reader};
-use holdfast_model::NodeId;
+use holdfast_kv::command::Split;
+use holdfast_kv::{Command, Envelope, Operation, Reader};
+use holdfast_model::{NodeId, RangeId, ReplicaId, Span};
 use holdfast_runtime::BoxFuture;
+use prost::Message;
 use tokio::sync::oneshot;
 
 use crate::deps::Deps;
@@ -28,6 +31,7 @@ use crate::leadership::LastStamp;
 use crate::raft::types::{Encoded, LeaderId, Membership, Payload, RaftNode, Vote};
 use crate::raft::{codec, log_store};
 use crate::replica::Replica;
+use crate::split::seed::SEARCH_BYTES_MAX;
 
 /// The change that [`Replica::open_forced`] makes to a log.
 #[derive(Clone, Debug)]
@@ -78,6 +82,69 @@ impl Replica {
     /// another one once everything in it is durable.
     pub fn has_released_engine(&self) -> bool {
         self.has_ended() && self.inner.state.is_closed()
+    }
+
+    /// Truncates the log of a stopped replica before the first `Split` that gives a part of `kept`
+    /// to a child for which `is_seedable` is false. Forcing the replica would drop these keys.
+    /// Entries that are known to be committed stay. Returns whether the log was truncated.
+    ///
+    /// # Errors
+    /// [`Error::Journal`], [`Error::Stopped`]: call again.
+    pub async fn drop_childless_split(
+        &self,
+        kept: Span,
+        is_seedable: impl Fn(GroupId) -> bool + Send,
+    ) -> Result<bool> {
+        let inner = &self.inner;
+        let Some(config) = inner.reader.range_config() else { return Ok(false) };
+        let (journal, group) = (inner.journal.clone(), inner.group);
+        let applied = inner.reader.point().index.0;
+        let splits = inner.pool.run(move || splits_after(&journal, group, applied)).await;
+        let splits = splits.map_err(|error| Error::Stopped(error.to_string()))?;
+        let splits = splits.map_err(Error::Journal)?;
+        let committed = inner.journal.committed(group).map_or(0, |position| position.index);
+        let (mut span, mut epoch) = (config.span, config.epoch.0);
+        for (index, split) in splits {
+            let Some((lower, upper)) = span.halves().filter(|_| split.epoch == epoch) else {
+                continue;
+            };
+            let range = RangeId(split.child_range);
+            let own = split.replicas.iter().find(|replica| replica.node == inner.options.node.0);
+            let child = own.map(|own| GroupId { range, replica: ReplicaId(own.id) });
+            if index > committed && kept.contains(upper.start) && !child.is_some_and(&is_seedable) {
+                durably(|done| inner.journal.truncate_after(group, Some(index - 1), done)).await?;
+                return Ok(true);
+            }
+            (span, epoch) = (lower, epoch + 1);
+        }
+        Ok(false)
+    }
+}
+
+/// Returns each `Split` in the log after the index `applied`, with its index. Blocks.
+fn splits_after(
+    journal: &Journal,
+    group: GroupId,
+    applied: u64,
+) -> holdfast_journal::Result<Vec<(u64, Split)>> {
+    let end = journal.log_state(group).last.map_or(0, |last| last.index + 1);
+    let (mut next, mut splits) = (applied + 1, Vec::new());
+    while next < end {
+        let entries = journal.read(group, next..end, SEARCH_BYTES_MAX)?;
+        splits.extend(entries.iter().filter_map(split_in));
+        next = entries.last().map_or(end, |entry| entry.position.index + 1);
+    }
+    Ok(splits)
+}
+
+fn split_in(entry: &Entry) -> Option<(u64, Split)> {
+    if !codec::is_split(&entry.payload) {
+        return None;
+    }
+    let mut envelope = Envelope::decode(entry.payload.clone()).ok()?;
+    match envelope.commands.pop()?.items.pop()?.operation? {
+        Operation::Split(split) => Some((entry.position.index, *split)),
+        _ => None,
     }
 }
 

@@ -92,6 +92,8 @@ impl Registry {
         if last.is_none() || last < seen {
             return Ok(None);
         }
+        self.stop_for_restart(&hosted).await?;
+        self.keep_upper_half(&hosted, forced).await?;
         let mut commands = configuration(&hosted, forced);
         commands.push(Command::single(Advance { floor: forced.floor, order: 0 }));
         self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)
@@ -121,6 +123,7 @@ impl Registry {
         let mut commands = vec![Command::single(configure)];
         commands.extend(empty.suspended.then(|| Command::single(Suspend { order: 0 })));
         commands.push(Command::single(Advance { floor: empty.floor, order: 0 }));
+        self.stop_for_restart(&hosted).await?;
         self.restart_forced(&hosted, Force { term: empty.term, commands }).await
     }
 
@@ -141,8 +144,27 @@ impl Registry {
         self.hosted().get(&group.range).filter(|hosted| hosted.group == group).cloned()
     }
 
+    /// Drops a `Split` from the log of a stopped survivor if no child can take the upper half. The
+    /// span of `forced` includes that half only if no other range has a copy of it.
+    async fn keep_upper_half(
+        &self,
+        hosted: &Hosted,
+        forced: &ForcedRange,
+    ) -> Result<(), RegistryError> {
+        let kept = Span::new(forced.start, forced.end).filter(|_| forced.epoch != 0);
+        let is_seedable = |child: GroupId| self.needs_seed(child);
+        if hosted.replica.drop_childless_split(kept.unwrap_or(Span::ALL), is_seedable).await? {
+            tracing::warn!(
+                range = %hosted.group.range,
+                "dropped a split and the later entries of the log, because the new replica of the \
+                 split is corrupt or was removed; the range keeps the keys of both halves"
+            );
+        }
+        Ok(())
+    }
+
+    /// Forces a replica after [`Registry::stop_for_restart`].
     async fn restart_forced(&self, old: &Hosted, force: Force) -> Result<EntryId, RegistryError> {
-        self.stop_for_restart(old).await?;
         let hosted = match self.restart(old, Some(force)).await {
             Ok(hosted) => hosted,
             // Nothing was applied. The replica still has data that a backup can salvage.

@@ -101,7 +101,7 @@ impl Registry {
 
     /// Whether a child may have no data, and may still run. Needs no lock: once false, it stays so.
     /// A child that has only failed in this process counts, since it runs again after a restart.
-    fn needs_seed(&self, child: GroupId) -> bool {
+    pub(super) fn needs_seed(&self, child: GroupId) -> bool {
         let is_reseeded = defect!(SEEDED_TWICE) && self.running(child).is_some();
         (self.has_empty_log(child) || is_reseeded)
             && self.highest_removed(child.range) < Some(child.replica)

@@ -39,7 +39,7 @@ const OPENING_MAX: Duration = Duration::from_secs(30);
 /// Longest wait for a stopped child to release its engine.
 const RELEASE_MAX: Duration = Duration::from_secs(30);
 /// Bytes of the log that are searched for a `Split` at a time.
-const SEARCH_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const SEARCH_BYTES_MAX: u64 = 4 << 20;
 
 /// The dependencies of apply for a seed.
 pub(crate) struct Seeder {

@@ -393,3 +393,24 @@ async fn forced_replica_seeds_its_child_before_it_applies_the_split_in_its_log()
     assert_eq!(forced.await.unwrap().reader().range_config().unwrap().epoch, AFTER);
     assert_eq!(get(&child(node), &key("old", true)).unwrap(), "upper");
 }
+
+#[tokio::test(start_paused = true)]
+async fn survivor_without_a_child_drops_its_split_and_keeps_the_upper_half() {
+    let cluster = three().await;
+    let node = cluster.leader().await;
+    let _splitting = begin_split(&cluster).await;
+    cluster.isolate(node.id(), true);
+    sleep(SECOND / 10).await;
+    node.replica.stop().await;
+    node.flush().await;
+    let (replica, own) = (&node.replica, child_on(node.id()));
+    let lower = Span { start: 0, end: UPPER.start };
+    assert!(!replica.drop_childless_split(Span::ALL, |child| child == own).await.unwrap());
+    assert!(!replica.drop_childless_split(lower, |_| false).await.unwrap());
+    assert!(replica.drop_childless_split(Span::ALL, |_| false).await.unwrap());
+    let force = Force { term: 9, commands: Vec::new() };
+    let forced = Replica::open_forced(replica.options().clone(), node.deps.clone(), force);
+    let forced = forced.await.unwrap();
+    assert_eq!(forced.reader().range_config().unwrap().span, Span::ALL);
+    assert_eq!(get(&forced, &key("old", true)).unwrap(), "upper");
+}
