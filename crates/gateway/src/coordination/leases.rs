@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use holdfast_kv as kv;
 use holdfast_kv::command::{LeaseGrant as GrantCommand, LeaseRevoke, Renew};
-use holdfast_model::{LeaseId, limits as ceiling, position};
+use holdfast_model::{LeaseId, Span, limits as ceiling, position};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::CoordinationService;
@@ -31,7 +31,11 @@ impl CoordinationService {
         limits::lease_ttl(request.ttl_ms)?;
         let keys = if request.key.is_empty() { Keys::None } else { Keys::One(&request.key) };
         self.authorizer.allow(call, Verb::Write, &request.keyspace, keys)?;
-        let at = self.position_of_lease(&request)?;
+        let at = match self.position_of_lease(&request) {
+            Ok(at) => at,
+            // In a box, because it is rare.
+            Err(error) => return Box::pin(self.earlier_grant(call, &request)).await?.ok_or(error),
+        };
         let has_owner = self.topology.local.common_version() >= OWNERS_VERSION;
         let owner = if has_owner { call.identity.name() } else { "" };
         for draw in 0..LEASE_DRAWS_MAX {
@@ -51,6 +55,36 @@ impl CoordinationService {
             }
         }
         Err(ApiError::Internal("no free lease id was found".into()))
+    }
+
+    /// Returns the lease that an earlier attempt of a request without a key has granted, at a time
+    /// when the keyspace had one range that could not split.
+    async fn earlier_grant(
+        &self,
+        call: &Call,
+        request: &LeaseGrant,
+    ) -> Result<Option<Answer<kv::LeaseOutcome>>, ApiError> {
+        // Clients choose the range of the session by the empty key.
+        let (keyspace, at) = (request.keyspace.as_str(), position(&request.key));
+        let was_whole = self
+            .topology
+            .routes()
+            .lookup(keyspace, at)
+            .is_ok_and(|range| range.span == Span::ALL || range.epoch.0 > 1);
+        let Some(session) = request.session.filter(|_| request.key.is_empty() && was_whole) else {
+            return Ok(None);
+        };
+        let id = match request.id.0 {
+            0 => self.draw_lease(self.position_without_key(request), Some(session), 0),
+            _ => request.id,
+        };
+        let place = Locator::Position { keyspace, position: at };
+        let grant = GrantCommand::new(id.0, request.ttl_ms).into();
+        match self.router.recall(call, place, session, grant).await? {
+            Some((header, kv::Outcome::Lease(value))) => Ok(Some(Answer { header, value })),
+            Some((_, other)) => Err(ApiError::unexpected("lease", &other)),
+            None => Ok(None),
+        }
     }
 
     /// Draws a lease id at position `at`. Inside a session it is derived from the operation's
@@ -96,12 +130,16 @@ impl CoordinationService {
                         keyspace may split; give the lease and its keys the same {tag}";
             return Err(ApiError::Invalid(text.into()));
         }
-        Ok(match (request.id.0, request.session) {
+        Ok(self.position_without_key(request))
+    }
+
+    fn position_without_key(&self, request: &LeaseGrant) -> u64 {
+        match (request.id.0, request.session) {
             // Half of the ids: those that are also positive as signed numbers.
             (0, None) => self.entropy.u64() >> 1,
             (0, Some(tag)) => xxh3_64(&tag.client.to_bytes()) >> 1,
             _ => request.id.position(),
-        })
+        }
     }
 
     pub(crate) async fn lease_renew(

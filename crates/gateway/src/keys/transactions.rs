@@ -22,8 +22,8 @@ const EIGHTH_SHIFT: u32 = u64::BITS - RANGES_PER_KEYSPACE_DEFAULT.ilog2();
 /// The reason why no range can run a transaction.
 struct Unplaced {
     error: ApiError,
-    /// The position of its first key, if an earlier attempt may have had all keys in one range.
-    parted_at: Option<u64>,
+    /// The position of its first key, if an earlier attempt may have been accepted.
+    accepted_at: Option<u64>,
 }
 
 impl KvService {
@@ -56,9 +56,9 @@ impl KvService {
                 Err(error) => return Err(error),
             }
         };
-        if let (Some(session), Some(position)) = (session, unplaced.parted_at) {
+        if let (Some(session), Some(position)) = (session, unplaced.accepted_at) {
             let place = Locator::Position { keyspace, position };
-            // Both halves have inherited the result of an attempt that ran before the split.
+            // An attempt may have run before the range split, or before it was allowed to.
             let recalled = Box::pin(self.router.recall(call, place, session, operation)).await?;
             if let Some((header, value)) = recalled {
                 return Ok(Answer { header, value });
@@ -76,7 +76,7 @@ impl KvService {
         let keys = if named.keys.is_empty() { &named.intervals } else { &named.keys };
         let Some(&first) = keys.first() else {
             let error = ApiError::Invalid("transaction must refer to at least one key".into());
-            return Err(Unplaced { error, parted_at: None });
+            return Err(Unplaced { error, accepted_at: None });
         };
         let at = position(first);
         let map = self.topology.routes();
@@ -87,22 +87,18 @@ impl KvService {
             |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
         // After a split, the interval of a `{tag}` in the other half must not turn out empty.
         let tagged = named.tagged.iter().filter(|_| has_split);
-        if let Some(other) = tagged.chain(&named.keys).find(|key| is_outside(key)) {
-            let parted_at = has_split.then_some(at);
-            return Err(Unplaced { error: apart(first, other, "are in"), parted_at });
+        if let Some(other) = tagged.chain(keys).find(|key| is_outside(key)) {
+            let accepted_at = has_split.then_some(at);
+            return Err(Unplaced { error: apart(first, other, "are in"), accepted_at });
         }
         let (mut low, mut high) = (at, at);
         for other in keys.iter().skip(1) {
             let other_at = position(other);
-            let why = if range.is_some_and(|range| !range.span.contains(other_at)) {
-                "are in"
-            } else if may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
-                "can be split into"
-            } else {
-                (low, high) = (low.min(other_at), high.max(other_at));
-                continue;
-            };
-            return Err(Unplaced { error: apart(first, other, why), parted_at: None });
+            if may_split && (at ^ other_at) >> EIGHTH_SHIFT != 0 {
+                let error = apart(first, other, "can be split into");
+                return Err(Unplaced { error, accepted_at: Some(at) });
+            }
+            (low, high) = (low.min(other_at), high.max(other_at));
         }
         if let Some(range) = range
             && named.tagged.iter().any(|start| !(low..=high).contains(&position(start)))

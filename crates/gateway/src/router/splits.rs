@@ -176,8 +176,8 @@ impl Router {
         results
     }
 
-    /// Returns the result that a session has stored for an operation with keys outside the range of
-    /// `place`, which therefore cannot execute it; `None` if it never ran.
+    /// Returns the result that a session has stored for an operation which the keyspace no longer
+    /// accepts, without executing it; `None` if it never ran.
     pub(crate) async fn recall(
         &self,
         call: &Call,
@@ -190,12 +190,19 @@ impl Router {
         let (mut backoff, mut hint) = (Backoff::new(call.deadline), None);
         loop {
             let target = self.topology.resolve(place)?;
-            let attempt = self.execute_once(call, &target, hint, &mut command).await;
-            hint = match attempt.and_then(Proposed::single) {
-                Ok(stored) => return Ok(Some(stored)),
-                Err(ApiError::Split { epoch }) if epoch <= target.epoch => return Ok(None),
-                Err(error) => self.again(call, &mut backoff, error).await?,
+            command = command.recall_at(target.epoch);
+            let error = match self.execute_once(call, &target, hint, &mut command).await {
+                Ok(mut proposed) => match proposed.elsewhere().cloned() {
+                    Some(ApiError::Split { epoch }) if epoch == target.epoch => return Ok(None),
+                    Some(error) => error,
+                    None => {
+                        self.defer_expiry(target.range, &mut proposed);
+                        return proposed.single().map(Some);
+                    }
+                },
+                Err(error) => self.note_refusal(target.range, error),
             };
+            hint = self.again(call, &mut backoff, error).await?;
         }
     }
 

@@ -34,7 +34,7 @@ use holdfast_model::{RangeEpoch, Revision};
 
 use crate::auth::AuthStore;
 use crate::backup_state::BackupState;
-use crate::command::{Command, Envelope, Item, Operation, User};
+use crate::command::{Command, Envelope, Item, Operation, RECALL_BIT, User};
 use crate::live::Tally;
 use crate::loose::Loose;
 use crate::progress::{applied_record, membership_record};
@@ -306,6 +306,7 @@ impl<'a> Applier<'a> {
         self.answer_bytes_left = if self.is_answered { REQUEST_BYTES_MAX } else { 0 };
         self.remembered = None;
         let outcomes = match session {
+            Some(tag) if self.is_recall(epoch) => self.recall(tag, items, user.as_ref())?,
             _ if epoch != 0 && self.config.is_none_or(|config| config.epoch.0 != epoch) => {
                 self.each(items, |applier, _| Ok(Outcome::Refused(applier.wrong_span())))?
             }
@@ -315,6 +316,12 @@ impl<'a> Applier<'a> {
         // A retry gets the revision of the first attempt.
         let remembered = self.remembered.filter(|_| outcomes.len() == 1);
         Ok((outcomes, remembered.unwrap_or(self.work.revision)))
+    }
+
+    /// Whether the epoch of a command marks a recall for the range's current epoch.
+    fn is_recall(&self, epoch: u64) -> bool {
+        epoch >= RECALL_BIT
+            && self.config.is_some_and(|config| config.epoch.0 == epoch - RECALL_BIT)
     }
 
     /// Applies each item; returns their outcomes if callers get them.

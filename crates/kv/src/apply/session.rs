@@ -136,6 +136,40 @@ impl Applier<'_> {
         Ok(Outcome::Refused(self.wrong_span()))
     }
 
+    /// Applies a [recall](crate::Command::recall_at). It does not raise the watermark, since the
+    /// client may have numbered its items for another range.
+    pub(super) fn recall(
+        &mut self,
+        tag: SessionTag,
+        items: Vec<Item>,
+        user: Option<&User>,
+    ) -> Result<Vec<Outcome>> {
+        let admitted = self.admit(&SessionTag { watermark: 0, ..tag }, user);
+        self.each(items, |applier, item| match admitted {
+            Ok(client) => applier.recalled_item(client, item),
+            Err(refusal) => Ok(Outcome::Refused(refusal)),
+        })
+    }
+
+    fn recalled_item(&mut self, client: ClientId, item: Item) -> Result<Outcome> {
+        let Item { seq, operation: Some(operation) } = item else {
+            return Ok(Outcome::Refused(Refusal::Malformed { what: "operation is missing" }));
+        };
+        let payload = self.payload(&operation);
+        match self.sessions.verdict(client, seq, payload) {
+            Ok(Verdict::Execute) => {
+                // An earlier attempt may still be on its way, and must not run after this refusal.
+                if !self.reach(&operation).has_foreign {
+                    let answer = Answer { code: code::MALFORMED, ..self.blank_answer() };
+                    self.sessions.remember(client, self.index, Remembered { seq, payload, answer });
+                }
+                Ok(Outcome::Refused(self.wrong_span()))
+            }
+            Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),
+            Err(refusal) => Ok(self.refused_by_session(refusal)),
+        }
+    }
+
     fn tagged_item(
         &mut self,
         client: ClientId,
@@ -156,13 +190,20 @@ impl Applier<'_> {
                 Ok(self.answerable(outcome))
             }
             Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),
+            Err(refusal) => Ok(self.refused_by_session(refusal)),
+        }
+    }
+
+    /// Returns the outcome of an item that the session table refuses.
+    fn refused_by_session(&self, refusal: Refusal) -> Outcome {
+        Outcome::Refused(match refusal {
             // The watermark may come from the client's other sequence. It repeats a write that
             // meets an expired session, but gives up on a stale one.
-            Err(Refusal::SessionStale { .. }) if self.is_young() && !defect!(STALE_STAYS_STALE) => {
-                Ok(Outcome::Refused(Refusal::SessionExpired))
+            Refusal::SessionStale { .. } if self.is_young() && !defect!(STALE_STAYS_STALE) => {
+                Refusal::SessionExpired
             }
-            Err(refusal) => Ok(Outcome::Refused(refusal)),
-        }
+            refusal => refusal,
+        })
     }
 
     /// Returns the outcome for a retry of an operation that the entry at `index` executed.
@@ -240,13 +281,14 @@ impl Applier<'_> {
         Ok(Outcome::Session { idle_max_ms: 0 })
     }
 
+    /// Returns an answer that has only the current revision and range time.
+    fn blank_answer(&self) -> Answer {
+        Answer { revision: self.work.revision.0, clock_ms: self.work.clock_ms, ..Answer::default() }
+    }
+
     /// Returns the answer to remember for an outcome.
     fn answer(&self, outcome: &Outcome) -> Option<Answer> {
-        let base = Answer {
-            revision: self.work.revision.0,
-            clock_ms: self.work.clock_ms,
-            ..Answer::default()
-        };
+        let base = self.blank_answer();
         Some(match outcome {
             Outcome::Applied(mutation) => Answer {
                 code: code::APPLIED,

@@ -68,6 +68,10 @@ pub const APPLY_VERSION: u32 = 3;
 /// The first apply behaviour in which a range may split.
 pub const SPLITS_APPLY_VERSION: u32 = 3;
 
+/// The bit of [`Command::epoch`] that marks a [recall](Command::recall_at). No range reaches such
+/// an epoch, so code that does not look for the bit refuses the command instead of executing it.
+pub(crate) const RECALL_BIT: u64 = 1 << 63;
+
 /// The oldest behaviour that knows every field of an envelope: replicas with an older
 /// one would stop.
 const ENVELOPE_VERSION: u32 = 1;
@@ -138,6 +142,7 @@ pub struct Command {
     pub user: Option<User>,
     /// The epoch of the range for which it was planned; 0 means any. At another epoch every item
     /// is refused with `WrongSpan`. It is not part of the payload that a session compares.
+    /// The highest bit marks a [recall](Command::recall_at).
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
 }
@@ -165,6 +170,14 @@ impl Command {
     #[must_use]
     pub fn planned_for(self, epoch: RangeEpoch) -> Self {
         Self { epoch: epoch.0, ..self }
+    }
+
+    /// Returns the same command as a *recall* for a range at `epoch`, which is never executed. An
+    /// item gets the result that the session has for it. If it has none, the item is refused with
+    /// `WrongSpan` at `epoch`, and an earlier attempt that arrives later is refused as well.
+    #[must_use]
+    pub fn recall_at(self, epoch: RangeEpoch) -> Self {
+        Self { epoch: epoch.0 | RECALL_BIT, ..self }
     }
 
     /// Returns the same command inside a session; items are numbered from `first_seq` up. Only

@@ -1,6 +1,8 @@
 //! Retries across a split are executed once, and counted once.
 
-use holdfast_kv::command::{DeleteRange, Increment, RangeRead, SessionOpen, Txn, TxnOperation};
+use holdfast_kv::command::{
+    DeleteRange, Increment, RangeRead, SessionClose, SessionOpen, Txn, TxnOperation,
+};
 use holdfast_kv::{Command, Operation};
 use holdfast_model::ClientId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
@@ -89,6 +91,28 @@ fn transaction_whose_keys_were_divided_is_still_recognised() {
         }
         assert_eq!(tagged(&mut half, 1, 3, both.clone()), wrong_span(2), "this one never ran");
     }
+}
+
+#[test]
+fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
+    let mut parent = with_session();
+    let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
+    let recall = |world: &mut World, epoch, seq| {
+        let command = Command::single(both.clone()).in_session(CLIENT, 9, seq);
+        world.command(command.recall_at(RangeEpoch(epoch))).remove(0)
+    };
+    let first = tagged(&mut parent, 1, 1, both.clone());
+    assert_eq!(recall(&mut parent, 1, 1), first);
+    assert_eq!(recall(&mut parent, 1, 2), wrong_span(1));
+    let late = tagged(&mut parent, 1, 2, both.clone());
+    assert!(matches!(late, Outcome::Refused(Refusal::Malformed { .. })), "{late:?}");
+
+    let mut child = split(&mut parent, 2);
+    assert_eq!(recall(&mut child, 1, 1), wrong_span(2), "it is meant for another epoch");
+    assert!(matches!(recall(&mut child, 2, 1), Outcome::Txn(txn) if txn.revision.0 == 2));
+    assert_eq!(recall(&mut child, 2, 3), wrong_span(2));
+    child.one(SessionClose { client: CLIENT.to_bytes().to_vec().into() });
+    assert_eq!(recall(&mut child, 2, 1), EXPIRED, "whether it ran is no longer known");
 }
 
 #[test]
