@@ -484,30 +484,49 @@ async fn retry_of_a_parted_transaction_reports_a_lost_session() {
     assert_eq!(write().await, ApiError::SessionExpired);
 }
 
-#[tokio::test(start_paused = true)]
-async fn interval_of_a_tag_in_the_other_half_is_refused_at_once() {
-    let tag = String::from_utf8(keys_in(7).next().unwrap().to_vec()).unwrap();
+/// Returns a transaction without a session that puts `key` and reads all keys with `tag`.
+fn with_read_of_tag(key: Bytes, tag: &Bytes) -> Write {
+    let tag = std::str::from_utf8(tag).unwrap();
     let (start, end) = (format!("{{{tag}}}").into(), format!("{{{tag}~").into());
     let read = TxnOperation::Range(RangeRead { start, end, limit: 1, ..RangeRead::default() });
-    let mut write = transaction(keys_in(0));
-    let kv::Operation::Txn(txn) = &mut write.operation else { panic!("it is a transaction") };
-    txn.success.push(TxnStep { operation: Some(read) });
-    let (gateway, call) = (beside(&split_node(), Shown::Planned), call());
-    let refused = timeout(Duration::from_millis(100), gateway.write(&call, write)).await;
-    let error = refused.unwrap().unwrap_err();
-    assert!(error.to_string().contains("are in different ranges"), "{error}");
+    let success = vec![TxnOperation::Put(put(key)).into(), read.into()];
+    let operation = Txn { success, ..Txn::default() }.into();
+    Write { keyspace: String::new(), operation, session: None }
+}
+
+/// Returns a key in the given sixteenth of the ring.
+fn key_in_sixteenth(sixteenth: u64) -> Bytes {
+    (0..1_000).map(key).find(|key| position(key) >> 60 == sixteenth).unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn interval_of_a_tag_in_the_same_half_is_sent_again_after_a_split() {
-    let tag = String::from_utf8(keys_in(6).next().unwrap().to_vec()).unwrap();
-    let (start, end) = (format!("{{{tag}}}").into(), format!("{{{tag}~").into());
-    let read = TxnOperation::Range(RangeRead { start, end, limit: 1, ..RangeRead::default() });
-    let mut write = transaction(keys_in(7));
-    let kv::Operation::Txn(txn) = &mut write.operation else { panic!("it is a transaction") };
-    txn.success.push(TxnStep { operation: Some(read) });
+async fn read_of_a_tag_in_another_eighth_is_accepted_after_a_split() {
+    for (eighth, range) in [(0, PARENT), (6, CHILD)] {
+        let node = split_node();
+        node.0.lock().has_run = true;
+        let write = with_read_of_tag(key_in_sixteenth(2 * eighth), &key_in_sixteenth(15));
+        let written = beside(&node, Shown::Planned).write(&call(), write).await.unwrap();
+        assert_eq!(written.header.range, range);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_of_a_tag_in_the_same_eighth_is_sent_again_after_a_split() {
     let node = split_node();
     node.0.lock().has_run = true;
+    let write = with_read_of_tag(key_in_sixteenth(15), &key_in_sixteenth(14));
     let written = beside(&node, Shown::Planned).write(&call(), write).await.unwrap();
     assert_eq!(written.header.range, CHILD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_of_a_tag_in_the_same_eighth_is_refused_once_a_split_has_parted_them() {
+    let gateway = gateway_beside(split_node(), 16);
+    let mut map = ClusterMap::clone(&gateway.known_map());
+    map.revision.0 += 1;
+    map.ranges.values_mut().for_each(|range| range.epoch = RangeEpoch(5));
+    gateway.shared.parts.map.publish(map);
+    let write = with_read_of_tag(key_in_sixteenth(15), &key_in_sixteenth(14));
+    let error = gateway.write(&call(), write).await.unwrap_err();
+    assert!(error.to_string().contains("are in different ranges"), "{error}");
 }

@@ -3,7 +3,7 @@
 use holdfast_kv::command::{
     DeleteRange, Increment, RangeRead, SessionClose, SessionOpen, Txn, TxnOperation,
 };
-use holdfast_kv::{Command, Operation};
+use holdfast_kv::{Command, Operation, TxnResult};
 use holdfast_model::ClientId;
 use holdfast_model::limits::RANGE_DELETE_KEYS_MAX;
 
@@ -113,6 +113,32 @@ fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
     assert_eq!(recall(&mut child, 2, 3), wrong_span(2));
     child.one(SessionClose { client: CLIENT.to_bytes().to_vec().into() });
     assert_eq!(recall(&mut child, 2, 1), EXPIRED, "whether it ran is no longer known");
+}
+
+#[test]
+fn read_of_a_tag_in_another_eighth_is_the_same_as_with_eight_ranges() {
+    let read = RangeRead { start: "{a}".into(), end: "{a~".into(), ..RangeRead::default() };
+    let with = |key| txn([TxnOperation::Range(read.clone()), TxnOperation::Put(put(key))]);
+    let found = |outcome: Outcome| {
+        let Outcome::Txn(txn) = outcome else { panic!("{outcome:?}") };
+        let [TxnResult::Range { entries, .. }, _] = txn.results.as_slice() else {
+            panic!("{txn:?}")
+        };
+        entries.len()
+    };
+    let mut parent = with_session();
+    parent.one(put("{a}1"));
+    assert_eq!(found(parent.one(with(HIGH))), 1);
+    assert_eq!(found(tagged(&mut parent, 1, 1, with(LOW))), 0);
+    let mut child = split(&mut parent, 2);
+    assert_eq!(found(child.one(with(HIGH))), 1);
+    assert_eq!(found(tagged(&mut parent, 1, 1, with(LOW))), 0, "the retry");
+    assert_eq!(found(tagged(&mut parent, 1, 2, with(LOW))), 0);
+
+    let mut fixed = World::bare();
+    fixed.one(splittable(Span::ALL).with_may_split(false));
+    fixed.one(put("{a}1"));
+    assert_eq!(found(fixed.one(with(LOW))), 1);
 }
 
 #[test]
