@@ -47,6 +47,7 @@ mod swept;
 mod validate;
 mod working;
 
+pub use apply::KeyEighths;
 pub use auth::{AuthAccess, AuthAnswer, AuthRefusal, AuthStore, AuthUser};
 pub use backup_state::KeptMark;
 pub use command::{Command, Envelope, Item, Operation};

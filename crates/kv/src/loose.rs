@@ -76,7 +76,8 @@ pub(crate) fn crosses_eighths(lease: LeaseId, position: u64) -> bool {
     eighth(lease.position()) != eighth(position)
 }
 
-fn eighth(position: u64) -> usize {
+/// Returns the number of the eighth of the ring that contains `position`.
+pub(crate) fn eighth(position: u64) -> usize {
     usize::try_from(position >> EIGHTH_BITS).unwrap_or_default()
 }
 

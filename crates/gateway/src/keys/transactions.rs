@@ -69,7 +69,7 @@ impl KvService {
 
     /// Returns the place of a transaction. All of its keys must be in the range of the first one.
     fn place_of_txn<'a>(&self, keyspace: &'a str, txn: &Txn) -> Result<Locator<'a>, Unplaced> {
-        let mut named = Named::default();
+        let mut named = Named { eighths: kv::KeyEighths::of(txn), ..Named::default() };
         named.collect(txn);
         // An interval covers only the keys of the transaction's own range; it determines the range
         // only if there is no single key.
@@ -85,7 +85,7 @@ impl KvService {
         let has_split = range.is_some_and(|range| range.epoch.0 > 1);
         let is_outside =
             |key: &[u8]| range.is_some_and(|range| !range.span.contains(position(key)));
-        // After a split, the interval of a `{tag}` in the other half must not turn out empty.
+        // After a split, a `{tag}` that the transaction could read before must not turn out empty.
         let tagged = named.tagged.iter().filter(|_| has_split);
         if let Some(other) = tagged.chain(keys).find(|key| is_outside(key)) {
             let accepted_at = has_split.then_some(at);
@@ -113,6 +113,8 @@ impl KvService {
 /// The keys that a transaction names.
 #[derive(Default)]
 struct Named<'a> {
+    /// Reads that these exclude need no range, and are left out.
+    eighths: kv::KeyEighths,
     keys: Vec<&'a [u8]>,
     /// The first keys of intervals.
     intervals: Vec<&'a [u8]>,
@@ -128,6 +130,7 @@ impl<'a> Named<'a> {
         for step in txn.success.iter().chain(&txn.failure) {
             match &step.operation {
                 Some(TxnOperation::Txn(nested)) => self.collect(nested),
+                Some(TxnOperation::Range(read)) if self.eighths.excludes(read) => {}
                 Some(operation) => self.add(access_of(operation).1),
                 None => {}
             }

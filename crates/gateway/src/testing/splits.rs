@@ -505,7 +505,7 @@ async fn read_of_a_tag_in_another_eighth_is_accepted_after_a_split() {
         let node = split_node();
         node.0.lock().has_run = true;
         let write = with_read_of_tag(key_in_sixteenth(2 * eighth), &key_in_sixteenth(15));
-        let written = beside(&node, Shown::Planned).write(&call(), write).await.unwrap();
+        let written = beside(&node, Shown::Published).write(&call(), write).await.unwrap();
         assert_eq!(written.header.range, range);
     }
 }

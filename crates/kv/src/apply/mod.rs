@@ -46,6 +46,7 @@ use crate::working::Working;
 pub(crate) use etcd::{EtcdTxnState, Needs, etcd_walk};
 pub(crate) use lock::state_of;
 pub(crate) use range::compactable;
+pub use reach::KeyEighths;
 pub(crate) use split::Half;
 
 use crate::{

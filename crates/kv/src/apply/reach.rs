@@ -8,7 +8,8 @@ use holdfast_model::{LeaseId, Span, hashed_part, position};
 
 use super::Applier;
 use crate::Refusal;
-use crate::command::{Operation, SPLITS_APPLY_VERSION, Txn, TxnOperation};
+use crate::command::{Operation, RangeRead, SPLITS_APPLY_VERSION, Txn, TxnOperation};
+use crate::loose::eighth;
 
 /// The relation of an operation to a span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,6 +20,44 @@ pub(super) struct Reach {
     pub has_foreign: bool,
     /// Whether it has an interval whose keys may be anywhere on the ring.
     pub has_wide_interval: bool,
+}
+
+/// The eighths of the ring that contain the single keys of a transaction.
+///
+/// A keyspace of eight ranges accepts a transaction that also reads a `{tag}` of another eighth,
+/// and returns no keys for it. One that may split does the same with any number of ranges, so
+/// that no split changes the result. The default excludes nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyEighths(u8);
+
+impl KeyEighths {
+    /// Returns the eighths of the keys in all branches of `txn`. Cost: one hash per key.
+    pub fn of(txn: &Txn) -> Self {
+        let compared = txn.compares.iter().filter(|compare| compare.end.is_empty());
+        let mut bits = compared.fold(0, |bits, compare| bits | eighth_bit(&compare.key));
+        for step in txn.success.iter().chain(&txn.failure) {
+            bits |= match &step.operation {
+                Some(TxnOperation::Get(get)) => eighth_bit(&get.key),
+                Some(TxnOperation::Put(put)) => eighth_bit(&put.key),
+                Some(TxnOperation::Delete(delete)) => eighth_bit(&delete.key),
+                Some(TxnOperation::Increment(increment)) => eighth_bit(&increment.key),
+                Some(TxnOperation::Txn(nested)) => Self::of(nested).0,
+                Some(TxnOperation::Range(_) | TxnOperation::DeleteRange(_)) | None => 0,
+            };
+        }
+        Self(bits)
+    }
+
+    /// Whether the transaction has keys, and `read` lies within a `{tag}` of another eighth.
+    pub fn excludes(self, read: &RangeRead) -> bool {
+        self.0 != 0
+            && has_one_position(&read.start, &read.end)
+            && self.0 & eighth_bit(&read.start) == 0
+    }
+}
+
+fn eighth_bit(key: &[u8]) -> u8 {
+    1 << eighth(position(key))
 }
 
 impl Applier<'_> {
@@ -58,7 +97,7 @@ impl Survey {
             Operation::Delete(delete) => self.key(&delete.key),
             Operation::Increment(increment) => self.key(&increment.key),
             Operation::DeleteRange(delete) => self.interval(&delete.start, &delete.end),
-            Operation::Txn(txn) => self.txn(txn),
+            Operation::Txn(txn) => self.txn(txn, KeyEighths::of(txn)),
             Operation::LeaseGrant(grant) => self.position(LeaseId(grant.id).position()),
             Operation::LeaseRevoke(revoke) => self.position(LeaseId(revoke.id).position()),
             Operation::LockAcquire(acquire) => self.key(&acquire.name),
@@ -68,7 +107,7 @@ impl Survey {
         }
     }
 
-    fn txn(&mut self, txn: &Txn) {
+    fn txn(&mut self, txn: &Txn, eighths: KeyEighths) {
         for compare in &txn.compares {
             match compare.end.is_empty() {
                 true => self.key(&compare.key),
@@ -81,9 +120,10 @@ impl Survey {
                 Some(TxnOperation::Put(put)) => self.key(&put.key),
                 Some(TxnOperation::Delete(delete)) => self.key(&delete.key),
                 Some(TxnOperation::Increment(increment)) => self.key(&increment.key),
+                Some(TxnOperation::Range(range)) if eighths.excludes(range) => {}
                 Some(TxnOperation::Range(range)) => self.interval(&range.start, &range.end),
                 Some(TxnOperation::DeleteRange(range)) => self.interval(&range.start, &range.end),
-                Some(TxnOperation::Txn(nested)) => self.txn(nested),
+                Some(TxnOperation::Txn(nested)) => self.txn(nested, eighths),
                 None => {}
             }
         }

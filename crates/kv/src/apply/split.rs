@@ -128,7 +128,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    fn may_split(&self) -> bool {
+    pub(super) fn may_split(&self) -> bool {
         self.config.is_some_and(|config| config.may_split)
     }
 }

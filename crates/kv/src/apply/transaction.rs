@@ -16,7 +16,7 @@ use holdfast_model::Revision;
 use holdfast_model::limits::{RANGE_DELETE_KEYS_MAX, REQUEST_BYTES_MAX, SCAN_PAGE_KEYS_MAX};
 
 use super::data::{lease_of, number};
-use super::{Applier, OrStop, Stop};
+use super::{Applier, KeyEighths, OrStop, Stop};
 use crate::command::{
     Compare, CompareTarget, Comparison, Delete, DeleteRange, Increment, Put, RangeRead, Txn,
     TxnOperation, TxnStep,
@@ -63,14 +63,20 @@ impl Applier<'_> {
     }
 
     fn run(&mut self, txn: &Txn) -> OrStop<TxnOutcome> {
+        let eighths = self.eighths_of(txn);
         let mut live = Live { applier: self, ordinal: 0 };
-        let (succeeded, results) = Walk::new(&mut live).txn(txn, 1)?;
+        let (succeeded, results) = Walk::new(&mut live, eighths).txn(txn, 1)?;
         let changed = live.ordinal > 0;
         if changed {
             self.next_revision();
         }
         let revision = self.work.revision;
         Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false })
+    }
+
+    /// Returns the eighths to which the range limits the reads of `txn`.
+    fn eighths_of(&self, txn: &Txn) -> KeyEighths {
+        if self.may_split() { KeyEighths::of(txn) } else { KeyEighths::default() }
     }
 
     /// Rebuilds the answer of a transaction that ran at the revision of `known` and range
@@ -82,7 +88,7 @@ impl Applier<'_> {
         }
         let mut past =
             Past { applier: self, base, made: known.revision, clock_ms, overlay: BTreeMap::new() };
-        match Walk::new(&mut past).txn(txn, 1) {
+        match Walk::new(&mut past, self.eighths_of(txn)).txn(txn, 1) {
             // See `past` in `session.rs`.
             Err(Stop::Failed(Error::Compacted { .. })) => {
                 Ok(TxnOutcome { results_lost: true, ..known })
@@ -95,12 +101,13 @@ impl Applier<'_> {
 /// The walk over a transaction, with the size that its results may still have.
 struct Walk<'g, G> {
     state: &'g mut G,
+    eighths: KeyEighths,
     bytes_left: usize,
 }
 
 impl<'g, G: TxnState> Walk<'g, G> {
-    fn new(state: &'g mut G) -> Self {
-        Self { state, bytes_left: REQUEST_BYTES_MAX }
+    fn new(state: &'g mut G, eighths: KeyEighths) -> Self {
+        Self { state, eighths, bytes_left: REQUEST_BYTES_MAX }
     }
 
     fn txn(&mut self, txn: &Txn, depth: usize) -> OrStop<(bool, Vec<TxnResult>)> {
@@ -149,6 +156,9 @@ impl<'g, G: TxnState> Walk<'g, G> {
     }
 
     fn range(&mut self, range: &RangeRead) -> OrStop<TxnResult> {
+        if self.eighths.excludes(range) {
+            return Ok(TxnResult::Range { entries: Vec::new(), more: false });
+        }
         let limit = match usize::try_from(range.limit) {
             Ok(limit) if (1..=SCAN_PAGE_KEYS_MAX).contains(&limit) => limit,
             _ => SCAN_PAGE_KEYS_MAX,
