@@ -225,10 +225,41 @@ impl Simulator for Buggify {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::BoxFuture;
+    use holdfast_runtime::{sleep, stall_point};
+
     use super::*;
     use crate::sim::faults::FaultKind;
+    use crate::sim::machine::{Companion, Process};
     use crate::sim::run::run_with;
+    use crate::sim::scheduled::scheduled;
     use crate::workload::Kind;
+
+    async fn seed_forever() {
+        loop {
+            stall_point("parent seeds its child").await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    #[test]
+    fn no_progress_is_demanded_while_a_split_stalls() {
+        let options = Options { aims_at_splits: true, ..Options::scripted(1) };
+        let (verdict, _) = scheduled(1, options, |cluster| {
+            let limit = Duration::from_secs(10);
+            let companion: Companion =
+                Arc::new(|_: Process| -> BoxFuture<'static, ()> { Box::pin(seed_forever()) });
+            cluster.set_companion(&companion);
+            cluster.run_until("all nodes are up", limit, |cluster| {
+                (0..3).all(|machine| cluster.node(machine).is_some())
+            })?;
+            cluster.buggify().expose(0..1);
+            cluster.run_until("all nodes are excused", limit, |c| c.faults().nodes.len() == 3)?;
+            assert!(cluster.buggify().take_hits().is_empty());
+            cluster.run_until("the stall ends", limit, |c| c.faults().nodes.is_empty())
+        });
+        assert_eq!(verdict, Ok(()));
+    }
 
     #[test]
     fn cluster_survives_faults_during_its_bootstrap_and_at_rare_states() {
