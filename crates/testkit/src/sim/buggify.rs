@@ -73,6 +73,8 @@ struct State {
     is_sprung: bool,
     /// The number of children that each machine has seeded.
     seeds: BTreeMap<usize, u64>,
+    /// The time at which the last stall in a split ends.
+    split_stalled_until: Duration,
 }
 
 impl Buggify {
@@ -91,6 +93,7 @@ impl Buggify {
             trap: None,
             is_sprung: false,
             seeds: BTreeMap::new(),
+            split_stalled_until: Duration::ZERO,
         };
         Self {
             is_on: options.is_buggified,
@@ -131,6 +134,11 @@ impl Buggify {
     /// Returns the number of children that a machine has seeded, in a run that counts marks.
     pub(super) fn seeds(&self, machine: usize) -> u64 {
         self.state.borrow().seeds.get(&machine).copied().unwrap_or(0)
+    }
+
+    /// Whether a task stalls between two steps of a split at the time `now`.
+    pub(super) fn is_split_stalled(&self, now: Duration) -> bool {
+        now < self.state.borrow().split_stalled_until
     }
 
     /// Notes a mark that the running machine has passed, and springs the trap if it is for that.
@@ -203,6 +211,11 @@ impl Simulator for Buggify {
 
     fn delay(&self, point: &'static str) -> Option<Duration> {
         let (machine, delay) = self.fires(point, STALLS_MAX)?;
+        if is_of_splits(point) {
+            let end = self.machines[machine].now() + delay;
+            let mut state = self.state.borrow_mut();
+            state.split_stalled_until = state.split_stalled_until.max(end);
+        }
         let name = &self.machines[machine].name;
         self.trace.say(name, format_args!("stalls for {delay:?} at \"{point}\""));
         Some(delay)

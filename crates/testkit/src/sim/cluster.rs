@@ -426,12 +426,15 @@ impl Cluster {
 
     /// Returns the faults that machines and the links between them have now.
     pub(super) fn faults(&self) -> Faults {
+        // Unlike other stalls, those in a split block requests, and several can follow each other.
+        let is_split_stalled = self.buggify.is_split_stalled(self.elapsed());
         let is_faulty = |machine: &usize| {
             !matches!(self.state(*machine), MachineState::Up | MachineState::Absent)
                 || self.machines[*machine].is_stopping() && self.state(*machine) == MachineState::Up
                 || self.is_excused(*machine)
                 || self.brakes(*machine).is_paused()
                 || self.brakes(*machine).is_disk_slow()
+                || is_split_stalled
         };
         let links = self.links.keys().chain(&self.slow_links);
         let links = links.filter(|(_, higher)| *higher < self.nodes());
