@@ -190,7 +190,10 @@ pub const CAUGHT_BY: &[(Defect, &[Scenario])] = &[
     ),
     (
         d::SURVIVOR_KEEPS_ITS_BIT,
-        &[lsm("model", "any_operations_under_any_options_answer_like_the_model")],
+        &[
+            lsm("model", "any_operations_under_any_options_answer_like_the_model"),
+            kv("counts", "counts_equal_scans_before_and_after_the_upgrade"),
+        ],
     ),
     (
         d::INCREMENT_SKIPS_DELETIONS,
