@@ -125,8 +125,31 @@ impl Txn {
 
 awaitable!(Txn => TxnAnswer, send);
 
+/// Returns the key by which nodes choose the range of a transaction, and so that of its session.
+/// The start of an interval counts only if there is no single key.
 fn first_key(request: &v1::TxnRequest) -> Option<&bytes::Bytes> {
+    use v1::txn_operation::Operation as Kind;
     let compared = request.compares.first().map(|compare| &compare.key);
-    let mut operations = request.success.iter().chain(&request.failure);
-    compared.or_else(|| Some(key_of(operations.find_map(|o| o.operation.as_ref())?)))
+    let steps = request.success.iter().chain(&request.failure);
+    let operations = steps.filter_map(|step| step.operation.as_ref());
+    let is_interval = |kind: &&Kind| matches!(kind, Kind::Get(get) if !get.range_end.is_empty());
+    compared.or_else(|| operations.min_by_key(is_interval).map(key_of))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interval_places_a_transaction_only_if_it_has_no_single_key() {
+        let get = |key: &'static str, end: &'static str| {
+            let get = v1::TxnGet { key: key.into(), range_end: end.into(), limit: 0 };
+            v1::TxnOperation { operation: Some(v1::txn_operation::Operation::Get(get)) }
+        };
+        let success = vec![get("a", "b"), get("c", "d")];
+        let mut request = v1::TxnRequest { success, ..v1::TxnRequest::default() };
+        assert_eq!(first_key(&request).unwrap(), "a");
+        request.failure = vec![get("k", ""), get("l", "")];
+        assert_eq!(first_key(&request).unwrap(), "k");
+    }
 }
