@@ -14,6 +14,7 @@ use holdfast_journal::Journal;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::options::ENTRY_BYTES_MAX;
+use crate::probes::ProbeBudget;
 
 /// Range 0 leaves one in this many of the bytes that other ranges leave in the journal.
 const SYSTEM_SHARE: u64 = 16;
@@ -33,6 +34,7 @@ pub struct Admission {
     is_wait_logged: AtomicBool,
     /// Held by the range that is working through its backlog.
     backlog: Mutex<()>,
+    probes: ProbeBudget,
 }
 
 impl Admission {
@@ -46,6 +48,7 @@ impl Admission {
             entering: AtomicU64::new(0),
             is_wait_logged: AtomicBool::new(false),
             backlog: Mutex::new(()),
+            probes: ProbeBudget::default(),
         })
     }
 
@@ -64,6 +67,11 @@ impl Admission {
     /// ranges of a node do so one after the other, in the order they asked.
     pub async fn backlog_turn(&self) -> MutexGuard<'_, ()> {
         self.backlog.lock().await
+    }
+
+    /// Returns the budget of the probes that prove staleness bounds.
+    pub fn probes(&self) -> &ProbeBudget {
+        &self.probes
     }
 
     /// Bytes under way.

@@ -1,4 +1,4 @@
-//! Background tasks of a replica: expire, compact, purge, prove staleness bounds, end.
+//! Background tasks of a replica: expire, compact, purge, end.
 //!
 //! Each function is one task; all of them end with the replica.
 
@@ -50,10 +50,6 @@ const SNAPSHOT_NOTED_MAX: Duration = Duration::from_secs(1);
 /// Log that is kept although all of it is durable, while the journal is less than half full, so
 /// that followers that lag a little need no snapshot.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
-/// Interval at which a bound is proven while follower reads arrive.
-const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// Time without follower reads after which proving stops.
-const PROBE_IDLE: Duration = Duration::from_secs(10);
 
 /// Ends the replica once it is retired, or cannot go on.
 pub(crate) async fn end_on_failure(inner: Arc<Inner>) {
@@ -273,20 +269,6 @@ pub(crate) async fn purge_to(inner: &Inner, upto: u64) -> Result<(), crate::raft
     // openraft limits the purge to what it has noted; the rest is purged next time.
     let _ = timeout(SNAPSHOT_NOTED_MAX, noted).await;
     inner.raft.trigger().purge_log(upto).await
-}
-
-/// Proves a staleness bound every quarter of a second while follower reads arrive.
-pub(crate) async fn probe(inner: Arc<Inner>) {
-    loop {
-        inner.follower_reads.begun.notified().await;
-        while inner.follower_reads.idle_for(inner.clock.monotonic()) < PROBE_IDLE {
-            if let Err(error) = inner.rounds.join().await {
-                tracing::trace!(range = %inner.options.range, %error, "probe failed");
-            }
-            sleep(PROBE_EVERY).await;
-        }
-        inner.follower_reads.pause();
-    }
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ mod live;
 mod membership;
 mod options;
 mod peers;
+mod probes;
 pub mod promises;
 mod proposer;
 mod raft;
@@ -63,6 +64,7 @@ pub use options::{
 pub use peers::{
     PeerAddress, PeerError, Peers, SESSION_REQUESTS_MAX, Session, SnapshotSource, SnapshotTurn,
 };
+pub use probes::ProbeBudget;
 pub use proposer::{Committed, Gate, MarkError, Marked, PendingMark, grows};
 pub use raft::transfers::SnapshotProgress;
 pub use read::{Bound, ReadLevel, ReadRequest, ReadView};

@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_env::lock::Mutex;
@@ -16,7 +15,7 @@ use holdfast_wire::v1::ErrorCode;
 use openraft::LinearizerOption;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::error::ReadError;
 use crate::gather::gather;
@@ -26,7 +25,6 @@ use crate::proposer::leader_of;
 use crate::raft::Group;
 use crate::raft::machine::Progress;
 use crate::raft::network::NetworkShared;
-use crate::replica::Replica;
 use crate::sleep::Sleep;
 use crate::unapplied::Unapplied;
 
@@ -38,8 +36,6 @@ const ROUND_MAX: Duration = Duration::from_millis(1_000);
 const ROUNDS_AT_ONCE: usize = 3;
 /// Maximum number of reads that join one round.
 const READS_PER_ROUND_MAX: usize = 4_096;
-/// Time for which reads are expected after a client of this node has asked the leader.
-const EXPECTED_FOR: Duration = Duration::from_secs(10);
 /// Rounds whose proof is remembered while their index is not applied yet.
 const PROOFS_MAX: usize = 64;
 
@@ -288,58 +284,6 @@ impl Proofs {
             state.pending.pop_front();
         }
         state.proven
-    }
-}
-
-/// Whether follower reads arrive, so that bounds are worth proving, or may arrive soon.
-#[derive(Debug, Default)]
-pub(crate) struct FollowerReads {
-    /// Notified when they begin to arrive.
-    pub(crate) begun: Notify,
-    active: AtomicBool,
-    last_nanos: AtomicU64,
-    expected_until_nanos: AtomicU64,
-}
-
-impl FollowerReads {
-    /// Records a follower read.
-    pub(crate) fn note(&self, now: Duration) {
-        let now = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        self.last_nanos.store(now, Ordering::Relaxed);
-        if !self.active.load(Ordering::Acquire) && !self.active.swap(true, Ordering::AcqRel) {
-            self.begun.notify_one();
-        }
-    }
-
-    /// Expects reads for a while.
-    fn expect(&self, now: Duration) {
-        let until = u64::try_from((now + EXPECTED_FOR).as_nanos()).unwrap_or(u64::MAX);
-        self.expected_until_nanos.store(until, Ordering::Release);
-    }
-
-    /// Whether reads arrive, or may arrive soon.
-    pub(crate) fn are_expected(&self, now: Duration) -> bool {
-        let until = Duration::from_nanos(self.expected_until_nanos.load(Ordering::Acquire));
-        now < until || self.active.load(Ordering::Acquire)
-    }
-
-    /// Returns the time since the last follower read.
-    pub(crate) fn idle_for(&self, now: Duration) -> Duration {
-        now.saturating_sub(Duration::from_nanos(self.last_nanos.load(Ordering::Relaxed)))
-    }
-
-    /// Marks follower reads as over until the next one arrives.
-    pub(crate) fn pause(&self) {
-        self.active.store(false, Ordering::Release);
-    }
-}
-
-impl Replica {
-    /// Notes that a client of this node has the range's leader do something on another node. The
-    /// client may look for the result here, so this replica learns of commits at once for a while.
-    /// Call it before the leader is asked.
-    pub fn expect_reads(&self) {
-        self.inner.follower_reads.expect(self.inner.clock.monotonic());
     }
 }
 

@@ -22,6 +22,7 @@ use crate::health::Health;
 use crate::leadership::Leadership;
 use crate::membership::votes;
 use crate::options::ReplicaOptions;
+use crate::probes::{self, FollowerReads};
 use crate::proposer::{Growth, NoGrowth, Packer, Proposer};
 use crate::raft::answers::Answers;
 use crate::raft::log_store::{self, LogStore};
@@ -34,7 +35,7 @@ use crate::raft::tail::Tail;
 use crate::raft::transfers::Transfers;
 use crate::raft::waiting::Waiting;
 use crate::raft::{Group, codec};
-use crate::reads::{Assurance, FollowerReads, RoundTask, Rounds};
+use crate::reads::{Assurance, RoundTask, Rounds};
 use crate::renewals::{self, Renewals, Renewing};
 use crate::sleep::Sleep;
 use crate::split::child::{self, Heritage};
@@ -437,7 +438,7 @@ impl Inner {
         self.spawn(keeper::expire(self.clone()));
         self.spawn(keeper::compact(self.clone()));
         self.spawn(keeper::purge(self.clone()));
-        self.spawn(keeper::probe(self.clone()));
+        self.spawn(probes::probe(self.clone()));
     }
 
     fn spawn_rounds(&self, waiting: mpsc::Receiver<crate::reads::Answer>, assurance: Assurance) {
@@ -480,7 +481,7 @@ mod tests {
             bytes_of(keeper::expire),
             bytes_of(keeper::compact),
             bytes_of(keeper::purge),
-            bytes_of(keeper::probe),
+            bytes_of(probes::probe),
         ];
         assert!(tasks.iter().all(|bytes| *bytes <= 1_000), "{tasks:?} bytes");
     }

@@ -360,6 +360,28 @@ async fn a_read_of_any_age_is_answered_at_once_with_the_bound_that_is_known() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn on_a_node_with_many_probes_only_a_range_with_frequent_reads_probes_at_once() {
+    let cluster = Cluster::start(3).await;
+    cluster.put("k", "v").await;
+    let follower = cluster.follower().await;
+    let budget = follower.deps.admission.probes();
+    while budget.reserve(cluster.clock.monotonic()) < Duration::from_secs(5) {}
+    let probes = || cluster.net.read_indexes.load(Ordering::Relaxed);
+    let (before, any) = (probes(), ReadRequest::new(ReadLevel::Follower, deadline()));
+    follower.replica.read(&any).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(probes(), before);
+    for _ in 0..20 {
+        follower.replica.read(&any).await.unwrap();
+    }
+    sleep(Duration::from_millis(300)).await;
+    let bound = follower.replica.read(&any).await.unwrap().staleness.unwrap();
+    assert!(!bound.clock_based && bound.bound <= Duration::from_millis(350), "{bound:?}");
+    sleep(Duration::from_secs(4)).await;
+    assert!(probes() >= before + 2, "the turn of the range has come");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_bounded_read_waits_for_the_next_leader_within_its_deadline() {
     let cluster = Cluster::start(3).await;
     cluster.put("k", "v").await;
