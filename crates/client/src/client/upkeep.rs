@@ -209,14 +209,17 @@ impl Inner {
     ) -> Result<RangeEpoch, Error> {
         match self.open_in(keyspace, session.range, session, limit).await {
             Ok(epoch) => Ok(epoch),
-            Err(ended) => {
-                if ended.session_expired {
-                    self.sessions.expire(session.identity.generation);
-                    // The keyspace may have been replaced. If this fails, the caller tries again.
-                    let _ = self.cache.refresh(self.cache.version(), limit.deadline).await;
-                }
-                Err(ended.error)
+            Err(Ended { error, session_expired: true }) => {
+                self.sessions.expire(session.identity.generation);
+                // The keyspace may have been replaced. If this fails, the caller tries again.
+                let _ = self.cache.refresh(self.cache.version(), limit.deadline).await;
+                Err(match error {
+                    // The id is given up, so the outcome of an earlier attempt does not matter.
+                    Error::Unknown(text) => Error::FailedPrecondition(text),
+                    error => error,
+                })
             }
+            Err(ended) => Err(ended.error),
         }
     }
 

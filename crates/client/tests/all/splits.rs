@@ -248,6 +248,18 @@ async fn session_opened_after_a_split_waits_for_a_map_that_shows_it() {
 }
 
 #[tokio::test]
+async fn write_draws_another_id_if_its_session_is_refused_after_an_attempt_without_a_response() {
+    let (_cluster, ring, client) = start(|ring, call, before| match (call, before) {
+        (Call::Open(_), 0) => unknown(),
+        (Call::Open(_), 1) => refusal(ErrorCode::SessionExpired, 0),
+        _ => ring.serve(call),
+    })
+    .await;
+    client.put(upper_key(), "v").await.unwrap();
+    assert_written_once(&ring, 1);
+}
+
+#[tokio::test]
 async fn retry_keeps_its_result_at_the_child_although_later_writes_pass_it() {
     let (cluster, ring, client) = start(|ring, call, before| match call {
         Call::Put(put) if before == 0 => {
