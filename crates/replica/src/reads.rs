@@ -163,7 +163,11 @@ impl RoundTask {
     }
 
     async fn lead_round(&self) -> Result<ReadIndex, ReadError> {
-        self.sleep.stir();
+        // A quorum round sends its own heartbeats. Periodic ones would only cost CPU time, in every
+        // range that a scan reads.
+        if self.assurance != Assurance::Quorum {
+            self.sleep.stir();
+        }
         if !self.leadership.is_settled() {
             Box::pin(self.leadership.start_clock(REQUEST_PATIENCE)).await;
         }
@@ -210,6 +214,7 @@ impl RoundTask {
                 Err(ReadError::NotLeader { leader: leader_of(&forward) })
             }
             Err(RaftError::APIError(error @ LinearizableReadError::QuorumNotEnough(_))) => {
+                self.sleep.stir();
                 Err(ReadError::NoQuorum(error.to_string()))
             }
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),

@@ -6,9 +6,10 @@
 //! its heartbeats. The shared message takes their place: it carries range time, keeps followers
 //! from campaigning, and shows the leader that it still has their support.
 //!
-//! The leader wakes up for a read, an entry or a change of members, if a member refuses or does not
-//! answer, and if a node comes back. Its followers wake up if they do not hear from it for as long
-//! as an ordinary election takes to begin, or at once if its node is lost.
+//! The leader wakes up for a lease read, an entry or a change of members, if a member refuses or
+//! does not answer, and if a node comes back. It runs quorum rounds while it sleeps. Its followers
+//! wake up if they do not hear from it for as long as an ordinary election takes to begin, or at
+//! once if its node is lost.
 //!
 //! Invariants:
 //! * Nothing is read or written on the strength of a shared heartbeat. openraft's lease runs out
@@ -42,7 +43,7 @@ use crate::raft::network::NetworkShared;
 use crate::raft::timers::Timers;
 use crate::replica::{Inner, Replica};
 
-/// Time without reads and entries after which a leader asks whether it may sleep.
+/// Time without lease reads and entries after which a leader asks whether it may sleep.
 const CALM: Duration = Duration::from_secs(2);
 
 /// A member other than the leader.
@@ -96,7 +97,7 @@ pub(crate) struct Sleep {
     is_asleep: AtomicBool,
     /// Whether openraft's lease may have run out because the leader slept.
     has_slept: AtomicBool,
-    /// Time of the last read or entry, monotonic nanoseconds.
+    /// Time of the last lease read or entry, monotonic nanoseconds.
     busy_at_nanos: AtomicU64,
     /// The latest term of which this leader wanted to hand over. It no longer sends heartbeats
     /// then, so that another is elected if the successor does not take over.

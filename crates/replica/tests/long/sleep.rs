@@ -86,6 +86,28 @@ async fn a_sleeping_range_answers_its_first_request_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_linearizable_read_costs_a_sleeping_range_only_its_own_round() {
+    let cluster = sleeping().await;
+    let (leader, before) = (cluster.leader().await.replica.leader(), heartbeats(&cluster));
+    for node in cluster.nodes.values().cycle().take(12) {
+        assert_eq!(read(node, "k", ReadLevel::Linearizable).await, Ok(Some("old".into())));
+        cluster.pass(Duration::from_secs(1)).await;
+    }
+    assert_eq!(heartbeats(&cluster) - before, 12 * 2);
+    assert_eq!(cluster.leader().await.replica.leader(), leader);
+    assert!(sleeps(&cluster));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_linearizable_read_is_stale_after_a_sleeping_leader_was_replaced() {
+    let cluster = sleeping().await;
+    let old = cluster.leader().await.id();
+    cluster.isolate(old, true);
+    cluster.report_lost(old);
+    serves_nothing_after(&cluster, old, &[ReadLevel::Linearizable]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_expires_in_a_range_that_sleeps() {
     let cluster = Cluster::start(3).await;
     let with_ttl = Put { key: "k".into(), value: "v".into(), ttl_ms: 20_000, ..Put::default() };
