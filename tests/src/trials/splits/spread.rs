@@ -3,12 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_client::{Client, Splits};
+use holdfast_client::{Client, SplitChanges, Splits};
 use tokio::time::sleep;
 
 use super::fill;
 use crate::cluster::{Cluster, Options};
 use crate::figure::Figure;
+use crate::splits::alter_splits;
 use crate::trials::disk_usage;
 use crate::trials::probe::Probe;
 
@@ -70,10 +71,12 @@ async fn until_rest(cluster: &Cluster, client: &Client) -> Result<Duration> {
 
 pub(crate) async fn trial(scale: u64) -> Result<Vec<Figure>> {
     let bytes = (BYTES * scale / 100).max(BYTES_MIN);
-    let mut cluster = Cluster::start(&Options::nodes(3).splits(Splits::Auto)).await?;
+    let mut cluster = Cluster::start(&Options::nodes(3).splits(Splits::Manual)).await?;
     let client = cluster.client().await?.with_deadline(PATIENCE)?.keyspace("default");
     fill(&client, bytes).await?;
-    // A range may split under the load that fills it.
+    // Only now, because the load that has filled the range could have split it.
+    let automatic = SplitChanges { splits: Some(Splits::Auto), ..SplitChanges::default() };
+    alter_splits(&client, automatic).await?;
     let before = client.map().ranges_of("default")?.len();
     let probe = Probe::start(&client);
     for _ in 0..2 {
