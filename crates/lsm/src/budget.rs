@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_env::Clock;
@@ -17,6 +18,8 @@ const BURST: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// The most waits for one piece of work, whatever the clock says.
 const WAITS_MAX: u32 = 10_000;
+/// Number of flushes during a rewrite after which it stops waiting.
+const HURRYING_FLUSHES: u64 = 2;
 
 /// A token bucket for the I/O of compactions and flushes.
 pub(crate) struct IoBudget {
@@ -61,6 +64,41 @@ impl IoBudget {
             self.timer.wait_for(&mut bucket, wait.min(WAIT_MAX));
         }
         bucket.take(bytes);
+    }
+}
+
+/// The limit on the rewrites after splits. No writer depends on them, so they can be slow. But a
+/// rewrite occupies a worker, so it hurries once flushes may have made other compactions due.
+#[derive(Debug, Default)]
+pub(crate) struct RewriteBudget {
+    budget: Option<IoBudget>,
+    /// Number of flushes of all engines.
+    flushes: AtomicU64,
+}
+
+/// The beginning of one job of a rewrite, as the number of flushes before it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RewriteStart(u64);
+
+impl RewriteBudget {
+    pub(crate) fn new(budget: Option<IoBudget>) -> Self {
+        Self { budget, flushes: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn note_flush(&self) {
+        self.flushes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn start(&self) -> RewriteStart {
+        RewriteStart(self.flushes.load(Ordering::Relaxed))
+    }
+
+    /// Like [`IoBudget::wait_for`], for the job that began at `start`.
+    pub(crate) fn wait_for(&self, start: RewriteStart, bytes: u64, is_void: &dyn Fn() -> bool) {
+        let hurries = || self.flushes.load(Ordering::Relaxed) >= start.0 + HURRYING_FLUSHES;
+        if let Some(budget) = &self.budget {
+            budget.wait_for(bytes, &|| hurries() || is_void());
+        }
     }
 }
 

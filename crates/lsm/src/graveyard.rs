@@ -32,6 +32,10 @@ pub(crate) enum Grave {
 }
 
 impl Grave {
+    fn is_file(&self) -> bool {
+        matches!(self, Self::File(_))
+    }
+
     /// Deletes it; succeeds if it is already gone.
     pub(crate) fn clear(&self, disk: &dyn Disk, shared: &Shared) -> Result<()> {
         let (path, outcome) = match self {
@@ -65,6 +69,8 @@ struct Inner {
     stuck: (Vec<Grave>, u32),
     /// Flushed memtables that may still be read: at most about as many as there are readers.
     retired: Vec<Arc<Memtable>>,
+    /// Whether the next files are the input of a rewrite after a split.
+    follows_rewrite: bool,
     filter_checks: u64,
     filter_useful: u64,
 }
@@ -106,11 +112,27 @@ impl Graveyard {
         }
     }
 
-    /// Takes everything buried so far, except memtables that are still read, and graves that could
-    /// not be deleted a moment ago.
+    /// Notes that the input of a rewrite after a split is about to be buried.
+    pub(crate) fn note_rewrite(&self) {
+        self.inner.lock().follows_rewrite = true;
+    }
+
+    /// Takes the files that were buried after [`Graveyard::note_rewrite`].
+    pub(crate) fn take_rewritten(&self) -> Vec<Grave> {
+        let mut inner = self.inner.lock();
+        if !std::mem::take(&mut inner.follows_rewrite) {
+            return Vec::new();
+        }
+        inner.graves.extract_if(.., |grave| grave.is_file()).collect()
+    }
+
+    /// Takes everything buried so far, except memtables that are still read, graves that could not
+    /// be deleted a moment ago, and those of [`Graveyard::take_rewritten`].
     pub(crate) fn take(&self) -> Vec<Grave> {
         let mut inner = self.inner.lock();
-        let mut graves = std::mem::take(&mut inner.graves);
+        let keeps_files = inner.follows_rewrite;
+        let is_taken = |grave: &mut Grave| !(keeps_files && grave.is_file());
+        let mut graves: Vec<_> = inner.graves.extract_if(.., is_taken).collect();
         let (stuck, looks) = &mut inner.stuck;
         *looks = looks.saturating_add(1);
         if *looks >= RETRY_LOOKS {

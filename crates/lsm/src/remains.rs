@@ -1,4 +1,5 @@
-//! Deletes the files of an abandoned engine, or of an abandoned snapshot, in small steps.
+//! Deletes the files of an abandoned engine, or of an abandoned snapshot, in small steps. The
+//! same is done with the files that the rewrite after a split has replaced.
 //!
 //! A file system that is mounted with `discard` tells the device which space has become free. Some
 //! devices do nothing else until they have noted it, which may take a millisecond or two for each
@@ -22,12 +23,15 @@ use crate::open::{gone_path, parent_of};
 
 /// Space that becomes free in one step, bytes.
 const STEP_BYTES: u64 = 2 << 20;
+/// The same for the files of a rewrite, whose range is serving writes.
+pub(crate) const REWRITE_STEP_BYTES: u64 = 512 << 10;
 
 /// The files of an engine after [`Engine::abandon`](crate::Engine::abandon), or those of a snapshot
 /// that has arrived, after [`abandon_dir`](crate::abandon_dir).
 pub struct Remains {
     disk: Arc<dyn Disk>,
     files: Vec<PathBuf>,
+    step_bytes: u64,
 }
 
 impl Remains {
@@ -54,7 +58,12 @@ impl Remains {
                 }
             }
         }
-        Ok(Self { disk, files })
+        Ok(Self { disk, files, step_bytes: STEP_BYTES })
+    }
+
+    /// Returns the remains of a file that no manifest and no reader refers to any more.
+    pub(crate) fn of_rewritten(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
+        Self { disk, files: vec![file], step_bytes: REWRITE_STEP_BYTES }
     }
 
     /// Frees up to 2 MiB; returns whether more is left. Waits for the disk. Between two steps, let
@@ -64,7 +73,7 @@ impl Remains {
     /// Environment errors: leave the rest to [`remove_remains`](crate::remove_remains), which also
     /// removes the directories.
     pub fn shrink(&mut self) -> Result<bool> {
-        let mut left = STEP_BYTES;
+        let mut left = self.step_bytes;
         while let Some(path) = self.files.pop() {
             let failed = |error| Error::unreferenced("shorten", &path, error);
             let file = self.disk.open(&path, OpenMode::Write).map_err(failed)?;

@@ -10,7 +10,7 @@ use holdfast_env::{Clock, File};
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
-use crate::budget::IoBudget;
+use crate::budget::{IoBudget, RewriteBudget};
 use crate::error::{Error, Result};
 use crate::memtable::{ChunkPool, SkipList};
 use crate::rows::Rows;
@@ -47,6 +47,9 @@ pub struct SharedOptions {
     /// the node together; 0 for no limit. Compactions wait for their bytes. Flushes take theirs at
     /// once, and compactions wait for these, too. The journal is not limited.
     pub write_bytes_per_second: u64,
+    /// Bytes per second that the rewrites after splits may read, write and free, all engines of the
+    /// node together; 0 for no limit.
+    pub rewrite_bytes_per_second: u64,
     /// Free space that flushes and the journal should have at any time, bytes. A long compaction
     /// leaves it on the disk, or an eighth of what was free if that is less; 0 for none.
     pub reserve_bytes: u64,
@@ -61,6 +64,7 @@ impl Default for SharedOptions {
             open_files_max: 1_000,
             memtable_budget_bytes: 512 << 20,
             write_bytes_per_second: 0,
+            rewrite_bytes_per_second: 0,
             reserve_bytes: 0,
         }
     }
@@ -77,9 +81,13 @@ impl SharedOptions {
             (self.row_cache_bytes <= self.cache_bytes, "row_cache_bytes", "at most cache_bytes"),
             (self.memtable_budget_bytes >= 64 << 10, "memtable_budget_bytes", "at least 64 KiB"),
         ];
-        let rate = self.write_bytes_per_second;
-        let rate = (rate == 0 || rate >= 1 << 20, "write_bytes_per_second", "at least 1 MiB, or 0");
-        for (holds, option, reason) in checks.into_iter().chain([rate]) {
+        let rates = [
+            (self.write_bytes_per_second, "write_bytes_per_second"),
+            (self.rewrite_bytes_per_second, "rewrite_bytes_per_second"),
+        ];
+        let rates =
+            rates.map(|(rate, name)| (rate == 0 || rate >= 1 << 20, name, "at least 1 MiB, or 0"));
+        for (holds, option, reason) in checks.into_iter().chain(rates) {
             if !holds {
                 return Err(Error::Option { option, reason });
             }
@@ -192,6 +200,7 @@ pub struct Shared {
     /// A list without records, for readers of memtables that have none of some family.
     no_records: Arc<SkipList>,
     budget: Option<IoBudget>,
+    pub(crate) rewrites: RewriteBudget,
     blocks: BlockCache,
     /// Values that are too long for the block cache. Without it, each item of a batch and each
     /// watch that needs one would read it again.
@@ -276,6 +285,7 @@ impl Shared {
             no_records: Arc::new(SkipList::new(chunks.clone(), None)),
             chunks,
             budget: None,
+            rewrites: RewriteBudget::default(),
             blocks,
             long_values,
             files,
@@ -287,14 +297,15 @@ impl Shared {
         })
     }
 
-    /// Creates the shared resources with the limit [`SharedOptions::write_bytes_per_second`].
+    /// Creates the shared resources with the rate limits of `options`.
     ///
     /// # Errors
     /// As [`Shared::new`].
     pub fn with_clock(options: SharedOptions, clock: Arc<dyn Clock>) -> Result<Self> {
         let mut shared = Self::new(options)?;
-        let rate = shared.options.write_bytes_per_second;
-        shared.budget = (rate > 0).then(|| IoBudget::new(rate, clock));
+        let budget = |rate: u64| (rate > 0).then(|| IoBudget::new(rate, clock.clone()));
+        shared.budget = budget(shared.options.write_bytes_per_second);
+        shared.rewrites = RewriteBudget::new(budget(shared.options.rewrite_bytes_per_second));
         Ok(shared)
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use holdfast_env::{Disk, File, OpenMode};
 
+use crate::budget::RewriteStart;
 use crate::checksum::{BirthId, Whole};
 use crate::error::{Error, Result};
 use crate::generation::Generation;
@@ -39,6 +40,8 @@ pub(crate) struct Pace {
     pub(crate) generation: Arc<Generation>,
     /// Whether the job can wait for its bytes.
     pub(crate) can_wait: bool,
+    /// Set if the job only drops foreign records.
+    pub(crate) rewrite: Option<RewriteStart>,
 }
 
 impl Pace {
@@ -47,7 +50,11 @@ impl Pace {
     /// # Errors
     /// [`Error::Void`] if the generation has ended, even during the wait.
     pub(crate) fn take(&self, bytes: u64) -> Result<()> {
-        self.shared.take_io(bytes, self.can_wait, &|| self.generation.is_void());
+        let is_void = || self.generation.is_void();
+        self.shared.take_io(bytes, self.can_wait, &is_void);
+        if let Some(start) = self.rewrite {
+            self.shared.rewrites.wait_for(start, bytes, &is_void);
+        }
         self.generation.check()
     }
 }

@@ -74,6 +74,9 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<Done> {
     let mut output = Output::new(tree, &work.generation, plan.output_level, table_bytes, written);
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
     output.spare(work.split.spared_bytes(|| room::spared_bytes(tree, plan.bytes())));
+    if plan.is_for_span {
+        output.slow_down();
+    }
     if plan.summarizes {
         output.summarize(plan.below.clone());
     }
@@ -95,6 +98,9 @@ fn commit(tree: &Tree, work: &CompactWork, mut all: Vec<Done>) -> Result<()> {
     let outcome = tree.commit(&work.generation, proposal);
     all.iter_mut().for_each(|done| done.made.files.keep_after(&outcome));
     outcome?;
+    if plan.is_for_span {
+        tree.home.graveyard.note_rewrite();
+    }
     let counters = &tree.counters;
     Counters::add(&counters.compactions, 1);
     Counters::add(&counters.compaction_parts, all.len() as u64);

@@ -37,6 +37,7 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     made.files.keep_after(&outcome);
     outcome?;
     tree.home.graveyard.retire(&work.memtable);
+    tree.home.shared.rewrites.note_flush();
     Counters::add(&tree.counters.flushes, 1);
     Counters::add(&tree.counters.flushed_bytes, made.bytes);
     Counters::add(&tree.counters.dropped_records, dropped);

@@ -33,6 +33,7 @@ use crate::jobs::pick::{WANTED_SHARE, pick};
 pub(crate) use crate::jobs::room::Limit;
 pub(crate) use crate::jobs::split::Split;
 use crate::memtable::Memtable;
+use crate::remains::{REWRITE_STEP_BYTES, Remains};
 use crate::stats::Counters;
 use crate::tree::{Tree, TreeState};
 
@@ -69,6 +70,8 @@ enum Work {
     Flush(FlushWork),
     Compact(CompactWork),
     Clean(Vec<Grave>),
+    /// Like `Clean`, in small steps and at the rate of rewrites.
+    Free(Vec<Grave>),
 }
 
 pub(crate) struct FlushWork {
@@ -90,7 +93,7 @@ pub(crate) fn next_job(tree: &Arc<Tree>) -> Option<Job> {
     }
     // Cleaning comes first: it takes milliseconds and frees disk and cache, and under steady
     // writing there is always something to compact.
-    let work = cleaning(tree).or_else(|| claim(tree, true));
+    let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, true));
     let work = work.or_else(|| if seal_for_space(tree) { claim(tree, true) } else { None });
     work.map(|work| Job::new(tree, work))
 }
@@ -114,12 +117,17 @@ pub(crate) fn next_compaction(tree: &Arc<Tree>) -> Option<Job> {
     if tree.home.is_destroyed() {
         return None;
     }
-    let work = cleaning(tree).or_else(|| claim(tree, false));
+    let work = cleaning(tree).or_else(|| freeing(tree)).or_else(|| claim(tree, false));
     work.map(|work| Job::new(tree, work))
 }
 
 fn cleaning(tree: &Tree) -> Option<Work> {
     Some(tree.home.graveyard.take()).filter(|graves| !graves.is_empty()).map(Work::Clean)
+}
+
+/// It takes seconds, so a worker that only flushes is not given this work.
+fn freeing(tree: &Tree) -> Option<Work> {
+    Some(tree.home.graveyard.take_rewritten()).filter(|graves| !graves.is_empty()).map(Work::Free)
 }
 
 /// Seals the active memtable if dead data can be dropped only after its flush, because it holds the
@@ -295,7 +303,7 @@ impl Job {
         match &self.work {
             Work::Flush(_) => JobKind::Flush,
             Work::Compact(_) => JobKind::Compaction,
-            Work::Clean(_) => JobKind::Cleaning,
+            Work::Clean(_) | Work::Free(_) => JobKind::Cleaning,
         }
     }
 
@@ -305,7 +313,7 @@ impl Job {
             Work::Flush(work) => work.memtable.bytes(),
             Work::Compact(work) if work.split.plan.is_move => 0,
             Work::Compact(work) => work.split.part_bytes(),
-            Work::Clean(_) => 0,
+            Work::Clean(_) | Work::Free(_) => 0,
         }
     }
 
@@ -323,6 +331,9 @@ impl Job {
                 compact::run(&self.tree, work)
             }
             Work::Clean(graves) => clean(&self.tree, graves),
+            Work::Free(graves) => {
+                shorten(&self.tree, graves).and_then(|()| clean(&self.tree, graves))
+            }
         };
         // Its files may have been moved or deleted meanwhile, which looks like a failing disk;
         // nothing depends on them any more.
@@ -339,9 +350,27 @@ impl Job {
         match &self.work {
             Work::Flush(work) => work.generation.is_void(),
             Work::Compact(work) => work.generation.is_void(),
-            Work::Clean(_) => self.tree.home.is_destroyed(),
+            Work::Clean(_) | Work::Free(_) => self.tree.home.is_destroyed(),
         }
     }
+}
+
+/// Frees the space of files step by step. A file for which that fails is left to [`clean`].
+fn shorten(tree: &Tree, graves: &[Grave]) -> Result<()> {
+    let (home, rewrites) = (&tree.home, &tree.home.shared.rewrites);
+    let start = rewrites.start();
+    for grave in graves {
+        let Grave::File(path) = grave else { continue };
+        let mut remains = Remains::of_rewritten(home.disk.clone(), path.clone());
+        while !home.is_destroyed() {
+            match remains.shrink() {
+                Ok(true) => rewrites.wait_for(start, REWRITE_STEP_BYTES, &|| home.is_destroyed()),
+                Err(error) if error.is_fatal() => return Err(error),
+                Ok(false) | Err(_) => break,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Deletes all graves that can be deleted; the others are set aside for a later job.
@@ -370,7 +399,7 @@ impl Drop for Job {
             Work::Compact(CompactWork { generation, split, part, was_run }) => {
                 split.leave(*part, *was_run, generation);
             }
-            Work::Clean(graves) => {
+            Work::Clean(graves) | Work::Free(graves) => {
                 for grave in graves.drain(..) {
                     self.tree.home.graveyard.bury(grave);
                 }

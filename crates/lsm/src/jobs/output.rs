@@ -9,6 +9,7 @@ use std::sync::Arc;
 use holdfast_env::Disk;
 
 use crate::blob::{BlobFile, BlobWriter};
+use crate::budget::RewriteStart;
 use crate::error::{Error, Result};
 use crate::generation::Generation;
 use crate::options::{Compression, ExpiresAt};
@@ -77,6 +78,8 @@ pub(crate) struct Output<'a> {
     kept_blobs: Vec<Arc<BlobFile>>,
     /// See [`Output::spare`].
     spared_bytes: u64,
+    /// See [`Output::slow_down`].
+    rewrite: Option<RewriteStart>,
     /// See [`Output::summarize`].
     below: Option<Arc<Version>>,
     /// Whether the `existed` bit of the last record has to be looked up, unless an older version of
@@ -108,6 +111,7 @@ impl<'a> Output<'a> {
             finished_blobs: Vec::new(),
             kept_blobs: Vec::new(),
             spared_bytes: 0,
+            rewrite: None,
             below: None,
             is_bit_open: false,
             files: NewFiles { disk: tree.home.disk.clone(), paths: Vec::new(), is_kept: false },
@@ -392,11 +396,16 @@ impl<'a> Output<'a> {
         TableWriter::create(disk, &path, number, birth, options, self.pace())
     }
 
+    /// Makes the job keep to the rate of rewrites after a split.
+    pub(crate) fn slow_down(&mut self) {
+        self.rewrite = Some(self.tree.home.shared.rewrites.start());
+    }
+
     /// Returns the pace of the job that writes.
     pub(crate) fn pace(&self) -> Pace {
         let shared = self.tree.home.shared.clone();
         let generation = self.generation.clone();
-        Pace { shared, generation, can_wait: self.written.can_wait }
+        Pace { shared, generation, can_wait: self.written.can_wait, rewrite: self.rewrite }
     }
 
     fn finish_table(&mut self) -> Result<()> {

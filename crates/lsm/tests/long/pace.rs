@@ -12,7 +12,7 @@ use holdfast_env::sim::{SimClock, SimDisk, SimEntropy};
 use holdfast_lsm::{Batch, Engine, Error, Family, Job, JobKind, ReadPoint, Shared, SharedOptions};
 use holdfast_model::{LogIndex, Revision};
 
-use crate::harness::small_options;
+use crate::harness::{files_of, small_options};
 
 const RATE: u64 = 1 << 20;
 
@@ -43,8 +43,16 @@ impl Clock for WatchedClock {
 /// Engines that share a limit of 1 MiB/s.
 fn engines(clock: Arc<dyn Clock>, count: usize) -> Vec<Engine> {
     let options = SharedOptions { write_bytes_per_second: RATE, ..SharedOptions::default() };
+    engines_with(options, clock, &SimDisk::new(), count)
+}
+
+fn engines_with(
+    options: SharedOptions,
+    clock: Arc<dyn Clock>,
+    disk: &SimDisk,
+    count: usize,
+) -> Vec<Engine> {
     let shared = Arc::new(Shared::with_clock(options, clock).unwrap());
-    let disk = SimDisk::new();
     let open = |number: usize| {
         let mut options = small_options();
         (options.memtable_bytes, options.compression) =
@@ -147,4 +155,74 @@ fn a_flush_goes_before_the_compactions_of_other_engines() {
     job.run().unwrap();
     let (number, job) = most_urgent();
     assert_eq!((number, job.kind()), (0, JobKind::Compaction), "it was not taken before");
+}
+
+/// Returns two engines whose rewrites share 1 MiB/s. The first one has just given up half its keys.
+fn halved(clock: Arc<dyn Clock>, disk: &SimDisk) -> Vec<Engine> {
+    let options = SharedOptions { rewrite_bytes_per_second: RATE, ..SharedOptions::default() };
+    let engines = engines_with(options, clock, disk, 2);
+    flush(&engines[0]);
+    while let Some(job) = engines[0].next_job() {
+        job.run().unwrap();
+    }
+    let owns = Arc::new(|_, key: &[u8]| key.last().is_some_and(|digit| digit % 2 == 0));
+    engines[0].set_span(2, engines[0].read_point().index, owns);
+    engines
+}
+
+#[test]
+fn only_rewrites_keep_to_the_rate_of_rewrites() {
+    let clock = Arc::new(WatchedClock::default());
+    let engines = halved(clock.clone(), &SimDisk::new());
+    let finish = |engine: &Engine| {
+        let before = clock.elapsed();
+        while let Some(job) = engine.next_job() {
+            job.run().unwrap();
+        }
+        clock.elapsed() - before
+    };
+    (0..2).for_each(|_| flush(&engines[1]));
+    assert_eq!(finish(&engines[1]), Duration::ZERO);
+    assert!(engines[1].stats().compactions > 0);
+    assert!(finish(&engines[0]) >= Duration::from_millis(200));
+    assert_eq!(engines[0].stats().foreign_bytes, 0);
+}
+
+#[test]
+fn rewrite_stops_waiting_once_flushes_make_other_compactions_due() {
+    // The clock stands still, so the rewrite would wait for minutes.
+    let engines = halved(Arc::new(SimClock::default()), &SimDisk::new());
+    let job = engines[0].next_job().unwrap();
+    assert_eq!(job.kind(), JobKind::Compaction);
+    thread::scope(|scope| {
+        let running = scope.spawn(|| job.run());
+        let has_ended = (0..100).any(|_| {
+            fill(&engines[1]);
+            while let Some(job) = engines[1].next_flush() {
+                job.run().unwrap();
+            }
+            thread::sleep(Duration::from_millis(20));
+            running.is_finished()
+        });
+        engines[0].destroy().unwrap();
+        assert!(has_ended);
+        running.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn input_of_a_rewrite_is_freed_by_a_job_that_holds_up_no_flush() {
+    let disk = SimDisk::new();
+    let engines = halved(Arc::new(WatchedClock::default()), &disk);
+    let tables = || files_of(&disk, Path::new("/r0"), ".tbl");
+    let old = tables();
+    engines[0].next_job().unwrap().run().unwrap();
+    while let Some(job) = engines[0].next_flush() {
+        job.run().unwrap();
+    }
+    assert!(old.iter().all(|table| tables().contains(table)));
+    while let Some(job) = engines[0].next_job() {
+        job.run().unwrap();
+    }
+    assert!(!old.is_empty() && old.iter().all(|table| !tables().contains(table)));
 }

@@ -383,6 +383,8 @@ pub struct EngineSection {
     pub open_files_max: usize,
     /// Bytes flushes may write and compactions may read and write per second, 0 for no limit.
     pub write_bytes_per_second: u64,
+    /// Bytes that the rewrites after splits may read, write and free per second, 0 for no limit.
+    pub rewrite_bytes_per_second: u64,
     /// Bytes read again per second to find damage, 0 for none.
     pub scrub_bytes_per_second: u64,
     /// Bytes read per second to compare replicas.
@@ -398,6 +400,7 @@ impl Default for EngineSection {
             index_bytes: 256 * MIB,
             open_files_max: 1_000,
             write_bytes_per_second: 0,
+            rewrite_bytes_per_second: 64 * MIB,
             scrub_bytes_per_second: 2 * MIB,
             check_bytes_per_second: 16 * MIB,
         }
@@ -419,6 +422,10 @@ impl EngineSection {
         if self.write_bytes_per_second > 0 {
             let rate = self.write_bytes_per_second;
             within("engine.write_bytes_per_second", rate, MIB, 1024 * GIB)?;
+        }
+        if self.rewrite_bytes_per_second > 0 {
+            let rate = self.rewrite_bytes_per_second;
+            within("engine.rewrite_bytes_per_second", rate, MIB, 1024 * GIB)?;
         }
         within("engine.scrub_bytes_per_second", self.scrub_bytes_per_second, 0, GIB)?;
         within("engine.check_bytes_per_second", self.check_bytes_per_second, MIB, 100 * GIB)

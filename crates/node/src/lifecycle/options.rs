@@ -84,6 +84,7 @@ fn shared_options(config: &Config) -> SharedOptions {
         open_files_max: config.engine.open_files_max,
         memtable_budget_bytes: config.engine.memtable_budget_bytes,
         write_bytes_per_second: config.engine.write_bytes_per_second,
+        rewrite_bytes_per_second: config.engine.rewrite_bytes_per_second,
         // With less, leaderships are handed over: a compaction alone should not bring that about.
         reserve_bytes: config.disk.recover_above_bytes,
     }

@@ -471,6 +471,8 @@ impl Machine {
         config.engine.memtable_bytes = self.options.memtable_bytes;
         config.engine.memtable_budget_bytes = 8 * self.options.memtable_bytes;
         config.engine.cache_bytes = MIB;
+        // A job that waits for its rate would block the only thread, and with it the clock.
+        config.engine.rewrite_bytes_per_second = 0;
         config.engine.index_bytes = MIB;
         config.journal.segment_bytes = self.options.segment_bytes;
         config.journal.limit_bytes = self.options.segments_max * self.options.segment_bytes;
