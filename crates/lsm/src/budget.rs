@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use holdfast_env::Clock;
@@ -74,6 +74,7 @@ pub(crate) struct RewriteBudget {
     budget: Option<IoBudget>,
     /// Number of flushes of all engines.
     flushes: AtomicU64,
+    is_lifted: AtomicBool,
 }
 
 /// The beginning of one job of a rewrite, as the number of flushes before it.
@@ -82,7 +83,11 @@ pub(crate) struct RewriteStart(u64);
 
 impl RewriteBudget {
     pub(crate) fn new(budget: Option<IoBudget>) -> Self {
-        Self { budget, flushes: AtomicU64::new(0) }
+        Self { budget, ..Self::default() }
+    }
+
+    pub(crate) fn lift(&self) {
+        self.is_lifted.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn note_flush(&self) {
@@ -95,7 +100,10 @@ impl RewriteBudget {
 
     /// Like [`IoBudget::wait_for`], for the job that began at `start`.
     pub(crate) fn wait_for(&self, start: RewriteStart, bytes: u64, is_void: &dyn Fn() -> bool) {
-        let hurries = || self.flushes.load(Ordering::Relaxed) >= start.0 + HURRYING_FLUSHES;
+        let hurries = || {
+            self.flushes.load(Ordering::Relaxed) >= start.0 + HURRYING_FLUSHES
+                || self.is_lifted.load(Ordering::Relaxed)
+        };
         if let Some(budget) = &self.budget {
             budget.wait_for(bytes, &|| hurries() || is_void());
         }

@@ -309,6 +309,11 @@ impl Shared {
         Ok(shared)
     }
 
+    /// Ends the limit [`SharedOptions::rewrite_bytes_per_second`], so that running jobs end soon.
+    pub fn lift_rewrite_limit(&self) {
+        self.rewrites.lift();
+    }
+
     /// Lets all engines write version 3 of tables from now on, with the sums and outlines that make
     /// [`Engine::count`](crate::Engine::count) and [`Engine::list`](crate::Engine::list) cheap.
     /// They also rewrite their older tables, when they have nothing else to compact.

@@ -160,6 +160,7 @@ impl Jobs {
     /// Ends the workers after their current jobs.
     pub(super) fn stop(&self) {
         self.shared.is_stopping.store(true, Ordering::Release);
+        self.shared.memory.lift_rewrite_limit();
         // A worker that has missed this is asleep once the lock is free.
         drop(self.shared.signal.lock());
         self.shared.work.notify_all();
