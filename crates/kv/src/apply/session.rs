@@ -136,15 +136,16 @@ impl Applier<'_> {
         Ok(Outcome::Refused(self.wrong_span()))
     }
 
-    /// Applies a [recall](crate::Command::recall_at). It does not raise the watermark, since the
-    /// client may have numbered its items for another range.
+    /// Applies a [recall](crate::Command::recall_at). After a split it does not raise the
+    /// watermark, since the client may have numbered its items for the other half.
     pub(super) fn recall(
         &mut self,
         tag: SessionTag,
         items: Vec<Item>,
         user: Option<&User>,
     ) -> Result<Vec<Outcome>> {
-        let admitted = self.admit(&SessionTag { watermark: 0, ..tag }, user);
+        let watermark = if self.has_narrowed() { 0 } else { tag.watermark };
+        let admitted = self.admit(&SessionTag { watermark, ..tag }, user);
         self.each(items, |applier, item| match admitted {
             Ok(client) => applier.recalled_item(client, item),
             Err(refusal) => Ok(Outcome::Refused(refusal)),
@@ -163,6 +164,10 @@ impl Applier<'_> {
                     let answer = Answer { code: code::MALFORMED, ..self.blank_answer() };
                     self.sessions.remember(client, self.index, Remembered { seq, payload, answer });
                 }
+                Ok(Outcome::Refused(self.wrong_span()))
+            }
+            // The record of an earlier recall.
+            Ok(Verdict::Answered(answer, _)) if answer.code == code::MALFORMED => {
                 Ok(Outcome::Refused(self.wrong_span()))
             }
             Ok(Verdict::Answered(answer, index)) => self.answered_again(&answer, index, &operation),

@@ -98,12 +98,15 @@ fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
     let mut parent = with_session();
     let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
     let recall = |world: &mut World, epoch, seq| {
-        let command = Command::single(both.clone()).in_session(CLIENT, 9, seq);
+        // After a split, the watermark may be that of the other half.
+        let watermark = if epoch == 1 { 1 } else { 9 };
+        let command = Command::single(both.clone()).in_session(CLIENT, watermark, seq);
         world.command(command.recall_at(RangeEpoch(epoch))).remove(0)
     };
     let first = tagged(&mut parent, 1, 1, both.clone());
     assert_eq!(recall(&mut parent, 1, 1), first);
     assert_eq!(recall(&mut parent, 1, 2), wrong_span(1));
+    assert_eq!(recall(&mut parent, 1, 2), wrong_span(1), "it is repeated");
     let late = tagged(&mut parent, 1, 2, both.clone());
     assert!(matches!(late, Outcome::Refused(Refusal::Malformed { .. })), "{late:?}");
 
@@ -113,6 +116,16 @@ fn recall_returns_the_result_and_otherwise_prevents_the_execution() {
     assert_eq!(recall(&mut child, 2, 3), wrong_span(2));
     child.one(SessionClose { client: CLIENT.to_bytes().to_vec().into() });
     assert_eq!(recall(&mut child, 2, 1), EXPIRED, "whether it ran is no longer known");
+}
+
+#[test]
+fn recalls_do_not_fill_the_session_of_a_range_that_has_not_split() {
+    let mut parent = with_session();
+    let both = txn([LOW, HIGH].map(|key| TxnOperation::Increment(add(key))));
+    for seq in 1..1_100 {
+        let command = Command::single(both.clone()).in_session(CLIENT, seq, seq);
+        assert_eq!(parent.command(command.recall_at(RangeEpoch(1))), [wrong_span(1)]);
+    }
 }
 
 #[test]
