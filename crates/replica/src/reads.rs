@@ -202,7 +202,7 @@ impl RoundTask {
             // Those that still wait for heartbeats of other ranges must not hold them up.
             self.network.probed.notify_waiters();
         }
-        let linearizer = self.raft.get_read_linearizer(option).await;
+        let linearizer = self.with_heartbeats(self.raft.get_read_linearizer(option)).await;
         drop(hurry);
         match linearizer {
             Ok(linearizer) => {
@@ -219,6 +219,21 @@ impl RoundTask {
             }
             Err(RaftError::Fatal(_)) => Err(ReadError::Stopped),
         }
+    }
+
+    /// Awaits a round. A sleeping leader has no periodic heartbeats that replace lost ones, so they
+    /// are repeated here.
+    async fn with_heartbeats<T>(&self, round: impl Future<Output = T>) -> T {
+        let mut round = std::pin::pin!(round);
+        while self.assurance == Assurance::Quorum {
+            match timeout(self.timings.heartbeat, &mut round).await {
+                Ok(result) => return result,
+                // It fails only if openraft has stopped, and then the round does too.
+                Err(_) if self.sleep.is_asleep() => drop(self.raft.trigger().heartbeat().await),
+                Err(_) => {}
+            }
+        }
+        round.await
     }
 
     /// Returns what this replica knows to be committed, even if it is deposed by now: an unsafe

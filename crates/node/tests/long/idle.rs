@@ -21,7 +21,7 @@ fn hosted(node: &Running) -> Vec<Arc<Hosted>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ranges_without_requests_sleep_and_wake_for_requests_and_for_lost_nodes() {
+async fn ranges_without_requests_sleep_serve_reads_and_wake_for_lost_nodes() {
     let (_turn, mut nodes) = three().await;
     for index in 0..24 {
         nodes[0].kv().await.put(put(format!("key-{index}"), "x")).await.unwrap();

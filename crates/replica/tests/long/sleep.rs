@@ -99,6 +99,19 @@ async fn a_linearizable_read_costs_a_sleeping_range_only_its_own_round() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sleeping_leader_repeats_the_lost_heartbeats_of_a_read() {
+    let cluster = sleeping().await;
+    let (leader, began) = (cluster.leader().await, cluster.clock.monotonic());
+    cluster.net.lost_heartbeats.lock().extend(cluster.nodes.keys());
+    let reading = async {
+        assert_eq!(read(leader, "k", ReadLevel::Linearizable).await, Ok(Some("old".into())));
+        cluster.clock.monotonic() - began
+    };
+    let (took, ()) = futures_util::join!(reading, cluster.pass(CALM));
+    assert!(took < Duration::from_millis(900), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_linearizable_read_is_stale_after_a_sleeping_leader_was_replaced() {
     let cluster = sleeping().await;
     let old = cluster.leader().await.id();

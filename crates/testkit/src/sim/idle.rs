@@ -136,7 +136,8 @@ mod tests {
             cluster.run_client("reader", DEADLINE, |client| async move {
                 let client = client.keyspace(KEYSPACE);
                 for _ in 0..100_000 {
-                    client.get("k").send().await.expect("nothing is in the way");
+                    let read = client.get("k").level(holdfast_client::ReadLevel::Lease);
+                    read.send().await.expect("nothing is in the way");
                     sleep(LOOK).await;
                 }
             });

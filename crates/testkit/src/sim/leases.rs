@@ -64,6 +64,8 @@ const RESTS_WITHIN_MS: u64 = 1_800;
 const DEPOSED_AFTER: Duration = Duration::from_millis(2_400);
 /// Time for which it is then asked before it hears from the others again.
 const DEPOSED_FOR: Duration = Duration::from_millis(200);
+/// Time until the probes of follower reads have ended. They renew the lease of a sleeping leader.
+const PROBES_END: Duration = Duration::from_secs(11);
 /// Longest time until the range has a leader again after a schedule, or until it sleeps.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 
@@ -274,6 +276,7 @@ impl Schedules {
     /// leader is cut off meanwhile.
     fn rest(&mut self, cluster: &mut Cluster, deposes: bool) -> Result<(), Violation> {
         self.ledger.lock().resting = (0..cluster.nodes()).map(name).collect();
+        cluster.run_for(PROBES_END)?;
         cluster.run_until("the range sleeps", LEADER_MAX, sleeps)?;
         self.asleep += 1;
         let victim = leads(cluster).map(|(machine, _)| machine).filter(|_| deposes);
