@@ -72,12 +72,12 @@ impl IoBudget {
 #[derive(Debug, Default)]
 pub(crate) struct RewriteBudget {
     budget: Option<IoBudget>,
-    /// Number of flushes of all engines.
+    /// Number of flushes of all engines, including those that have failed for lack of space.
     flushes: AtomicU64,
     is_lifted: AtomicBool,
 }
 
-/// The beginning of one job of a rewrite, as the number of flushes before it.
+/// The beginning of a compaction or a deletion, as the number of flushes before it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RewriteStart(u64);
 

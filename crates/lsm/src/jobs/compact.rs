@@ -75,7 +75,7 @@ fn rewrite(tree: &Tree, work: &CompactWork) -> Result<Done> {
     output.keep_blobs(plan.tables().flat_map(|t| t.blobs()));
     output.spare(work.split.spared_bytes(|| room::spared_bytes(tree, plan.bytes())));
     if plan.is_for_span {
-        output.slow_down();
+        output.slow_down(work.split.start);
     }
     if plan.summarizes {
         output.summarize(plan.below.clone());

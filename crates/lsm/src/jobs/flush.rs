@@ -15,6 +15,7 @@ use crate::types::Family;
 use crate::version::Version;
 
 pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
+    tree.home.shared.rewrites.note_flush();
     let point = work.memtable.seal().point;
     let watermark = tree.watermarks.at(point);
     let span = tree.span_for(point);
@@ -37,7 +38,6 @@ pub(crate) fn run(tree: &Tree, work: &FlushWork) -> Result<()> {
     made.files.keep_after(&outcome);
     outcome?;
     tree.home.graveyard.retire(&work.memtable);
-    tree.home.shared.rewrites.note_flush();
     Counters::add(&tree.counters.flushes, 1);
     Counters::add(&tree.counters.flushed_bytes, made.bytes);
     Counters::add(&tree.counters.dropped_records, dropped);

@@ -396,9 +396,9 @@ impl<'a> Output<'a> {
         TableWriter::create(disk, &path, number, birth, options, self.pace())
     }
 
-    /// Makes the job keep to the rate of rewrites after a split.
-    pub(crate) fn slow_down(&mut self) {
-        self.rewrite = Some(self.tree.home.shared.rewrites.start());
+    /// Makes the job keep to the rate of rewrites after a split, as a part of the one at `start`.
+    pub(crate) fn slow_down(&mut self, start: RewriteStart) {
+        self.rewrite = Some(start);
     }
 
     /// Returns the pace of the job that writes.

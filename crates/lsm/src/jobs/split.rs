@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use holdfast_env::sync::Mutex;
 
+use crate::budget::RewriteStart;
 use crate::generation::Generation;
 use crate::jobs::output::Made;
 use crate::jobs::pick::Plan;
@@ -60,6 +61,7 @@ pub(crate) struct Done {
 /// A compaction and the progress of its parts.
 pub(crate) struct Split {
     pub(crate) plan: Plan,
+    pub(crate) start: RewriteStart,
     parts: Vec<KeyInterval>,
     progress: Mutex<Progress>,
     _merging: Merging,
@@ -84,8 +86,9 @@ impl Split {
         let parts = parts_of(&plan, part_bytes);
         let waiting = (0..parts.len()).rev().collect();
         let progress = Mutex::new(Progress { waiting, ..Progress::default() });
+        let start = shared.rewrites.start();
         let merging = Merging::new(shared, if plan.is_move { 0 } else { plan.bytes() });
-        Self { plan, parts, progress, _merging: merging, spared_bytes: OnceLock::new() }
+        Self { plan, start, parts, progress, _merging: merging, spared_bytes: OnceLock::new() }
     }
 
     /// Returns the free space that all parts leave on the disk; the first one measures it.

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::Clock;
-use holdfast_env::sim::{SimClock, SimDisk, SimEntropy};
-use holdfast_lsm::{Batch, Engine, Error, Family, Job, JobKind, ReadPoint, Shared, SharedOptions};
+use holdfast_env::sim::{Operation, SimClock, SimDisk, SimEntropy};
+use holdfast_lsm::{
+    Batch, Engine, EngineOptions, Error, Family, Job, JobKind, ReadPoint, Shared, SharedOptions,
+};
 use holdfast_model::{LogIndex, Revision};
 
 use crate::harness::{files_of, small_options};
@@ -43,18 +45,19 @@ impl Clock for WatchedClock {
 /// Engines that share a limit of 1 MiB/s.
 fn engines(clock: Arc<dyn Clock>, count: usize) -> Vec<Engine> {
     let options = SharedOptions { write_bytes_per_second: RATE, ..SharedOptions::default() };
-    engines_with(options, clock, &SimDisk::new(), count)
+    engines_with(options, &small_options(), clock, &SimDisk::new(), count)
 }
 
 fn engines_with(
     options: SharedOptions,
+    of_engine: &EngineOptions,
     clock: Arc<dyn Clock>,
     disk: &SimDisk,
     count: usize,
 ) -> Vec<Engine> {
     let shared = Arc::new(Shared::with_clock(options, clock).unwrap());
     let open = |number: usize| {
-        let mut options = small_options();
+        let mut options = of_engine.clone();
         (options.memtable_bytes, options.compression) =
             (8 << 20, [holdfast_lsm::Compression::None; 7]);
         Engine::open(
@@ -160,8 +163,11 @@ fn a_flush_goes_before_the_compactions_of_other_engines() {
 /// Returns two engines whose rewrites share 1 MiB/s. The first one has just given up half its keys.
 fn halved(clock: Arc<dyn Clock>, disk: &SimDisk) -> Vec<Engine> {
     let options = SharedOptions { rewrite_bytes_per_second: RATE, ..SharedOptions::default() };
-    let engines = engines_with(options, clock, disk, 2);
-    flush(&engines[0]);
+    // One job rewrites all of it.
+    let (table_bytes, compaction_part_bytes) = (8 << 20, 8 << 20);
+    let of_engine = EngineOptions { table_bytes, compaction_part_bytes, ..small_options() };
+    let engines = engines_with(options, &of_engine, clock, disk, 2);
+    (0..3).for_each(|_| flush(&engines[0]));
     while let Some(job) = engines[0].next_job() {
         job.run().unwrap();
     }
@@ -216,13 +222,21 @@ fn input_of_a_rewrite_is_freed_by_a_job_that_holds_up_no_flush() {
     let engines = halved(Arc::new(WatchedClock::default()), &disk);
     let tables = || files_of(&disk, Path::new("/r0"), ".tbl");
     let old = tables();
+    let before = engines[0].stats().compactions;
     engines[0].next_job().unwrap().run().unwrap();
+    assert_eq!(engines[0].stats().compactions, before + 1);
     while let Some(job) = engines[0].next_flush() {
         job.run().unwrap();
     }
     assert!(old.iter().all(|table| tables().contains(table)));
+    let syncs = Arc::new(AtomicU64::new(0));
+    let counted = syncs.clone();
+    disk.watch(move |_, call| {
+        counted.fetch_add(u64::from(call.operation == Operation::Sync), Ordering::Relaxed);
+    });
     while let Some(job) = engines[0].next_job() {
         job.run().unwrap();
     }
+    assert!(syncs.load(Ordering::Relaxed) > 0, "the table was deleted in one step");
     assert!(!old.is_empty() && old.iter().all(|table| !tables().contains(table)));
 }
