@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use holdfast_env::defect;
 use holdfast_journal::{Done, Entry, GroupId, Journal, LogPosition};
 use holdfast_kv::command::Split;
@@ -96,10 +97,12 @@ impl Replica {
         is_seedable: impl Fn(GroupId) -> bool + Send,
     ) -> Result<bool> {
         let inner = &self.inner;
-        let Some(config) = inner.reader.range_config() else { return Ok(false) };
+        let config = inner.reader.range_config().filter(|config| config.may_split);
+        let Some(config) = config else { return Ok(false) };
         let (journal, group) = (inner.journal.clone(), inner.group);
         let applied = inner.reader.point().index.0;
-        let splits = inner.pool.run(move || splits_after(&journal, group, applied)).await;
+        let members = self.applied_membership_index().map_or(0, |index| index.0);
+        let splits = inner.pool.run(move || splits_after(&journal, group, applied, members)).await;
         let splits = splits.map_err(|error| Error::Stopped(error.to_string()))?;
         let splits = splits.map_err(Error::Journal)?;
         let committed = inner.journal.committed(group).map_or(0, |position| position.index);
@@ -112,6 +115,9 @@ impl Replica {
             let own = split.replicas.iter().find(|replica| replica.node == inner.options.node.0);
             let child = own.map(|own| GroupId { range, replica: ReplicaId(own.id) });
             if index > committed && kept.contains(upper.start) && !child.is_some_and(&is_seedable) {
+                // A later vote releases the replica from what it has acknowledged.
+                let term = highest_term(&inner.journal, group) + 1;
+                durably(|done| inner.journal.save_vote(group, own_vote(group, term), done)).await?;
                 durably(|done| inner.journal.truncate_after(group, Some(index - 1), done)).await?;
                 return Ok(true);
             }
@@ -121,29 +127,38 @@ impl Replica {
     }
 }
 
-/// Returns each `Split` in the log after the index `applied`, with its index. Blocks.
+/// Returns each `Split` in the log after the index `applied` that no membership has made void, with
+/// its index. `members` is the index of the applied membership. Blocks.
 fn splits_after(
     journal: &Journal,
     group: GroupId,
     applied: u64,
+    mut members: u64,
 ) -> holdfast_journal::Result<Vec<(u64, Split)>> {
     let end = journal.log_state(group).last.map_or(0, |last| last.index + 1);
     let (mut next, mut splits) = (applied + 1, Vec::new());
     while next < end {
         let entries = journal.read(group, next..end, SEARCH_BYTES_MAX)?;
-        splits.extend(entries.iter().filter_map(split_in));
+        splits.extend(entries.iter().filter_map(|entry| split_in(entry, &mut members)));
         next = entries.last().map_or(end, |entry| entry.position.index + 1);
     }
     Ok(splits)
 }
 
-fn split_in(entry: &Entry) -> Option<(u64, Split)> {
+/// Returns the `Split` in `entry` if it was planned on the membership at the index `members`, which
+/// is updated if `entry` is the next membership.
+fn split_in(entry: &Entry, members: &mut u64) -> Option<(u64, Split)> {
+    if codec::is_membership(&entry.payload) {
+        *members = entry.position.index;
+    }
     if !codec::is_split(&entry.payload) {
         return None;
     }
     let mut envelope = Envelope::decode(entry.payload.clone()).ok()?;
     match envelope.commands.pop()?.items.pop()?.operation? {
-        Operation::Split(split) => Some((entry.position.index, *split)),
+        Operation::Split(split) if split.planned_on == *members => {
+            Some((entry.position.index, *split))
+        }
         _ => None,
     }
 }
@@ -181,13 +196,17 @@ pub(crate) async fn append(
     let entries = entries(&force.commands, stamp, (group, node), term, last)?;
     let end = entries.last().map(|entry| entry.position).unwrap_or_default();
     // The vote of a candidate that has led in `term`: openraft then holds an ordinary election.
-    let leader_id = LeaderId { term: term + 1, node_id: group.replica };
-    let vote = codec::encode_vote(&Vote { leader_id, committed: false });
-    durably(|done| journal.save_vote(group, vote, done)).await?;
+    durably(|done| journal.save_vote(group, own_vote(group, term + 1), done)).await?;
     durably(|done| journal.append(group, entries, done)).await?;
     // openraft applies up to here before the replica runs. If a crash loses this record, the
     // election commits the same entries.
     journal.save_committed(group, end).map_err(Error::Journal)
+}
+
+/// Returns the vote of a candidate for itself.
+fn own_vote(group: GroupId, term: u64) -> Bytes {
+    let leader_id = LeaderId { term, node_id: group.replica };
+    codec::encode_vote(&Vote { leader_id, committed: false })
 }
 
 /// Returns the entries that follow `last`.
@@ -220,4 +239,28 @@ async fn durably(submit: impl FnOnce(Done) -> holdfast_journal::Result<()>) -> R
     submit(Box::new(move |result| drop(done.send(result)))).map_err(Error::Journal)?;
     let result = durable.await.map_err(|_| Error::Stopped("the journal has stopped".into()))?;
     result.map_err(|error| Error::Stopped(format!("journal: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_that_a_membership_has_overtaken_is_no_reason_to_drop_entries() {
+        let entry = |index, payload| Entry {
+            position: LogPosition { term: 1, leader: 1, index },
+            payload: codec::encode_payload(&payload),
+        };
+        let split = |index, planned_on| {
+            let split = Split { planned_on, ..Split::default() };
+            entry(index, Payload::Normal(Encoded(Envelope::pack_split(0, 0, &split))))
+        };
+        let voter = BTreeMap::from([(ReplicaId(1), RaftNode(NodeId(1)))]);
+        let membership = Membership::new(vec![[ReplicaId(1)].into()], voter).unwrap();
+        let log =
+            [split(5, 2), entry(6, Payload::Membership(membership)), split(7, 2), split(8, 6)];
+        let mut members = 2;
+        let found = log.iter().filter_map(|entry| split_in(entry, &mut members));
+        assert_eq!(found.map(|(index, _)| index).collect::<Vec<_>>(), [5, 8]);
+    }
 }

@@ -93,7 +93,11 @@ impl Registry {
             return Ok(None);
         }
         self.stop_for_restart(&hosted).await?;
-        self.keep_upper_half(&hosted, forced).await?;
+        if let Err(error) = self.keep_upper_half(&hosted, forced).await {
+            // The replica still has data that a backup can salvage.
+            self.restart(&hosted, None).await?;
+            return Err(error);
+        }
         let mut commands = configuration(&hosted, forced);
         commands.push(Command::single(Advance { floor: forced.floor, order: 0 }));
         self.restart_forced(&hosted, Force { term: forced.term, commands }).await.map(Some)

@@ -152,6 +152,11 @@ pub(crate) fn is_split(payload: &[u8]) -> bool {
     payload.first().is_some_and(|first| *first != MEMBERSHIP_TAG) && Envelope::is_split(payload)
 }
 
+/// Whether the payload of an entry in the journal is a membership.
+pub(crate) fn is_membership(payload: &[u8]) -> bool {
+    payload.first() == Some(&MEMBERSHIP_TAG)
+}
+
 pub(crate) fn to_journal(log_id: &LogId) -> holdfast_journal::LogPosition {
     holdfast_journal::LogPosition {
         term: log_id.leader_id.term,
