@@ -19,11 +19,8 @@ use crate::query::{Proposed, Query, ReadAnswer, ReadSpec};
 use crate::token::Token;
 use crate::topology::{Locator, Part, Subject, Target};
 
-/// Number of ranges up to which a request asks all of them at the same time.
+/// Ranges that one request asks at the same time, as long as they respond.
 const RANGES_AT_ONCE: usize = RANGES_PER_KEYSPACE_MAX as usize;
-/// Number of ranges that a request to more of them asks at the same time, as long as they respond.
-/// Such a request takes long anyway, and heartbeats must not queue behind several of them.
-const MANY_RANGES_AT_ONCE: usize = 64;
 
 /// Runs one request for each of many ranges, and returns the results in their order.
 pub(crate) async fn fan_out<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
@@ -34,7 +31,7 @@ pub(crate) async fn fan_out<F: Future>(requests: Vec<F>) -> Vec<F::Output> {
     let requests: Vec<_> = requests.into_iter().enumerate().map(numbered).collect();
     // Many ranges may have no leader, and the others must be reached in time.
     let more = |most: usize| most.saturating_mul(2);
-    let mut results = few_at_once(requests.into_iter(), MANY_RANGES_AT_ONCE, more).await;
+    let mut results = few_at_once(requests.into_iter(), RANGES_AT_ONCE, more).await;
     results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
 }
