@@ -20,6 +20,8 @@ const PROBE_EVERY: Duration = Duration::from_millis(250);
 const PROBE_IDLE: Duration = Duration::from_secs(10);
 /// Number of ranges with few reads that a node probes at the full rate.
 const RANGES_AT_FULL_RATE: u32 = 64;
+/// Time between two probes of a node that has more such ranges.
+const CROWDED_GAP: Duration = Duration::from_millis(16);
 /// Number of reads since its last probe from which a range does not wait for the budget.
 const FREQUENT_READS: u32 = 16;
 /// Time for which reads are expected after a client of this node has asked the leader.
@@ -33,7 +35,9 @@ impl ProbeBudget {
     /// Reserves the next probe at the monotonic time `now`, and returns the wait for it.
     pub fn reserve(&self, now: Duration) -> Duration {
         let mut reserved = self.0.lock();
-        *reserved = now.max(*reserved) + PROBE_EVERY / RANGES_AT_FULL_RATE;
+        let is_crowded = *reserved >= now + PROBE_EVERY;
+        let gap = if is_crowded { CROWDED_GAP } else { PROBE_EVERY / RANGES_AT_FULL_RATE };
+        *reserved = now.max(*reserved) + gap;
         reserved.saturating_sub(now + PROBE_EVERY)
     }
 }
@@ -143,6 +147,6 @@ mod tests {
         }
         let waits: Vec<_> = (0..1_024).map(|_| budget.reserve(Duration::from_secs(60))).collect();
         assert!(waits.is_sorted());
-        assert_eq!(waits.last(), Some(&Duration::from_millis(3_750)));
+        assert_eq!(waits.last(), Some(&(CROWDED_GAP * (1_024 - RANGES_AT_FULL_RATE))));
     }
 }
