@@ -26,7 +26,7 @@ use crate::leaders::{Balancer, Evacuation, Transfers};
 use crate::quotas::Quotas;
 use crate::shared::Shared;
 use crate::shared::own_node::{OwnNode, Phase};
-use crate::shared::rounds::Rounds;
+use crate::shared::rounds::{LOOK, Rounds};
 use crate::system_range::SystemRange;
 use crate::system_range::follow::Follower;
 use crate::system_range::layout::{self, Records, may_publish};
@@ -35,6 +35,8 @@ use crate::versions::{APPLY_SPLITS, Versions};
 
 /// The shortest pause between two rounds, even if many changes arrive.
 const PAUSE: Duration = Duration::from_millis(20);
+/// The same for each replica of the node, up to [`LOOK`], because a round looks at all of them.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(250);
 /// A proposal takes at most this long; the next round tries again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -98,7 +100,9 @@ impl RangeUpkeep {
             if stop.or(self.round()).await.is_none() {
                 return;
             }
-            stop.or(holdfast_runtime::sleep(PAUSE)).await;
+            let replicas = u32::try_from(self.registry.hosted().len()).unwrap_or(u32::MAX);
+            let pause = (PAUSE_PER_REPLICA * replicas).clamp(PAUSE, LOOK);
+            stop.or(holdfast_runtime::sleep(pause)).await;
         }
     }
 

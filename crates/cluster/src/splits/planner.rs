@@ -33,6 +33,8 @@ use crate::versions::SPLITS;
 
 /// The shortest pause between two plans.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The same for each range of the cluster, because a plan needs a report of every replica.
+const PAUSE_PER_RANGE: Duration = Duration::from_micros(500);
 /// The longest pause while a split is requested. It is reached if range 0 does not change.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The shortest pause between two plans that only look for automatic splits.
@@ -135,7 +137,8 @@ impl SplitPlanner {
                 if let Err(error) = self.plan_once().await {
                     tracing::debug!(%error, "splits are not planned now");
                 }
-                sleep(PAUSE_MIN).await;
+                let ranges = u32::try_from(self.map.peek().ranges.len()).unwrap_or(u32::MAX);
+                sleep((PAUSE_PER_RANGE * ranges).clamp(PAUSE_MIN, PAUSE_MAX)).await;
             };
             if stop.or(planned).await.is_none() {
                 return;
