@@ -22,6 +22,7 @@ use holdfast_runtime::{Deadline, Nudge, Priority, Turn, Work, Worker, Workers};
 use super::Fatal;
 use super::scrub::{Engines, Scrub};
 use super::sectors::{Access, Sectors};
+use super::shortlist::Shortlist;
 use super::space::millis;
 
 /// Longest pause before workers look for work again: a flush may have waited for the journal.
@@ -127,7 +128,12 @@ impl Jobs {
         let start = |name: &str, duty| {
             let nudges = |nudge| shared.nudges.lock().push(nudge);
             // Threads that answer callers take precedence over these.
-            workers.start(name, Priority::Background, Looper(shared.clone(), duty), nudges)
+            workers.start(
+                name,
+                Priority::Background,
+                Looper(shared.clone(), duty, Shortlist::default()),
+                nudges,
+            )
         };
         let mut started = vec![start("flushes", Duty::Flushes)?];
         for i in 0..count {
@@ -169,11 +175,11 @@ impl Jobs {
 }
 
 /// One of the workers.
-struct Looper(Arc<JobsShared>, Duty);
+struct Looper(Arc<JobsShared>, Duty, Shortlist);
 
 impl Work for Looper {
     fn step(&mut self) -> Turn {
-        self.0.step(self.1)
+        self.0.step(self.1, &mut self.2)
     }
 
     fn wait(&mut self, turn: Turn) {
@@ -193,19 +199,26 @@ impl JobsShared {
         }
     }
 
-    fn step(&self, duty: Duty) -> Turn {
+    fn step(&self, duty: Duty, shortlist: &mut Shortlist) -> Turn {
         if self.is_stopping.load(Ordering::Acquire) {
             return Turn::End;
         }
         self.has_work.store(false, Ordering::Release);
         // Before every job, since compactions may follow one another for long.
-        self.seal_for_space();
+        if self.seal_for_space() {
+            shortlist.expire();
+        }
         if self.is_due(&self.memory_freed_at, MEMORY_KEPT) {
             self.memory.free_unwanted();
             self.seal_quiet();
         }
-        if let Some((group, job)) = self.next(duty) {
+        let now = self.clock.monotonic();
+        let wait = shortlist.until_full_look(now);
+        if let Some((group, job)) = self.next(duty, shortlist, now) {
             return self.carry_out(group, job);
+        }
+        if !wait.is_zero() {
+            return Turn::Rest(wait);
         }
         if duty == Duty::All
             && let Some((group, error)) = self.scrub.step(&self.engines)
@@ -242,9 +255,8 @@ impl JobsShared {
         }
     }
 
-    fn next(&self, duty: Duty) -> Option<(GroupId, Job)> {
-        let engines: Vec<_> =
-            self.engines.lock().iter().map(|(g, e)| (*g, Arc::clone(e))).collect();
+    fn next(&self, duty: Duty, shortlist: &mut Shortlist, now: Duration) -> Option<(GroupId, Job)> {
+        let engines = shortlist.candidates(&self.engines.lock(), now);
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
         let has_failed = |group| self.failing.lock().contains_key(&(group, JobKind::Flush));
         let is_postponed = |group| {
@@ -263,7 +275,8 @@ impl JobsShared {
             Some((*group, job?))
         };
         let in_turn = engines.iter().cycle().skip(first).take(engines.len());
-        Job::most_urgent(in_turn.filter_map(next_of))
+        let jobs = in_turn.filter_map(next_of).inspect(|(group, _)| shortlist.add(*group));
+        Job::most_urgent(jobs)
     }
 
     fn carry_out(&self, group: GroupId, job: Job) -> Turn {
@@ -341,19 +354,20 @@ impl JobsShared {
     }
 
     /// Seals one memtable if memory runs short, and one if the journal does; their flushes are then
-    /// the next jobs.
-    fn seal_for_space(&self) {
-        if self.memory.is_over_memtable_budget() {
+    /// the next jobs. Returns whether either is short.
+    fn seal_for_space(&self) -> bool {
+        let lacks_memory = self.memory.is_over_memtable_budget();
+        if lacks_memory {
             self.seal_largest();
         }
         // Checked even if memory is short: it may stay short while much is written, which is when
         // the journal fills. On a full disk the journal may lack room while it holds little.
-        let is_short = self.journal.usage() > self.journal.limit() / 2;
-        if (is_short || self.journal.is_disk_full())
-            && self.is_due(&self.sealed_for_journal_at, JOURNAL_SEAL_INTERVAL)
-        {
+        let journal = &self.journal;
+        let is_short = journal.usage() > journal.limit() / 2 || journal.is_disk_full();
+        if is_short && self.is_due(&self.sealed_for_journal_at, JOURNAL_SEAL_INTERVAL) {
             self.seal_oldest();
         }
+        lacks_memory || is_short
     }
 
     /// Seals the memtables that are long enough and were hardly written to since the last call.
@@ -570,7 +584,7 @@ mod tests {
         let jobs = start_with(journal, memory, clock.clone(), (&Workers::Threads, 0));
         jobs.add(group(1), engine);
         let failures = || {
-            jobs.shared.step(Duty::All);
+            jobs.shared.step(Duty::All, &mut Shortlist::default());
             jobs.shared.failing.lock().get(&(group(1), JobKind::Compaction)).copied()
         };
         assert_eq!([failures(), failures(), failures()], [Some(1); 3]);
@@ -681,13 +695,13 @@ mod tests {
         }
         flush(&engine, Deadline::after(PATIENCE)).unwrap();
         for _ in 0..10 {
-            jobs.shared.step(Duty::All);
+            jobs.shared.step(Duty::All, &mut Shortlist::default());
         }
         assert!(memory.stats().pooled_bytes > 0, "the next memtable may want it");
         // One of the job threads may be faster, and not done yet.
         for _ in 0..100 {
             clock.advance(MEMORY_KEPT);
-            jobs.shared.step(Duty::All);
+            jobs.shared.step(Duty::All, &mut Shortlist::default());
         }
         assert_eq!(memory.stats().pooled_bytes, 0);
         jobs.stop();
@@ -756,7 +770,7 @@ mod tests {
         let is_other = |path: &Path| !path.starts_with("/1");
         disk.inject(Fault::new(Operation::Write, Effect::Enospc).on(is_other).forever());
         for _ in 0..20 {
-            jobs.shared.step(Duty::All);
+            jobs.shared.step(Duty::All, &mut Shortlist::default());
         }
         assert_eq!(busy.stats().compactions, 1);
         jobs.stop();
@@ -781,7 +795,10 @@ mod tests {
         let flush = full.next_flush().unwrap();
         assert_eq!(jobs.shared.carry_out(group(1), flush), Turn::Rest(SPACE_WAIT));
         jobs.add(group(1), full);
-        let next = jobs.shared.next(Duty::All).map(|(_, job)| job.kind());
+        let next = jobs
+            .shared
+            .next(Duty::All, &mut Shortlist::default(), Duration::ZERO)
+            .map(|(_, job)| job.kind());
         assert_eq!(next, Some(JobKind::Compaction), "it may free some room");
     }
 
@@ -803,7 +820,7 @@ mod tests {
         full.want_space(true);
         jobs.add(group(1), full.clone());
         for _ in 0..20 {
-            jobs.shared.step(Duty::All);
+            jobs.shared.step(Duty::All, &mut Shortlist::default());
         }
         jobs.stop();
         assert_eq!(full.stats().flushes, 2);

@@ -22,6 +22,7 @@ mod options;
 mod recovery;
 mod scrub;
 mod sectors;
+mod shortlist;
 mod space;
 mod splits;
 mod store;
