@@ -253,7 +253,7 @@ mod tests {
         };
         let split = |index, planned_on| {
             let split = Split { planned_on, ..Split::default() };
-            entry(index, Payload::Normal(Encoded(Envelope::pack_split(0, 0, &split))))
+            entry(index, Payload::Normal(Encoded(Envelope::pack_split(0, None, &split))))
         };
         let voter = BTreeMap::from([(ReplicaId(1), RaftNode(NodeId(1)))]);
         let membership = Membership::new(vec![[ReplicaId(1)].into()], voter).unwrap();

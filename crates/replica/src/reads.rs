@@ -224,8 +224,11 @@ impl RoundTask {
     /// Awaits a round. A sleeping leader has no periodic heartbeats that replace lost ones, so they
     /// are repeated here.
     async fn with_heartbeats<T>(&self, round: impl Future<Output = T>) -> T {
+        if self.assurance != Assurance::Quorum {
+            return round.await;
+        }
         let mut round = std::pin::pin!(round);
-        while self.assurance == Assurance::Quorum {
+        loop {
             match timeout(self.timings.heartbeat, &mut round).await {
                 Ok(result) => return result,
                 // It fails only if openraft has stopped, and then the round does too.
@@ -233,7 +236,6 @@ impl RoundTask {
                 Err(_) => {}
             }
         }
-        round.await
     }
 
     /// Returns what this replica knows to be committed, even if it is deposed by now: an unsafe

@@ -207,7 +207,7 @@ fn rewrite_stops_waiting_once_flushes_make_other_compactions_due() {
             while let Some(job) = engines[1].next_flush() {
                 job.run().unwrap();
             }
-            thread::sleep(Duration::from_millis(20));
+            thread::park_timeout(Duration::from_millis(20));
             running.is_finished()
         });
         engines[0].destroy().unwrap();
