@@ -32,6 +32,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(5);
 /// Maximum number of single splits that are added until every example has run during a split.
 const EXTRA_SPLITS_MAX: usize = 20;
+/// The error of a batch or a prefix deletion whose session an older SDK cannot open again after a
+/// split. It is one of the limits in `docs/concepts/splits.md`.
+const SESSION_REFUSED: &str = "the session is not open in this range";
 
 /// One build of an example.
 #[derive(Clone, Debug)]
@@ -40,6 +43,8 @@ pub struct Example {
     pub name: String,
     /// The binary.
     pub program: PathBuf,
+    /// Whether it was built with the SDK of an earlier release.
+    pub has_older_sdk: bool,
 }
 
 impl Example {
@@ -74,7 +79,11 @@ impl Example {
 /// Returns the examples that `tests/released/build` has built beside the binary `server`.
 pub(super) fn built_with(server: &Path) -> Vec<Example> {
     let directory = server.with_file_name("examples");
-    let example = |name: &str| Example { name: name.to_owned(), program: directory.join(name) };
+    let example = |name: &str| Example {
+        name: name.to_owned(),
+        program: directory.join(name),
+        has_older_sdk: true,
+    };
     RELEASED_EXAMPLES.map(example).into()
 }
 
@@ -82,7 +91,8 @@ pub(super) fn built_with(server: &Path) -> Vec<Example> {
 /// The keyspace must allow splits. Returns a description.
 ///
 /// # Errors
-/// If a run fails, an example has never run during a split, or the splits do not finish.
+/// If a run fails, an example has never run during a split, or the splits do not finish. A refused
+/// session of an older SDK is only counted.
 pub async fn examples_run_through_splits(
     cluster: &Cluster,
     examples: &[Example],
@@ -108,7 +118,7 @@ pub async fn examples_run_through_splits(
     ensure!(all.iter().all(Runs::has_met_split), "an example never ran during a split: {counts}");
     let after = cluster.splits_finished(&client, None, SPLITS_LIMIT).await?;
     ensure!(after == requested, "the keyspace has {after} ranges instead of {requested}");
-    Ok(format!("no run failed while {before} ranges became {after}; runs during a split: {counts}"))
+    Ok(format!("{before} ranges became {after}; runs during a split: {counts}"))
 }
 
 /// Returns the number of published ranges in the keyspace of `client`.
@@ -168,6 +178,8 @@ struct Runs<'a> {
     latest_during_split: usize,
     started: usize,
     during_split: usize,
+    /// The number of runs that ended with [`SESSION_REFUSED`].
+    refused: usize,
     errors: Vec<anyhow::Error>,
 }
 
@@ -180,6 +192,7 @@ impl<'a> Runs<'a> {
             latest_during_split: 0,
             started: 0,
             during_split: 0,
+            refused: 0,
             errors: Vec::new(),
         }
     }
@@ -209,8 +222,12 @@ impl<'a> Runs<'a> {
 
     /// Waits for the current run. A failure does not stop the test, so that all are counted.
     fn finish(&mut self) {
-        if let Some(running) = self.running.take() {
-            self.errors.extend(self.example.succeeds(running).err());
+        let Some(running) = self.running.take() else { return };
+        let Err(error) = self.example.succeeds(running) else { return };
+        if self.example.has_older_sdk && format!("{error:#}").contains(SESSION_REFUSED) {
+            self.refused += 1;
+        } else {
+            self.errors.push(error);
         }
     }
 
@@ -219,7 +236,9 @@ impl<'a> Runs<'a> {
     }
 
     fn describe(&self) -> String {
-        format!("{} {} of {}", self.example.file_name(), self.during_split, self.started)
+        let Self { during_split, started, refused, .. } = self;
+        let runs = format!("{} {during_split} of {started}", self.example.file_name());
+        if *refused == 0 { runs } else { format!("{runs} ({refused} with a refused session)") }
     }
 
     fn failure(&self) -> Option<String> {
