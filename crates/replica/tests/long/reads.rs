@@ -204,10 +204,6 @@ async fn lease_reads_need_no_round_while_the_lease_is_fresh() {
         assert_eq!(read(leader, "k", ReadLevel::Lease).await, Ok(Some("v".into())));
     }
     assert_eq!(probes(), before);
-    sleep(Duration::from_millis(3_100)).await;
-    assert_eq!(probes(), before + 1, "the turn of the range has come");
-    while budget.reserve(cluster.clock.monotonic()) < Duration::from_secs(5) {}
-    sleep(Duration::from_secs(1)).await;
     assert_eq!(cluster.clock.monotonic(), began, "answered without waiting for anything");
 }
 
@@ -375,6 +371,10 @@ async fn on_a_node_with_many_probes_only_a_range_with_frequent_reads_probes_at_o
     follower.replica.read(&any).await.unwrap();
     sleep(Duration::from_secs(2)).await;
     assert_eq!(probes(), before);
+    sleep(Duration::from_millis(3_100)).await;
+    assert_eq!(probes(), before + 1, "the turn of the range has come");
+    while budget.reserve(cluster.clock.monotonic()) < Duration::from_secs(5) {}
+    sleep(Duration::from_secs(1)).await;
     for _ in 0..20 {
         follower.replica.read(&any).await.unwrap();
     }
