@@ -97,8 +97,8 @@ impl Replica {
         is_seedable: impl Fn(GroupId) -> bool + Send,
     ) -> Result<bool> {
         let inner = &self.inner;
-        let config = inner.reader.range_config().filter(|config| config.may_split);
-        let Some(config) = config else { return Ok(false) };
+        // Its `may_split` is ignored: an entry that is not applied yet may allow splits.
+        let Some(config) = inner.reader.range_config() else { return Ok(false) };
         let (journal, group) = (inner.journal.clone(), inner.group);
         let applied = inner.reader.point().index.0;
         let members = self.applied_membership_index().map_or(0, |index| index.0);
