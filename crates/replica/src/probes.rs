@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use holdfast_env::lock::Mutex;
 use holdfast_runtime::{Deadline, sleep};
 use tokio::sync::Notify;
 
@@ -18,7 +17,7 @@ use crate::replica::{Inner, Replica};
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// Time without follower reads after which probes stop.
 const PROBE_IDLE: Duration = Duration::from_secs(10);
-/// Number of ranges with few reads that a node probes at the full rate.
+/// Number of probing ranges up to which all of them probe at the full rate.
 const RANGES_AT_FULL_RATE: u32 = 64;
 /// Time between two probes of a node that has more such ranges.
 const CROWDED_GAP: Duration = Duration::from_millis(16);
@@ -27,18 +26,31 @@ const FREQUENT_READS: u32 = 16;
 /// Time for which reads are expected after a client of this node has asked the leader.
 const EXPECTED_FOR: Duration = Duration::from_secs(10);
 
-/// The probes that the ranges of one node share: the time up to which they are reserved.
+/// The probes that the ranges of one node share: the number of ranges that probe.
 #[derive(Debug, Default)]
-pub struct ProbeBudget(Mutex<Duration>);
+pub struct ProbeBudget(AtomicU32);
 
 impl ProbeBudget {
-    /// Reserves the next probe at the monotonic time `now`, and returns the wait for it.
-    pub fn reserve(&self, now: Duration) -> Duration {
-        let mut reserved = self.0.lock();
-        let is_crowded = *reserved >= now + PROBE_EVERY;
-        let gap = if is_crowded { CROWDED_GAP } else { PROBE_EVERY / RANGES_AT_FULL_RATE };
-        *reserved = now.max(*reserved) + gap;
-        reserved.saturating_sub(now + PROBE_EVERY)
+    /// Counts one more range that probes, until the result is dropped.
+    pub fn join(&self) -> impl Drop + '_ {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Probing(self)
+    }
+
+    /// Returns the additional wait of a range with few reads before each of its probes.
+    fn wait(&self) -> Duration {
+        match self.0.load(Ordering::Relaxed) {
+            ..=RANGES_AT_FULL_RATE => Duration::ZERO,
+            ranges => (CROWDED_GAP * ranges).saturating_sub(PROBE_EVERY),
+        }
+    }
+}
+
+struct Probing<'a>(&'a ProbeBudget);
+
+impl Drop for Probing<'_> {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -47,6 +59,7 @@ pub(crate) async fn probe(inner: Arc<Inner>) {
     let reads = &inner.follower_reads;
     loop {
         reads.begun.notified().await;
+        let _probing = inner.admission.probes().join();
         while reads.idle_for(inner.clock.monotonic()) < PROBE_IDLE {
             await_turn(&inner).await;
             reads.count.store(0, Ordering::Relaxed);
@@ -62,10 +75,7 @@ pub(crate) async fn probe(inner: Arc<Inner>) {
 /// Waits until the budget allows a probe, or reads have become frequent.
 async fn await_turn(inner: &Inner) {
     let reads = &inner.follower_reads;
-    if reads.are_frequent() {
-        return;
-    }
-    let turn = Deadline::after(inner.admission.probes().reserve(inner.clock.monotonic()));
+    let turn = Deadline::after(inner.admission.probes().wait());
     while !turn.has_passed() && !reads.are_frequent() {
         sleep(turn.remaining().min(PROBE_EVERY)).await;
     }
@@ -138,15 +148,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_probes_beyond_the_budget_wait_and_each_of_them_gets_its_turn() {
+    fn the_wait_depends_only_on_the_ranges_that_probe_now() {
         let budget = ProbeBudget::default();
-        for round in 1..5 {
-            for _ in 0..RANGES_AT_FULL_RATE {
-                assert_eq!(budget.reserve(PROBE_EVERY * round), Duration::ZERO);
-            }
-        }
-        let waits: Vec<_> = (0..1_024).map(|_| budget.reserve(Duration::from_secs(60))).collect();
-        assert!(waits.is_sorted());
-        assert_eq!(waits.last(), Some(&(CROWDED_GAP * (1_024 - RANGES_AT_FULL_RATE))));
+        let mut probing: Vec<_> = (0..256).map(|_| budget.join()).collect();
+        assert_eq!(budget.wait() + PROBE_EVERY, Duration::from_millis(4_096));
+        probing.truncate(65);
+        assert!(!budget.wait().is_zero());
+        probing.truncate(64);
+        assert!(budget.wait().is_zero());
     }
 }

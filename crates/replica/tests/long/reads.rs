@@ -365,7 +365,8 @@ async fn on_a_node_with_many_probes_only_a_range_with_frequent_reads_probes_at_o
     cluster.put("k", "v").await;
     let follower = cluster.follower().await;
     let budget = follower.deps.admission.probes();
-    while budget.reserve(cluster.clock.monotonic()) < Duration::from_secs(5) {}
+    // With these, a turn comes every five seconds.
+    let _others: Vec<_> = (0..327).map(|_| budget.join()).collect();
     let probes = || cluster.net.read_indexes.load(Ordering::Relaxed);
     let (before, any) = (probes(), ReadRequest::new(ReadLevel::Follower, deadline()));
     follower.replica.read(&any).await.unwrap();
@@ -373,7 +374,6 @@ async fn on_a_node_with_many_probes_only_a_range_with_frequent_reads_probes_at_o
     assert_eq!(probes(), before);
     sleep(Duration::from_millis(3_100)).await;
     assert_eq!(probes(), before + 1, "the turn of the range has come");
-    while budget.reserve(cluster.clock.monotonic()) < Duration::from_secs(5) {}
     sleep(Duration::from_secs(1)).await;
     for _ in 0..20 {
         follower.replica.read(&any).await.unwrap();
