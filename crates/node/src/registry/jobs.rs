@@ -217,9 +217,6 @@ impl JobsShared {
         if let Some((group, job)) = self.next(duty, shortlist, now) {
             return self.carry_out(group, job);
         }
-        if !wait.is_zero() {
-            return Turn::Rest(wait);
-        }
         if duty == Duty::All
             && let Some((group, error)) = self.scrub.step(&self.engines)
         {
@@ -228,7 +225,7 @@ impl JobsShared {
                 false => self.give_up(group, &error),
             }
         }
-        Turn::Wait(self.pause())
+        if wait.is_zero() { Turn::Wait(self.pause()) } else { Turn::Rest(wait) }
     }
 
     /// Returns the longest pause of a worker that has found nothing to do.
@@ -257,6 +254,11 @@ impl JobsShared {
 
     fn next(&self, duty: Duty, shortlist: &mut Shortlist, now: Duration) -> Option<(GroupId, Job)> {
         let engines = shortlist.candidates(&self.engines.lock(), now);
+        if !shortlist.until_full_look(now).is_zero() {
+            // The search below ends at the first flush, and would not list the others.
+            let due = engines.iter().filter(|(_, engine)| engine.is_flush_due());
+            due.for_each(|(group, _)| shortlist.add(*group));
+        }
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
         let has_failed = |group| self.failing.lock().contains_key(&(group, JobKind::Flush));
         let is_postponed = |group| {
