@@ -256,7 +256,7 @@ impl JobsShared {
         let engines = shortlist.candidates(&self.engines.lock(), now);
         if !shortlist.until_full_look(now).is_zero() {
             // The search below ends at the first flush, and would not list the others.
-            let due = engines.iter().filter(|(_, engine)| engine.is_flush_due());
+            let due = engines.iter().filter(|(_, engine)| engine.memtable_bytes().1 > 0);
             due.for_each(|(group, _)| shortlist.add(*group));
         }
         let first = self.turn.fetch_add(1, Ordering::Relaxed) % engines.len().max(1);
@@ -611,6 +611,27 @@ mod tests {
         write(&engine, 100);
         flush(&engine, Deadline::after(PATIENCE)).unwrap();
         assert_eq!(engine.stats().flushes, 3);
+    }
+
+    #[test]
+    fn idle_engines_do_not_displace_flushes_from_the_shortlist_while_memory_is_short() {
+        let (disk, memory) = (SimDisk::new(), memory());
+        let jobs = start(&disk, memory.clone(), (&Workers::Threads, 0));
+        for number in 1..=130 {
+            let engine = engine(&disk, &memory, number, 1);
+            if number > 128 {
+                write(&engine, BUDGET as usize);
+                engine.seal();
+            }
+            jobs.add(group(number), engine);
+        }
+        assert!(memory.is_over_memtable_budget());
+        let mut shortlist = Shortlist::default();
+        for _ in 0..2 {
+            let (_, job) = jobs.shared.next(Duty::Flushes, &mut shortlist, Duration::ZERO).unwrap();
+            job.run().unwrap();
+        }
+        jobs.stop();
     }
 
     #[test]
