@@ -15,11 +15,14 @@ use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
 use holdfast_env::lock::Mutex;
+use holdfast_model::limits::REQUEST_DEADLINE_MAX;
 use holdfast_model::{ClusterMap, RangeDescriptor, RangeEpoch, RangeId};
 use holdfast_runtime::Deadline;
 
 /// Time after its publication in which clients may not know a child yet.
 const CHILD_IS_NEW: Duration = Duration::from_secs(2);
+/// Time after its publication in which a child may get writes that were numbered for its parent.
+const CHILD_IS_RECENT: Duration = REQUEST_DEADLINE_MAX;
 
 /// The map for routing.
 #[derive(Debug)]
@@ -34,7 +37,7 @@ struct State {
     published: Arc<ClusterMap>,
     /// The epochs that replicas have reported and the published map lacks.
     reported: BTreeMap<RangeId, RangeEpoch>,
-    /// Published children, with the time until which they count as new.
+    /// Published children, with the time until which they count as recent.
     children: BTreeMap<RangeId, Deadline>,
 }
 
@@ -62,7 +65,7 @@ impl Routes {
                 && old.keyspace_with_id(range.keyspace).is_some()
         };
         for child in map.ranges.values().filter(is_child) {
-            state.children.insert(child.id, Deadline::after(CHILD_IS_NEW));
+            state.children.insert(child.id, Deadline::after(CHILD_IS_RECENT));
         }
         // A parent keeps its members until its split is published. Other members may result from a
         // recovery that has lost the split, so the epoch has to be reported again.
@@ -116,10 +119,30 @@ impl Routes {
 
     /// Whether `range` is a child that is not published yet, or only since a moment.
     pub(crate) fn is_new_child(&self, range: RangeId) -> bool {
+        self.child_age(range).is_some_and(|age| age < CHILD_IS_NEW)
+    }
+
+    /// Returns the keyspace and the parent of `range` if it is a recent child. Cost: a walk over
+    /// the older ranges.
+    pub(crate) fn recent_parent(&self, range: RangeId) -> Option<(String, RangeId)> {
+        self.child_age(range)?;
+        let routes = self.peek();
+        let child = routes.ranges.get(&range)?;
+        // The ranges between a parent and its child have split off later, so their IDs are higher.
+        let older = routes.ranges.range(..range).map(|(_, older)| older);
+        let parent = older
+            .filter(|older| older.keyspace == child.keyspace && older.span.start < child.span.start)
+            .max_by_key(|older| older.span.start)?;
+        Some((routes.keyspace_with_id(child.keyspace)?.name.clone(), parent.id))
+    }
+
+    /// Returns the time since `range` was published if it is a recent child; zero until then.
+    pub(crate) fn child_age(&self, range: RangeId) -> Option<Duration> {
         let state = self.state.lock();
-        match state.published.ranges.contains_key(&range) {
-            true => state.children.get(&range).is_some_and(|until| !until.has_passed()),
-            false => self.peek().ranges.contains_key(&range),
+        if !state.published.ranges.contains_key(&range) {
+            return self.peek().ranges.contains_key(&range).then_some(Duration::ZERO);
         }
+        let until = state.children.get(&range).filter(|until| !until.has_passed())?;
+        Some(CHILD_IS_RECENT.saturating_sub(until.remaining()))
     }
 }

@@ -45,6 +45,8 @@ pub const SESSION_TABLE_BYTES_MAX: u64 = 64 << 20;
 const ANSWER_BYTES: u64 = 128;
 /// Bytes counted for a session, without its answers.
 const SESSION_BYTES: u64 = 256;
+/// Number of answers up to which a session can count as sequential.
+const SEQUENTIAL_ANSWERS_MAX: usize = 8;
 
 const _: () = assert!(
     SESSIONS_PER_RANGE_MAX as u64 * SESSION_BYTES < SESSION_TABLE_BYTES_MAX,
@@ -187,6 +189,28 @@ impl Sessions {
         };
         self.table.insert(client, Session { record, ..Session::default() });
         self.dirty.push(client);
+        Ok(())
+    }
+
+    /// Returns the range time at which an open session was last used, if its client appears to send
+    /// one small request at a time. Concurrent requests hold the watermark back, so that the
+    /// answers of several entries remain. Large batches are usually sent several at a time.
+    pub fn last_sequential_use_ms(&self, client: ClientId) -> Option<u64> {
+        let Session { record, answers, chunks } = self.table.get(&client)?;
+        let is_sequential = chunks.len() <= 1 && answers.len() <= SEQUENTIAL_ANSWERS_MAX;
+        (is_sequential && !record.ended).then_some(record.active_at_ms)
+    }
+
+    /// Makes an inherited session one of `range`.
+    pub fn take_over(
+        &mut self,
+        range: RangeId,
+        client: ClientId,
+        user: Option<&Bytes>,
+        work: &mut Working<'_>,
+    ) -> std::result::Result<(), Refusal> {
+        self.touch(client, user, 0, work)?;
+        self.table.entry(client).and_modify(|session| session.record.range = range.0);
         Ok(())
     }
 

@@ -32,9 +32,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const LOOK: Duration = Duration::from_millis(5);
 /// Maximum number of single splits that are added until every example has run during a split.
 const EXTRA_SPLITS_MAX: usize = 20;
-/// The error of a batch or a prefix deletion whose session an older SDK cannot open again after a
-/// split. It is one of the limits in `docs/concepts/splits.md`.
-const SESSION_REFUSED: &str = "the session is not open in this range";
 
 /// One build of an example.
 #[derive(Clone, Debug)]
@@ -43,8 +40,6 @@ pub struct Example {
     pub name: String,
     /// The binary.
     pub program: PathBuf,
-    /// Whether it was built with the SDK of an earlier release.
-    pub has_older_sdk: bool,
 }
 
 impl Example {
@@ -79,11 +74,7 @@ impl Example {
 /// Returns the examples that `tests/released/build` has built beside the binary `server`.
 pub(super) fn built_with(server: &Path) -> Vec<Example> {
     let directory = server.with_file_name("examples");
-    let example = |name: &str| Example {
-        name: name.to_owned(),
-        program: directory.join(name),
-        has_older_sdk: true,
-    };
+    let example = |name: &str| Example { name: name.to_owned(), program: directory.join(name) };
     RELEASED_EXAMPLES.map(example).into()
 }
 
@@ -91,8 +82,7 @@ pub(super) fn built_with(server: &Path) -> Vec<Example> {
 /// The keyspace must allow splits. Returns a description.
 ///
 /// # Errors
-/// If a run fails, an example has never run during a split, or the splits do not finish. A refused
-/// session of an older SDK is only counted.
+/// If a run fails, an example has never run during a split, or the splits do not finish.
 pub async fn examples_run_through_splits(
     cluster: &Cluster,
     examples: &[Example],
@@ -178,8 +168,6 @@ struct Runs<'a> {
     latest_during_split: usize,
     started: usize,
     during_split: usize,
-    /// The number of runs that ended with [`SESSION_REFUSED`].
-    refused: usize,
     errors: Vec<anyhow::Error>,
 }
 
@@ -192,7 +180,6 @@ impl<'a> Runs<'a> {
             latest_during_split: 0,
             started: 0,
             during_split: 0,
-            refused: 0,
             errors: Vec::new(),
         }
     }
@@ -223,12 +210,7 @@ impl<'a> Runs<'a> {
     /// Waits for the current run. A failure does not stop the test, so that all are counted.
     fn finish(&mut self) {
         let Some(running) = self.running.take() else { return };
-        let Err(error) = self.example.succeeds(running) else { return };
-        if self.example.has_older_sdk && format!("{error:#}").contains(SESSION_REFUSED) {
-            self.refused += 1;
-        } else {
-            self.errors.push(error);
-        }
+        self.errors.extend(self.example.succeeds(running).err());
     }
 
     fn has_met_split(&self) -> bool {
@@ -236,9 +218,7 @@ impl<'a> Runs<'a> {
     }
 
     fn describe(&self) -> String {
-        let Self { during_split, started, refused, .. } = self;
-        let runs = format!("{} {during_split} of {started}", self.example.file_name());
-        if *refused == 0 { runs } else { format!("{runs} ({refused} with a refused session)") }
+        format!("{} {} of {}", self.example.file_name(), self.during_split, self.started)
     }
 
     fn failure(&self) -> Option<String> {

@@ -12,7 +12,7 @@ const CHANGED: [&str; 1] = ["session_store"];
 /// Returns the version of the example `name` whose build target starts with `prefix`.
 fn version(prefix: &str, name: &str) -> Example {
     let program = example(&format!("{prefix}{name}"));
-    Example { name: name.to_owned(), program, has_older_sdk: false }
+    Example { name: name.to_owned(), program }
 }
 
 /// Returns the released versions of the example `name`.

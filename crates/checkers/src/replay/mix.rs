@@ -317,7 +317,7 @@ impl Mix {
         let client = Bytes::copy_from_slice(&id.to_bytes());
         let seq = self.sent.len() as u64 + 1;
         match turn {
-            0..4 => Command::single(SessionOpen { client }),
+            0..4 => Command::single(SessionOpen::new(client)),
             4 if random.chance(50) => Command::single(SessionClose { client }),
             4..12 if seq > 1 => {
                 let span = pick(random, &[RECENT, 2 * REPEATABLE]).min(seq - 1);

@@ -237,7 +237,7 @@ fn model_skips_expired_waiters_and_ignores_stale_tokens() {
 fn model_executes_a_repeated_request_once_and_keeps_a_session_closed() {
     let mut model = Model::new(u64::MAX);
     let client = Bytes::copy_from_slice(&ClientId(1).to_bytes());
-    let open = Command::single(SessionOpen { client: client.clone() });
+    let open = Command::single(SessionOpen::new(client.clone()));
     let increment = Command::single(Increment { key: KEY, delta: 1, ttl_ms: 0 });
     let increment = increment.in_session(ClientId(1), 0, 1);
     for command in [&open, &increment, &open, &increment] {
@@ -252,7 +252,7 @@ fn model_executes_a_repeated_request_once_and_keeps_a_session_closed() {
 fn young_child_repeats_inherited_results_but_opens_no_inherited_session() {
     let mut model = Model::new(u64::MAX);
     let client = Bytes::copy_from_slice(&ClientId(1).to_bytes());
-    let open = Command::single(SessionOpen { client });
+    let open = Command::single(SessionOpen::new(client));
     let increment = || Command::single(Increment { key: KEY, delta: 1, ttl_ms: 0 });
     model.execute(&open);
     let first = model.execute(&increment().in_session(ClientId(1), 2, 2));

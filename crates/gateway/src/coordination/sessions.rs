@@ -4,7 +4,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::SessionOpen;
 
 use super::CoordinationService;
-use crate::api::{Answer, ApiError, Call, SessionFor, SessionOf, SessionSubject};
+use crate::api::{Answer, ApiError, Call, Header, SessionFor, SessionOf, SessionSubject};
 use crate::auth::{Keys, Verb};
 use crate::topology::Locator;
 
@@ -25,7 +25,13 @@ impl CoordinationService {
             }
             found => found?,
         }
-        self.session_at(call, Locator::Range { keyspace: &keyspace, range }, operation).await
+        let place = Locator::Range { keyspace: &keyspace, range };
+        idle_time(match operation {
+            kv::Operation::SessionOpen(open) => {
+                self.router.open_session(call, &keyspace, range, open).await?
+            }
+            other => self.router.execute_operation(call, place, None, other).await?,
+        })
     }
 
     /// Opens a session in the range of a key or lease.
@@ -44,20 +50,14 @@ impl CoordinationService {
         let at = subject.position();
         let place = Locator::Together { keyspace: &keyspace, low: at, high: at, is_planned: true };
         let client = client.to_bytes().to_vec().into();
-        self.session_at(call, place, SessionOpen { client }.into()).await
+        idle_time(self.router.execute_operation(call, place, None, SessionOpen::new(client)).await?)
     }
+}
 
-    async fn session_at(
-        &self,
-        call: &Call,
-        place: Locator<'_>,
-        operation: kv::Operation,
-    ) -> Result<Answer<u64>, ApiError> {
-        match self.router.execute_operation(call, place, None, operation).await? {
-            (header, kv::Outcome::Session { idle_max_ms }) => {
-                Ok(Answer { header, value: idle_max_ms })
-            }
-            (_, other) => Err(ApiError::unexpected("session", &other)),
-        }
+/// Returns the time for which a session may be idle, from the outcome of an operation on it.
+fn idle_time((header, outcome): (Header, kv::Outcome)) -> Result<Answer<u64>, ApiError> {
+    match outcome {
+        kv::Outcome::Session { idle_max_ms } => Ok(Answer { header, value: idle_max_ms }),
+        other => Err(ApiError::unexpected("session", &other)),
     }
 }

@@ -22,7 +22,7 @@ impl api::Session for Gateway {
         let client = session.client.to_bytes().to_vec().into();
         self.services
             .coordination
-            .session(call, session, SessionOpen { client }.into())
+            .session(call, session, SessionOpen::new(client).into())
             .recorded(noted, done_at)
     }
 

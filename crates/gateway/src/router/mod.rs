@@ -16,6 +16,7 @@ mod messages;
 mod outcome;
 mod pages;
 mod seen_revisions;
+mod sessions;
 mod splits;
 mod suspension;
 mod unreachable;
@@ -49,6 +50,7 @@ use crate::validation::Validator;
 use leaderless::Leaderless;
 use seen_revisions::SeenRevisions;
 pub use seen_revisions::ShownRevisions;
+use sessions::lacks_session;
 use suspension::{MapRefresher, SUSPENDED_WAIT};
 
 pub(crate) use backoff::Backoff;
@@ -146,21 +148,30 @@ impl Router {
             self.validator.validate(&call.identity, &command).is_ok(),
             "limits unchecked"
         );
-        let has_session = command.session.is_some();
+        let mut heir = None;
         let mut backoff = Backoff::new(call.deadline);
         let mut hint = None;
         loop {
             let error = match self.topology.resolve(place) {
                 Ok(target) => {
                     command.epoch = target.planned.0;
-                    let attempt = pin!(self.execute_once(call, &target, hint, &mut command));
-                    match apart(attempt).await {
+                    let attempt =
+                        apart(pin!(self.execute_once(call, &target, hint, &mut command))).await;
+                    match attempt {
                         Ok(mut proposed) => match proposed.elsewhere() {
                             Some(error) if !call.direct => error.clone(),
                             _ => {
-                                if has_session {
-                                    self.defer_expiry(target.range, &mut proposed);
+                                let Some(tag) = &command.session else { return Ok(proposed) };
+                                let (range, client) = (target.range, &tag.client);
+                                if lacks_session(&proposed) && heir.replace(range) != Some(range) {
+                                    let provided =
+                                        self.provide_session(call, range, client, &mut proposed);
+                                    // In a box, so that the state of a put stays small.
+                                    if Box::pin(provided).await {
+                                        continue;
+                                    }
                                 }
+                                self.defer_expiry(range, &mut proposed);
                                 return Ok(proposed);
                             }
                         },

@@ -62,20 +62,6 @@ impl Router {
         }
     }
 
-    /// Reports a session that a new child does not know as a split. A client with an older map has
-    /// opened it at the parent, and would do so with every further ID unless it refreshes its map.
-    pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
-        let epoch = proposed.header.epoch;
-        for item in &mut proposed.items {
-            if matches!(item, Err(ApiError::SessionExpired))
-                && self.topology.map.routes.is_new_child(range)
-                && !defect!(EXPIRED_AT_ONCE)
-            {
-                *item = Err(ApiError::Split { epoch });
-            }
-        }
-    }
-
     /// Returns the range of `place`. Waits for a newer map if that range is known to have split.
     pub(crate) async fn current_range(
         &self,

@@ -14,7 +14,7 @@ use holdfast_model::{
     ClientId, ClusterMap, LeaseId, NodeId, RangeDescriptor, RangeEpoch, RangeId, Revision, Span,
     Splits, position,
 };
-use holdfast_runtime::{sleep, timeout};
+use holdfast_runtime::{Deadline, sleep, timeout};
 use holdfast_wire::peer::v1::forward_read::Query as Asked;
 use holdfast_wire::peer::v1::forward_request::Work;
 use holdfast_wire::peer::v1::{self as peer, ForwardResponse};
@@ -23,8 +23,9 @@ use prost::Message;
 
 use super::{Forwarded, call, gateway_beside};
 use crate::api::{
-    ApiError, BatchGet, BatchWrite, BatchWriteItem, DeletePrefix, Gateway, Header, LeaseGrant,
-    Point, ReadLevel, ReadOptions, Scan, SessionTag, Watch, WatchItem, Write,
+    ApiError, BatchGet, BatchWrite, BatchWriteItem, Call, DeletePrefix, Gateway, Header,
+    LeaseGrant, Point, ReadLevel, ReadOptions, Scan, Session, SessionOf, SessionTag, Watch,
+    WatchItem, Write,
 };
 use crate::convert;
 use crate::forward::ForwardSender;
@@ -38,6 +39,7 @@ const CHILD: RangeId = RangeId(9);
 /// Number of keys. Key `n` was written at revision `n + 1`, and the split follows the last one.
 const KEYS: usize = 60;
 const SESSION: SessionTag = SessionTag { client: ClientId(5), seq: 1, watermark: 0 };
+const OPENED: kv::Outcome = kv::Outcome::Session { idle_max_ms: 1 };
 
 fn key(number: usize) -> Bytes {
     format!("{number:02}").into()
@@ -65,6 +67,8 @@ struct State {
     has_split: bool,
     /// Whether the child knows no session.
     lacks_sessions: bool,
+    /// The error with which the parent refuses to keep a session alive.
+    parent_refusal: Option<ApiError>,
     /// Whether the session has the result of a transaction or of a grant.
     has_run: bool,
     /// The keys of all puts that were executed.
@@ -120,6 +124,14 @@ impl State {
         let applied = |count| Ok(kv::Outcome::Applied(kv::Mutation { count, ..<_>::default() }));
         let mut run = |item: kv::Item| -> ItemResult {
             match item.operation.unwrap() {
+                kv::Operation::SessionKeepAlive(_) if header.range == PARENT => {
+                    self.parent_refusal.clone().map_or(Ok(OPENED), Err)
+                }
+                kv::Operation::SessionOpen(open) if open.parent == PARENT.0 => {
+                    self.lacks_sessions = false;
+                    Ok(OPENED)
+                }
+                kv::Operation::SessionOpen(open) if open.takes_over => Ok(OPENED),
                 _ if self.lacks_sessions && header.range == CHILD => Err(ApiError::SessionExpired),
                 kv::Operation::Put(put) if owns(&put.key) => {
                     self.written.push(put.key);
@@ -377,12 +389,9 @@ async fn follower_read_with_a_point_of_an_unknown_range_is_linearizable() {
 async fn session_that_a_new_child_lacks_expires_only_after_its_publication() {
     let node = split_node();
     node.0.lock().lacks_sessions = true;
+    node.0.lock().parent_refusal = Some(ApiError::SessionExpired);
     let gateway = beside(&node, Shown::Planned);
-    let write = async || {
-        let operation = put(keys_in(7).next().unwrap()).into();
-        let write = Write { keyspace: String::new(), operation, session: Some(SESSION) };
-        gateway.write(&call(), write).await.unwrap_err()
-    };
+    let write = async || gateway.write(&call(), upper_put()).await.unwrap_err();
     assert_eq!(write().await.info().range_epoch, 2);
     sleep(Duration::from_secs(10)).await;
     show(&gateway, Shown::Published);
@@ -390,6 +399,43 @@ async fn session_that_a_new_child_lacks_expires_only_after_its_publication() {
     assert_eq!(write().await.info().code(), v1::ErrorCode::NotHere);
     sleep(Duration::from_millis(200)).await;
     assert_eq!(write().await, ApiError::SessionExpired);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recent_child_inherits_a_session_but_waits_only_briefly_for_its_parent() {
+    let node = split_node();
+    node.0.lock().lacks_sessions = true;
+    node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
+    let gateway = beside(&node, Shown::Published);
+    sleep(Duration::from_secs(10)).await;
+    let call = Call { deadline: Deadline::after(Duration::from_secs(30)), ..call() };
+    assert!(gateway.write(&call, upper_put()).await.unwrap_err().is_retryable());
+    assert!(call.deadline.remaining() >= Duration::from_secs(29));
+    node.0.lock().parent_refusal = None;
+    gateway.write(&call, upper_put()).await.unwrap();
+    assert_eq!(node.0.lock().written.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
+    let node = split_node();
+    node.0.lock().lacks_sessions = true;
+    let gateway = beside(&node, Shown::Published);
+    let open = async |ms| {
+        let call = Call { deadline: Deadline::after(Duration::from_millis(ms)), ..call() };
+        let (keyspace, client) = (String::new(), SESSION.client);
+        let session = SessionOf { keyspace, range: CHILD, client, watermark: 0 };
+        Session::open(&gateway, &call, session).await.map(|_| call.deadline.remaining().as_millis())
+    };
+    assert!(open(100).await.unwrap_err().is_retryable());
+    assert!(open(1_000).await.unwrap() <= 800);
+    assert!(open(1_000).await.unwrap() > 990, "further requests do not wait again");
+}
+
+/// Returns a put to the upper half, in the session.
+fn upper_put() -> Write {
+    let operation = put(keys_in(7).next().unwrap()).into();
+    Write { keyspace: String::new(), operation, session: Some(SESSION) }
 }
 
 fn transaction(keys: impl IntoIterator<Item = Bytes>) -> Write {

@@ -3,7 +3,10 @@
 //! A child inherits all sessions of its parent with their answers, so a retry is recognised by the
 //! half that now has its keys. A client numbers its operations per range, though. It must not feed
 //! one session of the child from two such sequences, since the watermark of one would erase answers
-//! that the other still needs. A young child makes it draw a new client id instead.
+//! that the other still needs. A young child makes it draw a new client id instead, unless the
+//! first sequence has fallen quiet.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_env::defect;
@@ -255,13 +258,27 @@ impl Applier<'_> {
     ) -> OrStop<Outcome> {
         let range = self.configured()?.range;
         let client = client(&open.client)?;
-        if self.is_young()
-            && self.sessions.is_from_other_range(client, range)
-            && !defect!(INHERITED_OPENED)
+        let name = user.map(|user| &user.name);
+        let birth = self.lineage.birth.filter(|_| self.is_young());
+        if open.parent != 0 {
+            // An older child may have had the session, and have forgotten that it ended.
+            let parent = birth.map(|birth| birth.parent).filter(|parent| parent.0 == open.parent);
+            let parent = parent.ok_or(Refusal::SessionExpired)?;
+            self.sessions.open(parent, client, name, &mut self.work)?;
+        } else if birth.is_none()
+            || !self.sessions.is_from_other_range(client, range)
+            || defect!(INHERITED_OPENED)
         {
-            return Err(Refusal::SessionExpired.into());
+            self.sessions.open(range, client, name, &mut self.work)?;
+        } else {
+            let used_ms = self.sessions.last_sequential_use_ms(client).filter(|_| open.takes_over);
+            let unused_ms =
+                self.work.clock_ms.saturating_sub(used_ms.ok_or(Refusal::SessionExpired)?);
+            if Duration::from_millis(unused_ms) < SessionOpen::QUIET {
+                return Err(self.wrong_span().into());
+            }
+            self.sessions.take_over(range, client, name, &mut self.work)?;
         }
-        self.sessions.open(range, client, user.map(|user| &user.name), &mut self.work)?;
         Ok(Outcome::Session { idle_max_ms: idle_max_ms() })
     }
 

@@ -1,5 +1,7 @@
 //! Operations on sessions. They carry the client's id themselves and are not part of a session.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -9,6 +11,26 @@ pub struct SessionOpen {
     /// The client's id, exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub client: Bytes,
+    /// If not 0, the range in which the session is known to be open. Its young child then inherits
+    /// the session, as if it had been opened before the split. Any other range refuses.
+    #[prost(uint64, tag = "2")]
+    pub parent: u64,
+    /// Whether a young child may open a session that it has inherited, provided that the client
+    /// sends one request at a time. Until the session has been [quiet](Self::QUIET), the refusal is
+    /// `WrongSpan`, which is retried.
+    #[prost(bool, tag = "3")]
+    pub takes_over: bool,
+}
+
+impl SessionOpen {
+    /// Range time for which an inherited session must be unused before it is taken over: the
+    /// longest pause of an SDK between two attempts.
+    pub const QUIET: Duration = Duration::from_millis(200);
+
+    /// Opens the session of `client`.
+    pub fn new(client: Bytes) -> Self {
+        Self { client, parent: 0, takes_over: false }
+    }
 }
 
 /// Keeps an idle session from ending.

@@ -97,7 +97,7 @@ fn corrupt_data_are_neither_changed_nor_read() {
 fn a_session_remembers_that_an_alarm_stood_against_its_operation() {
     let mut world = World::new();
     let client = ClientId(5);
-    world.command(Command::single(SessionOpen { client: client.to_bytes().to_vec().into() }));
+    world.command(Command::single(SessionOpen::new(client.to_bytes().to_vec().into())));
     raise(&mut world, 1, NO_SPACE);
     let tagged = || Command::single(put("a")).in_session(client, 1, 1);
     let refused = vec![Outcome::Refused(Refusal::NoSpace)];

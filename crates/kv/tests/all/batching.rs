@@ -65,7 +65,7 @@ fn a_command_is_told_its_own_revision_whatever_follows_it_in_the_batch() {
     let mut world = World::new();
     let newest = world.reader().point().revision.0;
     let first = vec![
-        Command::single(SessionOpen { client }),
+        Command::single(SessionOpen::new(client)),
         Command::single(LeaseGrant::new(7, 9_000)),
         put("a", 7),
         numbered.clone(),
@@ -84,7 +84,7 @@ fn a_command_is_told_its_own_revision_whatever_follows_it_in_the_batch() {
 #[test]
 fn answers_that_are_forgotten_within_their_batch_leave_no_tombstones() {
     let mut world = World::new();
-    world.one(SessionOpen { client: Bytes::copy_from_slice(&ClientId(1).to_bytes()) });
+    world.one(SessionOpen::new(Bytes::copy_from_slice(&ClientId(1).to_bytes())));
     let put = Command::single(Put { key: "k".into(), ..Put::default() });
     let numbered = |seq| put.clone().in_session(ClientId(1), seq, seq);
     world.command(numbered(1));

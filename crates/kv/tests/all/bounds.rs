@@ -62,7 +62,7 @@ fn a_lease_takes_no_more_keys_than_a_revoke_removes() {
 fn a_session_has_a_bounded_number_of_unanswered_operations() {
     let mut world = World::new();
     let client = ClientId(1);
-    world.one(SessionOpen { client: Bytes::copy_from_slice(&client.to_bytes()) });
+    world.one(SessionOpen::new(Bytes::copy_from_slice(&client.to_bytes())));
     let put = |at: u64| {
         let key = Bytes::from(format!("k{at}"));
         Command::single(Put { key, ..Put::default() })
@@ -86,10 +86,10 @@ fn a_full_session_table_refuses_open_and_keeps_the_living() {
     let mut world = World::new();
     let client = |at: usize| Bytes::copy_from_slice(&ClientId(at as u128).to_bytes());
     run(&mut world, SESSIONS_PER_RANGE_MAX, |at| {
-        Operation::SessionOpen(SessionOpen { client: client(at) })
+        Operation::SessionOpen(SessionOpen::new(client(at)))
     });
     let limit = SESSIONS_PER_RANGE_MAX as u64;
-    let refused = world.one(SessionOpen { client: client(SESSIONS_PER_RANGE_MAX) });
+    let refused = world.one(SessionOpen::new(client(SESSIONS_PER_RANGE_MAX)));
     assert_eq!(refused, Outcome::Refused(Refusal::SessionTableFull { limit }));
     let first = world.one(SessionKeepAlive { client: client(0), watermark: 0 });
     assert!(matches!(first, Outcome::Session { .. }));

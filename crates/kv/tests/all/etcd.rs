@@ -522,7 +522,7 @@ fn an_etcd_transaction_stands_outside_sessions() {
     use holdfast_model::ClientId;
     let mut world = world();
     let client = ClientId(5);
-    world.one(SessionOpen { client: client.to_bytes().to_vec().into() });
+    world.one(SessionOpen::new(client.to_bytes().to_vec().into()));
     let txn = EtcdTxn { success: vec![put_of("a", "1")], ..EtcdTxn::default() };
     let outcome = world.command(Command::single(txn).in_session(client, 0, 1)).remove(0);
     assert!(matches!(outcome, Outcome::Refused(Refusal::Malformed { .. })), "{outcome:?}");

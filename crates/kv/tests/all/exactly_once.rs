@@ -14,7 +14,7 @@ use crate::world::{World, configure};
 
 fn open(world: &mut World, client: u128) {
     let client = bytes::Bytes::copy_from_slice(&ClientId(client).to_bytes());
-    assert!(matches!(world.one(SessionOpen { client }), Outcome::Session { .. }));
+    assert!(matches!(world.one(SessionOpen::new(client)), Outcome::Session { .. }));
 }
 
 fn increment() -> Increment {

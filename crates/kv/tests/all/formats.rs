@@ -88,7 +88,7 @@ fn operations() -> Vec<(&'static str, Operation)> {
             LockRelease { name: bytes(b"l"), owner: bytes(b"o"), token: 5, queue_only: true }
                 .into(),
         ),
-        ("session_open", SessionOpen { client: client.clone() }.into()),
+        ("session_open", SessionOpen::new(client.clone()).into()),
         ("session_keep_alive", SessionKeepAlive { client: client.clone(), watermark: 4 }.into()),
         ("session_close", SessionClose { client }.into()),
         ("expire", Expire { keys_max: 100 }.into()),
@@ -309,7 +309,7 @@ fn state() -> World {
     let history = History::Duration(std::time::Duration::from_secs(64));
     world.one(configure(Span::ALL, 1, history));
     let client = ClientId(5);
-    let mut open = Command::single(SessionOpen { client: client.to_bytes().to_vec().into() });
+    let mut open = Command::single(SessionOpen::new(client.to_bytes().to_vec().into()));
     open.user = Some(User { name: "ann".into(), auth_revision: 6 });
     world.command(open);
     world.one(LeaseGrant::new(1 << 40, 60_000));
@@ -372,7 +372,7 @@ fn commands_and_records_of_splits_keep_their_bytes() {
         format!("configure {}\n", hex(&Command::single(splittable(Span::ALL)).to_bytes())),
         format!("planned {}\n", hex(&at_epoch.to_bytes())),
     ];
-    parent.one(SessionOpen { client: ClientId(5).to_bytes().to_vec().into() });
+    parent.one(SessionOpen::new(ClientId(5).to_bytes().to_vec().into()));
     let eighth = Span::split_ring(8)[5];
     let (key, lease) = (keys_in(eighth).next().expect("a key"), LeaseId::new(eighth.start, 1).0);
     parent.one(LeaseGrant::new(lease, 60_000));
@@ -409,4 +409,10 @@ fn the_state_hash_covers_what_the_log_says_and_stays_what_it_is() {
     let with_users = world.reader().state_hash().expect("hash");
     let hashes = [hash, with_alarm, with_users].map(|hash| format!("{hash:016x}\n"));
     compare("state-hash-v1.txt", &hashes.concat());
+}
+
+#[test]
+fn options_of_opening_a_session_keep_their_field_numbers() {
+    let open = SessionOpen { client: "c".into(), parent: 7, takes_over: true };
+    assert_eq!(prost::Message::encode_to_vec(&open), b"\x0a\x01c\x10\x07\x18\x01");
 }

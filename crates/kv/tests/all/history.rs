@@ -23,7 +23,7 @@ fn world() -> World {
     let machine = open_tiny(&disk);
     let mut world = World { disk, machine, ..World::bare() };
     world.one(configure(Span::ALL, 1, History::Manual));
-    world.one(SessionOpen { client: Bytes::copy_from_slice(&CLIENT.to_bytes()) });
+    world.one(SessionOpen::new(Bytes::copy_from_slice(&CLIENT.to_bytes())));
     world
 }
 

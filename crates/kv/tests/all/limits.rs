@@ -114,11 +114,11 @@ fn numbers_of_a_session_must_grow_from_the_watermark() {
     let mut short = command().in_session(ClientId(1), 1, 4);
     short.session = Some(SessionTag { client: "short".into(), watermark: 1 });
     assert!(check(&short).unwrap_err().contains("id size in bytes must be at least 16, got 5"));
-    let open = Command::single(SessionOpen { client: vec![1; 16].into() });
+    let open = Command::single(SessionOpen::new(vec![1; 16].into()));
     assert!(
         check(&open.in_session(ClientId(1), 1, 1)).unwrap_err().contains("a session operation")
     );
-    refused(SessionOpen { client: vec![1; 15].into() }, "client id");
+    refused(SessionOpen::new(vec![1; 15].into()), "client id");
     refused(SessionClose { client: vec![1; 17].into() }, "client id");
 }
 

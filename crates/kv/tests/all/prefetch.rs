@@ -501,7 +501,7 @@ fn a_repeat_whose_answer_needs_an_older_version_is_long() {
     ];
     for (operation, is_long) in operations {
         let mut world = World::new();
-        world.one(SessionOpen { client: client.clone() });
+        world.one(SessionOpen::new(client.clone()));
         world.one(put("k".into(), 0, 0));
         let command = Command {
             session: Some(SessionTag { client: client.clone(), watermark: 0 }),

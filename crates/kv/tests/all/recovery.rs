@@ -155,7 +155,7 @@ fn a_replica_that_takes_a_snapshot_answers_the_retries_of_what_its_sender_did() 
         let once = Command::single(Increment { key: "n".into(), delta: 1, ..Increment::default() });
         once.in_session(ClientId(1), 1, 1)
     };
-    sender.one(SessionOpen { client: Bytes::copy_from_slice(&ClientId(1).to_bytes()) });
+    sender.one(SessionOpen::new(Bytes::copy_from_slice(&ClientId(1).to_bytes())));
     let first = sender.command(increment());
     take_over(&mut receiver, &mut sender);
     assert_eq!(receiver.command(increment()), first);

@@ -128,7 +128,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         2 => (name(), name(), any::<bool>()).prop_map(|(name, owner, queue_only)| {
             Operation::LockRelease(LockRelease { name, owner, token: 0, queue_only })
         }),
-        2 => client().prop_map(|client| Operation::SessionOpen(SessionOpen { client })),
+        2 => client().prop_map(|client| Operation::SessionOpen(SessionOpen::new(client))),
         1 => client().prop_map(|client| Operation::SessionClose(SessionClose { client })),
         3 => (1..5u32).prop_map(|keys_max| Operation::Expire(Expire { keys_max })),
         1 => (1..60u64).prop_map(|revision| Operation::Compact(Compact { revision })),

@@ -288,7 +288,7 @@ async fn a_second_entry_is_sent_meanwhile_only_if_the_first_carries_much() {
 async fn increments_retried_in_a_session_across_failovers_count_once() {
     let mut cluster = Cluster::start(3).await;
     let client = ClientId(77);
-    let open = SessionOpen { client: Bytes::copy_from_slice(&client.to_bytes()) };
+    let open = SessionOpen::new(Bytes::copy_from_slice(&client.to_bytes()));
     cluster.propose(&Command::single(Operation::SessionOpen(open))).await;
     let mut acknowledged = 0_u64;
     for seq in 1..=30 {

@@ -78,7 +78,7 @@ fn operation(line: &str) -> Operation {
             token: options.get("token").map_or(0, int),
             queue_only: options.has("queue-only"),
         }),
-        "open" => Operation::SessionOpen(SessionOpen { client: client_bytes(arg(0)) }),
+        "open" => Operation::SessionOpen(SessionOpen::new(client_bytes(arg(0)))),
         "alive" => Operation::SessionKeepAlive(SessionKeepAlive {
             client: client_bytes(arg(0)),
             watermark: options.get("watermark").map_or(0, int),

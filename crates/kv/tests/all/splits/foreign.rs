@@ -170,7 +170,7 @@ proptest! {
         let client = ClientId(1);
         let mut replicas = [(); 2].map(|()| {
             let mut world = range_with(Span::ALL);
-            world.one(SessionOpen { client: client.to_bytes().to_vec().into() });
+            world.one(SessionOpen::new(client.to_bytes().to_vec().into()));
             vec![world]
         });
         let mut sent: Vec<Command> = Vec::new();

@@ -1,7 +1,7 @@
 //! Retries across a split are executed once, and counted once.
 
 use holdfast_kv::command::{
-    DeleteRange, Increment, RangeRead, SessionClose, SessionOpen, Txn, TxnOperation,
+    DeleteRange, Expire, Increment, RangeRead, SessionClose, SessionOpen, Txn, TxnOperation,
 };
 use holdfast_kv::{Command, Operation, TxnResult};
 use holdfast_model::ClientId;
@@ -13,8 +13,16 @@ const CLIENT: ClientId = ClientId(5);
 const EXPIRED: Outcome = Outcome::Refused(Refusal::SessionExpired);
 const YOUTH_MS: u64 = 300_000;
 
+fn opening(client: ClientId) -> SessionOpen {
+    SessionOpen::new(client.to_bytes().to_vec().into())
+}
+
 fn open(world: &mut World, client: ClientId) -> Outcome {
-    world.one(SessionOpen { client: client.to_bytes().to_vec().into() })
+    world.one(opening(client))
+}
+
+fn is_open(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Session { .. })
 }
 
 fn with_session() -> World {
@@ -168,7 +176,6 @@ fn interval_within_a_foreign_tag_does_not_look_empty() {
 
 #[test]
 fn young_child_refuses_to_open_an_inherited_session_but_serves_it() {
-    let is_open = |outcome| matches!(outcome, Outcome::Session { .. });
     let mut parent = with_session();
     let mut child = split(&mut parent, 2);
     assert_eq!(open(&mut child, CLIENT), EXPIRED);
@@ -182,6 +189,64 @@ fn young_child_refuses_to_open_an_inherited_session_but_serves_it() {
     child.clock_ms += 1;
     assert!(is_open(open(&mut child, CLIENT)));
     assert_eq!(open(&mut grandchild, ClientId(6)), EXPIRED);
+}
+
+#[test]
+fn inherited_session_is_taken_over_only_when_it_is_quiet() {
+    let take_over = SessionOpen { takes_over: true, ..opening(CLIENT) };
+    let mut parent = with_session();
+    tagged(&mut parent, 1, 1, add(HIGH));
+    tagged(&mut parent, 1, 2, add(HIGH));
+    let mut child = split(&mut parent, 2);
+    child.clock_ms += 10_000;
+    assert_eq!(child.one(take_over.clone()), EXPIRED, "the first write may be stuck");
+    let last = tagged(&mut child, 3, 3, add(HIGH));
+    child.clock_ms += 199;
+    assert_eq!(child.one(take_over.clone()), wrong_span(2), "a retry may follow");
+    child.clock_ms += 1;
+    assert!(is_open(child.one(take_over.clone())));
+    assert!(is_open(child.one(take_over.clone())), "the first response may be lost");
+    assert_eq!(tagged(&mut child, 3, 3, add(HIGH)), last);
+    assert_eq!(tagged(&mut child, 1, 2, add(HIGH)), EXPIRED, "the watermark stays");
+
+    let mut grandchild = split(&mut child, 3);
+    grandchild.one(SessionClose { client: take_over.client.clone() });
+    assert_eq!(grandchild.one(take_over), EXPIRED);
+}
+
+#[test]
+fn session_of_a_bulk_writer_is_not_taken_over() {
+    for (items, is_taken) in [(8, true), (9, false)] {
+        let mut parent = with_session();
+        parent.command(Command::batch(vec![add(HIGH).into(); items]).in_session(CLIENT, 1, 1));
+        let mut child = split(&mut parent, 2);
+        child.clock_ms += 200;
+        let outcome = child.one(SessionOpen { takes_over: true, ..opening(CLIENT) });
+        assert!(if is_taken { is_open(outcome) } else { outcome == EXPIRED });
+    }
+}
+
+#[test]
+fn only_a_young_child_inherits_a_later_session_of_its_parent() {
+    let from = |parent, client| SessionOpen { parent, ..opening(client) };
+    let mut parent = range_with(Span::ALL);
+    let mut child = split(&mut parent, 2);
+    assert_eq!(parent.one(from(1, CLIENT)), EXPIRED);
+    assert_eq!(child.one(from(7, CLIENT)), EXPIRED);
+    assert!(is_open(child.one(from(1, CLIENT))));
+    let first = tagged(&mut child, 1, 1, add(HIGH));
+    assert!(matches!(first, Outcome::Applied(_)));
+    assert!(is_open(child.one(from(1, CLIENT))));
+    assert_eq!(tagged(&mut child, 1, 1, add(HIGH)), first);
+    assert_eq!(open(&mut child, CLIENT), EXPIRED, "it is inherited like any other");
+    child.one(SessionClose { client: opening(CLIENT).client });
+    // The child forgets the closed session only when it is no longer young.
+    for ms in [0, YOUTH_MS - 1, 1] {
+        child.clock_ms += ms;
+        child.one(Expire { keys_max: 100 });
+        assert_eq!(child.one(from(1, CLIENT)), EXPIRED);
+    }
+    assert!(is_open(open(&mut child, CLIENT)));
 }
 
 #[test]

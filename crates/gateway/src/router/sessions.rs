@@ -1,0 +1,129 @@
+//! Sessions of clients that open them by range ID, and learn of a split only from their map.
+//!
+//! Such a client may open a session at a parent that has already split, or open one at a child that
+//! has inherited it. Earlier SDKs cannot repeat every request under a new ID, so both must work.
+//!
+//! Invariants:
+//! * A child gets a session only if it is open at the child's parent.
+//! * A command is repeated only if none of its items was executed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use holdfast_env::defect;
+use holdfast_kv as kv;
+use holdfast_kv::command::{SessionKeepAlive, SessionOpen};
+use holdfast_model::RangeId;
+use holdfast_runtime::{Deadline, sleep};
+
+use super::Router;
+use crate::api::{ApiError, Call, Header};
+use crate::query::{ItemResult, Proposed};
+use crate::topology::Locator;
+
+/// Longest time that a write waits for the ancestors of its range, which may have no leader.
+const INHERIT_WAIT_MAX: Duration = Duration::from_secs(1);
+
+impl Router {
+    /// Opens a session in `range`, or takes over the one that it has inherited.
+    pub(crate) async fn open_session(
+        &self,
+        call: &Call,
+        keyspace: &str,
+        range: RangeId,
+        open: SessionOpen,
+    ) -> Result<(Header, kv::Outcome), ApiError> {
+        let routes = &self.topology.map.routes;
+        let epoch = routes.newest_epoch(range);
+        let attempt = |takes_over| {
+            let open = SessionOpen { takes_over, ..open.clone() };
+            self.execute_operation(call, Locator::Range { keyspace, range }, None, open)
+        };
+        let Some(wait) =
+            routes.child_age(range).and_then(|age| SessionOpen::QUIET.checked_sub(age))
+        else {
+            return attempt(epoch.0 > 1).await;
+        };
+        // So far, the session may have been quiet only because the child had no leader.
+        let drained = Deadline::after(wait);
+        match attempt(false).await {
+            Err(ApiError::SessionExpired) if drained.remaining() < call.deadline.remaining() => {
+                sleep(drained.remaining()).await;
+                attempt(true).await
+            }
+            Err(ApiError::SessionExpired) => Err(ApiError::Split { epoch }),
+            opened => opened,
+        }
+    }
+
+    /// Provides the session for a command that `range` has refused for lack of it. Returns whether
+    /// to repeat the command. If a later attempt may succeed, `refused` is changed to say so.
+    pub(super) async fn provide_session(
+        &self,
+        call: &Call,
+        range: RangeId,
+        client: &Bytes,
+        refused: &mut Proposed,
+    ) -> bool {
+        // A refusal that reached the caller late would leave the outcome unknown to it.
+        let wait = INHERIT_WAIT_MAX.min(call.deadline.remaining() * 7 / 8);
+        let soon = Call { deadline: Deadline::after(wait), ..call.clone() };
+        let Err(error) = self.inherit_session(&soon, range, client).await else { return true };
+        if !call.direct && (error.is_retryable() || error.is_late() || error.is_unknown()) {
+            report_as_split(refused);
+        }
+        false
+    }
+
+    /// Passes the session of `client` down to the recent child `range`, from the nearest ancestor
+    /// in which it is open.
+    fn inherit_session<'a>(
+        &'a self,
+        call: &'a Call,
+        range: RangeId,
+        client: &'a Bytes,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let parent = self.topology.map.routes.recent_parent(range);
+            let (keyspace, parent) = parent.ok_or(ApiError::SessionExpired)?;
+            let at = |range| Locator::Range { keyspace: &keyspace, range };
+            let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
+            match self.execute_operation(call, at(parent), None, keep).await {
+                // The recursion ends, because a parent has a lower ID than its child.
+                Err(ApiError::SessionExpired) => self.inherit_session(call, parent, client).await?,
+                kept => drop(kept?),
+            }
+            let open = SessionOpen { parent: parent.0, ..SessionOpen::new(client.clone()) };
+            self.execute_operation(call, at(range), None, open).await.map(drop)
+        })
+    }
+
+    /// Reports a session that a new child does not know as a split. A client with an older map has
+    /// opened it at the parent, and would do so with every further ID unless it refreshes its map.
+    pub(super) fn defer_expiry(&self, range: RangeId, proposed: &mut Proposed) {
+        if proposed.items.iter().any(is_expired)
+            && self.topology.map.routes.is_new_child(range)
+            && !defect!(EXPIRED_AT_ONCE)
+        {
+            report_as_split(proposed);
+        }
+    }
+}
+
+/// Whether nothing was executed because the session is not open in the range.
+pub(super) fn lacks_session(Proposed { items, .. }: &Proposed) -> bool {
+    let is_foreign = |item: &ItemResult| item.as_ref().is_err_and(ApiError::is_split);
+    items.iter().all(|item| is_expired(item) || is_foreign(item)) && items.iter().any(is_expired)
+}
+
+fn is_expired(item: &ItemResult) -> bool {
+    matches!(item, Err(ApiError::SessionExpired))
+}
+
+/// Makes a client refresh its map and retry the items that were refused for their session.
+fn report_as_split(Proposed { header, items }: &mut Proposed) {
+    for item in items.iter_mut().filter(|item| is_expired(item)) {
+        *item = Err(ApiError::Split { epoch: header.epoch });
+    }
+}
