@@ -52,7 +52,8 @@ fn score(mut arguments: &[String]) -> Result<bool> {
         };
         measured.push((part, outcome));
     }
-    let (page, all, missed) = page(&commit, seed, &Machine::here(), &measured);
+    let last_page = fs::read_to_string(PAGE).unwrap_or_default();
+    let (page, all, missed) = page(&commit, seed, &Machine::here(), &measured, &last_page);
     println!("{page}");
     fs::create_dir_all(Path::new(PAGE).parent().unwrap_or(root))?;
     fs::write(PAGE, &page)?;

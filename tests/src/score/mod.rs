@@ -14,6 +14,7 @@
 //!   so a failure always appears as a missed row.
 //! * Every row names the commit at which it was measured; rows of another commit are marked.
 
+mod earlier;
 mod parts;
 mod table;
 
@@ -147,13 +148,13 @@ mod tests {
             let outcome = measure(&folder, &folder, &part, "old").unwrap();
             let kept = known(&folder, &part);
             assert_eq!(kept, Some(outcome));
-            let page = page("new", 1, &Machine::here(), &[(part.clone(), kept)]);
+            let page = page("new", 1, &Machine::here(), &[(part.clone(), kept)], "");
             assert!(
                 page.0.contains(rows) && (page.1, page.2) == (2, missed),
                 "{command}: {page:?}"
             );
         }
-        let (text, all, missed) = page("new", 1, &Machine::here(), &[(part, None)]);
+        let (text, all, missed) = page("new", 1, &Machine::here(), &[(part, None)], "");
         assert!(text.contains("| RSS under abuse | ≤ 1152 MiB | not run | **missed** | – |"));
         assert_eq!((all, missed), (2, 2));
         fs::remove_dir_all(folder).unwrap();

@@ -2,11 +2,13 @@
 
 use std::fs;
 
-use super::{Outcome, ScorecardPart};
+use super::{Outcome, ScorecardPart, earlier};
 use crate::figure::{Figure, Limit, Verdict};
 
 /// The measurement of a part without an outcome.
 const NOT_RUN: &str = "not run";
+/// The verdict on a figure that does not meet its target.
+const MISSED: &str = "**missed**";
 
 /// The machine on which the figures were measured.
 #[derive(Clone, Debug)]
@@ -38,24 +40,32 @@ impl Machine {
 }
 
 /// Returns the page, the number of figures, and how many are missed. Rows that were measured at
-/// another commit than `commit` name it.
+/// another commit than `commit` name it. Parts without an outcome keep their rows of `last_page`.
 pub fn page(
     commit: &str,
     seed: u64,
     machine: &Machine,
     parts: &[(ScorecardPart, Option<Outcome>)],
+    last_page: &str,
 ) -> (String, usize, usize) {
     let (mut all, mut missed) = (0, 0);
     let mut rows = String::new();
     let mut lines = String::new();
     for (part, outcome) in parts {
+        if let (None, Some((kept, summary))) = (outcome, earlier::result(last_page, part.name)) {
+            all += kept.len();
+            missed += kept.iter().filter(|row| row.contains(MISSED)).count();
+            rows += &format!("{}\n", kept.join("\n"));
+            lines += &format!("{summary}\n");
+            continue;
+        }
         let at = outcome.as_ref().map_or("–", |outcome| outcome.commit.as_str());
         let at = if at == commit { "" } else { at };
         let mut row = |name: &str, target: &str, measured: &str, is_met: bool| {
             all += 1;
             missed += usize::from(!is_met);
             let measured = if outcome.is_some() { measured } else { NOT_RUN };
-            let verdict = if is_met { "met" } else { "**missed**" };
+            let verdict = if is_met { "met" } else { MISSED };
             rows += &format!("| {name} | {target} | {measured} | {verdict} | {at} |\n");
         };
         for figure in (part.figures)(outcome.as_ref().unwrap_or(&Outcome::default())) {
@@ -80,6 +90,7 @@ pub fn page(
          * Build: {commit}, unless the last column shows another\n\
          * Seed: {seed}\n\
          * Machine: {cores} cores ({model}), {memory_gib} GiB\n\n\
+         Rows of another build may have had another seed and machine.\n\n\
          | figure | target | measured | verdict | build |\n|---|---|---|---|---|\n{rows}\n\
          The summary line of each part:\n\n```\n{lines}```\n"
     );
