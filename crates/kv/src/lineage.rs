@@ -7,7 +7,7 @@ use holdfast_model::{LogIndex, RangeId};
 use crate::records::{BirthRecord, SplitRecord};
 
 /// Range time after its birth for which a child is young: longer than a client keeps an old map.
-const YOUTH: Duration = Duration::from_secs(300);
+pub(crate) const YOUTH: Duration = Duration::from_secs(300);
 
 /// The origin of a range, and its latest split. Empty for a range that took part in none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

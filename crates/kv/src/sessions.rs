@@ -53,6 +53,8 @@ const _: () = assert!(
     "a full table without answers is within its budget"
 );
 const _: () = assert!(ENDED_KEPT.as_secs() >= 2 * REQUEST_DEADLINE_MAX.as_secs());
+// A young child must not inherit a session again that has ended in it.
+const _: () = assert!(ENDED_KEPT.as_secs() >= crate::lineage::YOUTH.as_secs());
 
 /// Range time after which an idle session ends, milliseconds.
 pub(crate) fn idle_max_ms() -> u64 {

@@ -164,8 +164,7 @@ impl Router {
                                 let Some(tag) = &command.session else { return Ok(proposed) };
                                 let (range, client) = (target.range, &tag.client);
                                 if lacks_session(&proposed) && heir.replace(range) != Some(range) {
-                                    let provided =
-                                        self.provide_session(call, range, client, &mut proposed);
+                                    let provided = self.provide_session(call, range, client);
                                     // In a box, so that the state of a put stays small.
                                     if Box::pin(provided).await {
                                         continue;

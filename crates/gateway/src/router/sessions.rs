@@ -24,6 +24,8 @@ use crate::topology::Locator;
 
 /// Longest time that a write waits for the ancestors of its range, which may have no leader.
 const INHERIT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Time that such a write keeps for its response. A late refusal would leave the outcome unknown.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(50);
 
 impl Router {
     /// Opens a session in `range`, or takes over the one that it has inherited.
@@ -52,50 +54,47 @@ impl Router {
                 sleep(drained.remaining()).await;
                 attempt(true).await
             }
-            Err(ApiError::SessionExpired) => Err(ApiError::Split { epoch }),
             opened => opened,
         }
     }
 
     /// Provides the session for a command that `range` has refused for lack of it. Returns whether
-    /// to repeat the command. If a later attempt may succeed, `refused` is changed to say so.
+    /// to repeat the command.
     pub(super) async fn provide_session(
         &self,
         call: &Call,
         range: RangeId,
         client: &Bytes,
-        refused: &mut Proposed,
     ) -> bool {
-        // A refusal that reached the caller late would leave the outcome unknown to it.
-        let wait = INHERIT_WAIT_MAX.min(call.deadline.remaining() * 7 / 8);
+        let wait = INHERIT_WAIT_MAX.min(call.deadline.remaining().saturating_sub(RESPONSE_MARGIN));
+        let recent = self.topology.map.routes.recent_parent(range).filter(|_| !wait.is_zero());
+        let Some((keyspace, _)) = recent else { return false };
         let soon = Call { deadline: Deadline::after(wait), ..call.clone() };
-        let Err(error) = self.inherit_session(&soon, range, client).await else { return true };
-        if !call.direct && (error.is_retryable() || error.is_late() || error.is_unknown()) {
-            report_as_split(refused);
-        }
-        false
+        self.inherit_session(&soon, &keyspace, range, client).await.is_ok()
     }
 
-    /// Passes the session of `client` down to the recent child `range`, from the nearest ancestor
-    /// in which it is open.
+    /// Passes the session of `client` down to `range` from the nearest ancestor in which it is
+    /// open, unless `range` has it already.
     fn inherit_session<'a>(
         &'a self,
         call: &'a Call,
+        keyspace: &'a str,
         range: RangeId,
         client: &'a Bytes,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
         Box::pin(async move {
-            let parent = self.topology.map.routes.recent_parent(range);
-            let (keyspace, parent) = parent.ok_or(ApiError::SessionExpired)?;
-            let at = |range| Locator::Range { keyspace: &keyspace, range };
+            let at = Locator::Range { keyspace, range };
             let keep = SessionKeepAlive { client: client.clone(), watermark: 0 };
-            match self.execute_operation(call, at(parent), None, keep).await {
-                // The recursion ends, because a parent has a lower ID than its child.
-                Err(ApiError::SessionExpired) => self.inherit_session(call, parent, client).await?,
-                kept => drop(kept?),
+            match self.execute_operation(call, at, None, keep).await {
+                Err(ApiError::SessionExpired) => {}
+                kept => return kept.map(drop),
             }
+            let parent = self.topology.map.routes.recent_parent(range);
+            let (_, parent) = parent.ok_or(ApiError::SessionExpired)?;
+            // The recursion ends, because a parent has a lower ID than its child.
+            self.inherit_session(call, keyspace, parent, client).await?;
             let open = SessionOpen { parent: parent.0, ..SessionOpen::new(client.clone()) };
-            self.execute_operation(call, at(range), None, open).await.map(drop)
+            self.execute_operation(call, at, None, open).await.map(drop)
         })
     }
 
@@ -106,7 +105,9 @@ impl Router {
             && self.topology.map.routes.is_new_child(range)
             && !defect!(EXPIRED_AT_ONCE)
         {
-            report_as_split(proposed);
+            for item in proposed.items.iter_mut().filter(|item| is_expired(item)) {
+                *item = Err(ApiError::Split { epoch: proposed.header.epoch });
+            }
         }
     }
 }
@@ -119,11 +120,4 @@ pub(super) fn lacks_session(Proposed { items, .. }: &Proposed) -> bool {
 
 fn is_expired(item: &ItemResult) -> bool {
     matches!(item, Err(ApiError::SessionExpired))
-}
-
-/// Makes a client refresh its map and retry the items that were refused for their session.
-fn report_as_split(Proposed { header, items }: &mut Proposed) {
-    for item in items.iter_mut().filter(|item| is_expired(item)) {
-        *item = Err(ApiError::Split { epoch: header.epoch });
-    }
 }

@@ -67,6 +67,8 @@ struct State {
     has_split: bool,
     /// Whether the child knows no session.
     lacks_sessions: bool,
+    /// Whether the child has the session after all, and refuses writes for their stale numbers.
+    is_overtaken: bool,
     /// The error with which the parent refuses to keep a session alive.
     parent_refusal: Option<ApiError>,
     /// Whether the session has the result of a transaction or of a grant.
@@ -127,6 +129,7 @@ impl State {
                 kv::Operation::SessionKeepAlive(_) if header.range == PARENT => {
                     self.parent_refusal.clone().map_or(Ok(OPENED), Err)
                 }
+                kv::Operation::SessionKeepAlive(_) if self.is_overtaken => Ok(OPENED),
                 kv::Operation::SessionOpen(open) if open.parent == PARENT.0 => {
                     self.lacks_sessions = false;
                     Ok(OPENED)
@@ -409,11 +412,25 @@ async fn recent_child_inherits_a_session_but_waits_only_briefly_for_its_parent()
     let gateway = beside(&node, Shown::Published);
     sleep(Duration::from_secs(10)).await;
     let call = Call { deadline: Deadline::after(Duration::from_secs(30)), ..call() };
-    assert!(gateway.write(&call, upper_put()).await.unwrap_err().is_retryable());
+    assert_eq!(gateway.write(&call, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
     assert!(call.deadline.remaining() >= Duration::from_secs(29));
     node.0.lock().parent_refusal = None;
     gateway.write(&call, upper_put()).await.unwrap();
     assert_eq!(node.0.lock().written.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parent_without_a_leader_delays_neither_a_hurried_nor_an_overtaken_write() {
+    let node = split_node();
+    node.0.lock().lacks_sessions = true;
+    node.0.lock().parent_refusal = Some(ApiError::NotHere("no leader".into()));
+    let gateway = beside(&node, Shown::Published);
+    sleep(Duration::from_secs(10)).await;
+    let hurried = Call { deadline: Deadline::after(Duration::from_millis(50)), ..call() };
+    assert_eq!(gateway.write(&hurried, upper_put()).await.unwrap_err(), ApiError::SessionExpired);
+    node.0.lock().is_overtaken = true;
+    assert_eq!(gateway.write(&call(), upper_put()).await.unwrap_err(), ApiError::SessionExpired);
+    assert!(hurried.deadline.remaining() > Duration::from_millis(40));
 }
 
 #[tokio::test(start_paused = true)]
@@ -427,7 +444,7 @@ async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
         let session = SessionOf { keyspace, range: CHILD, client, watermark: 0 };
         Session::open(&gateway, &call, session).await.map(|_| call.deadline.remaining().as_millis())
     };
-    assert!(open(100).await.unwrap_err().is_retryable());
+    assert_eq!(open(100).await, Err(ApiError::SessionExpired), "there is no time to wait");
     assert!(open(1_000).await.unwrap() <= 800);
     assert!(open(1_000).await.unwrap() > 990, "further requests do not wait again");
 }
