@@ -12,6 +12,11 @@ use crate::{ClusterView, Range};
 
 /// Maximum number of planned splits in the cluster. Each creates replicas and pauses writes.
 pub const SPLITS_AT_ONCE_MAX: usize = 64;
+/// Number of requested splits that may be planned in a cluster with few ranges.
+const SPLITS_AT_ONCE_MIN: usize = 4;
+/// Between these limits, one in this many ranges may split. Simultaneous splits wait for each
+/// other's syncs, so if all ranges split at once, every request meets a long pause.
+const RANGES_PER_SPLIT: usize = 8;
 
 /// The splits to plan, and the reasons why other ranges that should split have to wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,12 +53,12 @@ pub fn plan_splits(
     let mut space = Space::new(view);
     // Those without a leader make no progress, and must not hold up the others.
     let active = view.ranges.values().filter(|range| range.is_splitting && range.leader.is_some());
-    let slots = SPLITS_AT_ONCE_MAX.saturating_sub(active.count());
+    let active = active.count();
     for (_, cause, _, id, index) in due {
         let begun = check(view, &keyspaces[index], id).and_then(|range| {
             if counts[index] >= RANGES_AFTER_SPLITS_MAX as usize {
                 Err(SplitWait::TooManyRanges)
-            } else if plan.splits.len() >= slots {
+            } else if active + plan.splits.len() >= slots(view, cause) {
                 Err(SplitWait::Queued)
             } else {
                 space.reserve(view, range)
@@ -70,6 +75,15 @@ pub fn plan_splits(
         }
     }
     plan
+}
+
+/// Returns the number of planned splits at which a further one with this cause has to wait.
+fn slots(view: &ClusterView, cause: SplitCause) -> usize {
+    if cause.is_automatic() {
+        // It would wait for the next round of its keyspace, not just for a free slot.
+        return SPLITS_AT_ONCE_MAX;
+    }
+    (view.ranges.len() / RANGES_PER_SPLIT).clamp(SPLITS_AT_ONCE_MIN, SPLITS_AT_ONCE_MAX)
 }
 
 fn is_planned(view: &ClusterView, id: &RangeId) -> bool {

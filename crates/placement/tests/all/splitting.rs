@@ -223,7 +223,8 @@ fn requested_ranges_are_reached_evenly_in_few_waves_whichever_splits_are_slow() 
         let (mut planned, mut waves) = (Vec::new(), 0);
         while world.keyspace.ranges.len() < requested as usize {
             planned.extend(world.plan().splits.into_iter().map(|(id, _)| id));
-            assert!(planned.len() <= SPLITS_AT_ONCE_MAX && waves < 40, "wave {waves}");
+            let limit = (world.keyspace.ranges.len().div_ceil(8)).clamp(4, SPLITS_AT_ONCE_MAX);
+            assert!(planned.len() <= limit && waves < 60, "wave {waves}");
             planned.iter().for_each(|id| world.cluster.range_mut(id.0).is_splitting = true);
             let slow = usize::from(waves % 3 != 0);
             planned.drain(slow.min(planned.len())..).for_each(|id| world.split(id, 500));
