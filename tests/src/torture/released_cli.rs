@@ -24,6 +24,8 @@ const SCANNED: usize = 64;
 /// Number of counters, and of locks. Each has a client of its own.
 const COUNTERS: usize = 4;
 const LOCKS: usize = 2;
+/// Number of records of each load: enough for several batches in flight during a split.
+const LOADED: usize = 20_000;
 
 /// Runs `program` while one range becomes 32; returns a description.
 pub(super) async fn runs_through_splits(cluster: &Cluster, program: &Path) -> Result<String> {
@@ -52,7 +54,7 @@ pub(super) async fn runs_through_splits(cluster: &Cluster, program: &Path) -> Re
     let increments: u64 = counts.iter().sum();
     Ok(format!(
         "the older CLI ran while one range became {ranges}: {increments} increments counted \
-         exactly, {puts} events, scans and locks"
+         exactly, {puts} events, scans, loads and locks"
     ))
 }
 
@@ -93,6 +95,7 @@ impl Round<'_> {
     ) -> Result<()> {
         std::thread::scope(|scope| {
             let mut clients = vec![scope.spawn(|| self.put(number)), scope.spawn(|| self.scan())];
+            clients.push(scope.spawn(|| self.load()));
             for (counter, count) in counts.iter_mut().enumerate() {
                 clients.push(scope.spawn(move || self.increment(counter, count)));
             }
@@ -126,6 +129,17 @@ impl Round<'_> {
         self.repeat(|| {
             let keys = output(self.cli, "scan fixed/ --keys-only")?;
             ensure!(keys == expected, "a scan has returned {keys}");
+            Ok(())
+        })
+    }
+
+    /// Uses the default timeout, because an overtaken batch is sent again only after it.
+    fn load(&self) -> Result<()> {
+        let records = (0..LOADED).map(|n| format!("loaded/{n}\tx\n")).collect::<Vec<_>>().concat();
+        self.repeat(|| {
+            let line = format!("--keyspace {KEYSPACE} -o json load -");
+            let text = self.cli.run_with(&line, records.as_bytes())?.expect_code(0)?.text();
+            ensure!(serde_json::from_str::<Value>(&text)?["loaded"] == LOADED, "load: {text}");
             Ok(())
         })
     }

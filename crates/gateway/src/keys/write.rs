@@ -288,7 +288,8 @@ impl KvService {
         let first = members.first().map_or(0, |index| positions[*index]);
         let place = Locator::Position { keyspace, position: first };
         let outcomes = match self.router.execute(call, place, command).await {
-            Ok(proposed) if proposed.items.len() == members.len() => {
+            Ok(mut proposed) if proposed.items.len() == members.len() => {
+                self.router.allow_retry_of_overtaken(&mut proposed);
                 let header = proposed.header;
                 let answer =
                     |value: kv::Outcome| Answer { header: with_revision(header, &value), value };

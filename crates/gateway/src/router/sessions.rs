@@ -16,6 +16,7 @@ use holdfast_kv as kv;
 use holdfast_kv::command::{SessionKeepAlive, SessionOpen};
 use holdfast_model::RangeId;
 use holdfast_runtime::{Deadline, sleep};
+use holdfast_wire::v1::ErrorInfo;
 
 use super::Router;
 use crate::api::{ApiError, Call, Header};
@@ -107,6 +108,19 @@ impl Router {
         {
             for item in proposed.items.iter_mut().filter(|item| is_expired(item)) {
                 *item = Err(ApiError::Split { epoch: proposed.header.epoch });
+            }
+        }
+    }
+
+    /// Marks the items of a batch as retryable that a recent child has refused for their session.
+    /// SDKs before 0.1.0 would blame the items, and their `holdfast load` would skip them. Later
+    /// SDKs go by the error code, which stays the same.
+    pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {
+        let routes = &self.topology.map.routes;
+        if items.iter().any(is_expired) && routes.child_age(header.range).is_some() {
+            let info = ErrorInfo { retryable: true, ..ApiError::SessionExpired.info() };
+            for item in items.iter_mut().filter(|item| is_expired(item)) {
+                *item = Err(ApiError::Forwarded(info.clone().into()));
             }
         }
     }

@@ -449,6 +449,22 @@ async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
     assert!(open(1_000).await.unwrap() > 990, "further requests do not wait again");
 }
 
+#[tokio::test(start_paused = true)]
+async fn overtaken_item_of_a_batch_is_retryable_only_at_a_recent_child() {
+    let node = split_node();
+    node.0.lock().lacks_sessions = true;
+    node.0.lock().is_overtaken = true;
+    let gateway = beside(&node, Shown::Published);
+    for is_retryable in [true, false] {
+        sleep(Duration::from_secs(31)).await;
+        let items = vec![BatchWriteItem { operation: upper_put().operation, seq: 1 }];
+        let batch = BatchWrite { keyspace: String::new(), items, session: Some(SESSION) };
+        let error = gateway.batch_write(&call(), batch).await.unwrap().value.remove(0).unwrap_err();
+        assert_eq!(error.info().code, ApiError::SessionExpired.info().code);
+        assert_eq!(error.info().retryable, is_retryable);
+    }
+}
+
 /// Returns a put to the upper half, in the session.
 fn upper_put() -> Write {
     let operation = put(keys_in(7).next().unwrap()).into();

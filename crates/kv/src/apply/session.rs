@@ -262,9 +262,9 @@ impl Applier<'_> {
         let birth = self.lineage.birth.filter(|_| self.is_young());
         if open.parent != 0 {
             // An older child may have had the session, and have forgotten that it ended.
-            let parent = birth.map(|birth| birth.parent).filter(|parent| parent.0 == open.parent);
-            let parent = parent.ok_or(Refusal::SessionExpired)?;
-            self.sessions.open(parent, client, name, &mut self.work)?;
+            birth.filter(|birth| birth.parent.0 == open.parent).ok_or(Refusal::SessionExpired)?;
+            // As its own: the client may have drawn this id because the child refused the last one.
+            self.sessions.open(range, client, name, &mut self.work)?;
         } else if birth.is_none()
             || !self.sessions.is_from_other_range(client, range)
             || defect!(INHERITED_OPENED)

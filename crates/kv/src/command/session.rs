@@ -11,8 +11,8 @@ pub struct SessionOpen {
     /// The client's id, exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub client: Bytes,
-    /// If not 0, the range in which the session is known to be open. Its young child then inherits
-    /// the session, as if it had been opened before the split. Any other range refuses.
+    /// If not 0, the range in which the session is known to be open. Its young child then opens
+    /// the session too. Any other range refuses.
     #[prost(uint64, tag = "2")]
     pub parent: u64,
     /// Whether a young child may open a session that it has inherited, provided that the client

@@ -238,7 +238,7 @@ fn only_a_young_child_inherits_a_later_session_of_its_parent() {
     assert!(matches!(first, Outcome::Applied(_)));
     assert!(is_open(child.one(from(1, CLIENT))));
     assert_eq!(tagged(&mut child, 1, 1, add(HIGH)), first);
-    assert_eq!(open(&mut child, CLIENT), EXPIRED, "it is inherited like any other");
+    assert!(is_open(open(&mut child, CLIENT)), "a client gives up at the second refusal");
     child.one(SessionClose { client: opening(CLIENT).client });
     // The child forgets the closed session only when it is no longer young.
     for ms in [0, YOUTH_MS - 1, 1] {
