@@ -157,16 +157,20 @@ fn parent_is_never_published_alone() {
 #[test]
 fn keyspace_grows_to_its_requested_ranges_within_the_limit_of_transactions() {
     let mut records = records();
-    settings(&mut records).ranges_requested = 64;
-    for _ in 0..10 {
+    settings(&mut records).ranges_requested = 512;
+    let mut was_full = false;
+    for _ in 0..60 {
+        let due = plan(&records).splits.len();
         let decision = decide(&mut records);
+        was_full |= records.splits.len() < due;
         assert!(decision.compares.len() + decision.steps.len() + 2 <= TRANSACTION_OPERATIONS_MAX);
         for parent in records.splits.keys().copied().collect::<Vec<_>>() {
             publish(&mut records, parent);
         }
     }
-    assert_eq!(spans(&records.map().unwrap()), Span::split_ring(64));
-    assert_eq!(records.replicas.len(), 3 * 64);
+    assert_eq!(spans(&records.map().unwrap()), Span::split_ring(512));
+    assert_eq!(records.replicas.len(), 3 * 512);
+    assert!(was_full);
 }
 
 #[test]
