@@ -4,7 +4,8 @@
 //! half that now has its keys. A client numbers its operations per range, though. It must not feed
 //! one session of the child from two such sequences, since the watermark of one would erase answers
 //! that the other still needs. A young child makes it draw a new client id instead, unless the
-//! first sequence has fallen quiet.
+//! first sequence has fallen quiet or the session was opened after the split. A write that is then
+//! overtaken is refused, and never runs twice.
 
 use std::time::Duration;
 
