@@ -23,6 +23,8 @@ use holdfast_runtime::Deadline;
 const CHILD_IS_NEW: Duration = Duration::from_secs(2);
 /// Time after its publication in which a child may get writes that were numbered for its parent.
 const CHILD_IS_RECENT: Duration = REQUEST_DEADLINE_MAX;
+/// Time after its publication in which such writes may still be retried.
+const RETRIES_END: Duration = CHILD_IS_RECENT.saturating_add(REQUEST_DEADLINE_MAX);
 
 /// The map for routing.
 #[derive(Debug)]
@@ -39,12 +41,19 @@ struct State {
     reported: BTreeMap<RangeId, RangeEpoch>,
     /// Published children, with the time until which they count as recent.
     children: BTreeMap<RangeId, Deadline>,
+    /// The end of [`RETRIES_END`] for the latest child, which may be in the first map.
+    retries_end: Deadline,
 }
 
 impl Routes {
     pub(crate) fn new(published: Arc<ClusterMap>) -> Self {
         let current = ArcSwap::new(published.clone());
-        let state = State { published, reported: BTreeMap::new(), children: BTreeMap::new() };
+        let state = State {
+            published,
+            reported: BTreeMap::new(),
+            children: BTreeMap::new(),
+            retries_end: Deadline::after(RETRIES_END),
+        };
         Self { current, state: Mutex::new(state) }
     }
 
@@ -53,19 +62,24 @@ impl Routes {
         self.current.load()
     }
 
+    /// Whether clients may still retry writes that they numbered before they learned of a split.
+    pub(crate) fn expects_retries(&self) -> bool {
+        !self.state.lock().retries_end.has_passed()
+    }
+
     /// Continues with a newly published map. Cost: a walk over all ranges, and a copy of the map
     /// while it lacks a reported split.
     pub(crate) fn follow(&self, map: &Arc<ClusterMap>) {
         let state = &mut *self.state.lock();
         let old = std::mem::replace(&mut state.published, map.clone());
         state.children.retain(|_, until| !until.has_passed());
-        let is_child = |range: &&RangeDescriptor| {
-            range.epoch.0 > 1
-                && !old.ranges.contains_key(&range.id)
-                && old.keyspace_with_id(range.keyspace).is_some()
-        };
-        for child in map.ranges.values().filter(is_child) {
-            state.children.insert(child.id, Deadline::after(CHILD_IS_RECENT));
+        let is_new =
+            |range: &&RangeDescriptor| range.epoch.0 > 1 && !old.ranges.contains_key(&range.id);
+        for range in map.ranges.values().filter(is_new) {
+            state.retries_end = Deadline::after(RETRIES_END);
+            if old.keyspace_with_id(range.keyspace).is_some() {
+                state.children.insert(range.id, Deadline::after(CHILD_IS_RECENT));
+            }
         }
         // A parent keeps its members until its split is published. Other members may result from a
         // recovery that has lost the split, so the epoch has to be reported again.
@@ -144,5 +158,18 @@ impl Routes {
         }
         let until = state.children.get(&range).filter(|until| !until.has_passed())?;
         Some(CHILD_IS_RECENT.saturating_sub(until.remaining()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn gateway_that_has_just_started_expects_retries() {
+        let routes = Routes::new(Arc::default());
+        assert!(routes.expects_retries());
+        holdfast_runtime::sleep(RETRIES_END).await;
+        assert!(!routes.expects_retries());
     }
 }

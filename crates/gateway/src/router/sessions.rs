@@ -112,12 +112,13 @@ impl Router {
         }
     }
 
-    /// Marks the items of a batch as retryable that a recent child has refused for their session.
+    /// Marks the items of a batch as retryable that are refused for their session after a split.
     /// SDKs before 0.1.0 would blame the items, and their `holdfast load` would skip them. Later
     /// SDKs go by the error code, which stays the same.
     pub(crate) fn allow_retry_of_overtaken(&self, Proposed { header, items }: &mut Proposed) {
         let routes = &self.topology.map.routes;
-        if items.iter().any(is_expired) && routes.child_age(header.range).is_some() {
+        let follows_split = || routes.expects_retries() || routes.is_new_child(header.range);
+        if header.epoch.0 > 1 && items.iter().any(is_expired) && follows_split() {
             let info = ErrorInfo { retryable: true, ..ApiError::SessionExpired.info() };
             for item in items.iter_mut().filter(|item| is_expired(item)) {
                 *item = Err(ApiError::Forwarded(info.clone().into()));

@@ -450,12 +450,14 @@ async fn session_is_taken_over_only_after_the_child_has_served_for_a_moment() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overtaken_item_of_a_batch_is_retryable_only_at_a_recent_child() {
+async fn overtaken_item_of_a_batch_is_retryable_for_two_minutes_after_a_split() {
     let node = split_node();
     node.0.lock().lacks_sessions = true;
     node.0.lock().is_overtaken = true;
-    let gateway = beside(&node, Shown::Published);
-    for is_retryable in [true, false] {
+    let gateway = gateway_beside(node, 1);
+    sleep(Duration::from_secs(200)).await;
+    show(&gateway, Shown::Published);
+    for is_retryable in [true, true, true, false] {
         sleep(Duration::from_secs(31)).await;
         let items = vec![BatchWriteItem { operation: upper_put().operation, seq: 1 }];
         let batch = BatchWrite { keyspace: String::new(), items, session: Some(SESSION) };
