@@ -47,7 +47,9 @@ pub fn reasons(answers: &Answers) -> BTreeMap<u64, String> {
     for status in answers.values().flatten() {
         let led = terms_led(status);
         let is_deposed = |range| led.get(&range).is_some_and(|term| latest[&range] > *term);
-        for wait in &status.waits {
+        // A node lists the reason for a range's move before the one for its split.
+        let mut listed = BTreeSet::new();
+        for wait in status.waits.iter().filter(|wait| listed.insert(wait.range_id)) {
             let range = wait.range_id;
             let counts = match led.contains_key(&range) {
                 true => !is_deposed(range),
@@ -321,6 +323,12 @@ mod tests {
             let expected = BTreeMap::from([(4, "near".to_owned()), (5, "far".to_owned())]);
             assert_eq!(reasons(&answers), expected);
         }
+    }
+
+    #[test]
+    fn the_reason_for_a_split_does_not_hide_the_one_for_a_move() {
+        let answers = Answers::from([(NodeId(1), status(&[0, 4], &[(4, "move"), (4, "split")]))]);
+        assert_eq!(reasons(&answers), BTreeMap::from([(4, "move".to_owned())]));
     }
 
     #[test]
