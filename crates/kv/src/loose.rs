@@ -1,9 +1,13 @@
-//! Counts of the keys and locks that a split could part from their lease.
+//! The attachments and transactions that a split could break.
 //!
 //! An attachment is *loose* if its position differs from its lease's in the upper 32 bits. A
 //! keyspace of eight ranges accepts one within the lease's eighth of the ring, so a keyspace that
 //! may split does too. They are counted by eighth: a split between two eighths parts none of them,
 //! and each half then knows its own number without a scan.
+//!
+//! A transaction is loose if its positions differ in the same way. Nothing tells when a program
+//! has sent its last one, so it marks its eighth until a split divides that. The mark holds back
+//! only automatic splits, which the planner decides on.
 //!
 //! Invariants:
 //! * The counts are exact while the range may split, and 0 otherwise.
@@ -19,19 +23,21 @@ const EIGHTHS: usize = 8;
 /// Bits of a position that do not select its eighth.
 const EIGHTH_BITS: u32 = u64::BITS - EIGHTHS.ilog2();
 
-/// The numbers of a range's loose attachments.
+/// The numbers of a range's loose attachments, and the marks of its loose transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Loose {
     /// Those in the eighth of their lease, by eighth.
     within: [u64; EIGHTHS],
     /// The others: they were imported, or made before the range was allowed to split.
     crossing: u64,
+    /// One bit for each eighth in which a loose transaction has run.
+    transactions: u32,
 }
 
 impl Loose {
     /// Adds `change` attachments at `position` to `lease`, if they are loose.
     pub fn count(&mut self, lease: LeaseId, position: u64, change: i64) {
-        if LeaseId::new(position, 0).position() == lease.position() {
+        if !are_separable(position, lease.position()) {
             return;
         }
         let count = match crosses_eighths(lease, position) {
@@ -43,17 +49,33 @@ impl Loose {
 
     /// Returns the number of attachments that a split of `span` could part from their lease.
     pub fn at_risk(&self, span: Span) -> u64 {
-        let Some((_, upper)) = span.halves() else { return 0 };
-        let divides_eighth = upper.start.trailing_zeros() < EIGHTH_BITS;
-        self.crossing + if divides_eighth { self.within[eighth(upper.start)] } else { 0 }
+        if span.halves().is_none() {
+            return 0;
+        }
+        self.crossing + divided_eighth(span).map_or(0, |number| self.within[number])
     }
 
-    /// Returns the counts of one half, after a split that had none [at risk](Loose::at_risk).
-    pub fn of_half(mut self, half: Span) -> Self {
+    /// Records a loose transaction with a key at `position`.
+    pub fn mark_transaction(&mut self, position: u64) {
+        self.transactions |= 1 << eighth(position);
+    }
+
+    /// Whether a split of `span` divides an eighth in which a loose transaction has run.
+    pub fn has_transactions_at_risk(&self, span: Span) -> bool {
+        divided_eighth(span).is_some_and(|number| self.transactions & (1 << number) != 0)
+    }
+
+    /// Returns the state of one half, after a split of `whole` that had no attachment
+    /// [at risk](Loose::at_risk).
+    pub fn of_half(mut self, whole: Span, half: Span) -> Self {
+        if let Some(number) = divided_eighth(whole) {
+            self.transactions &= !(1 << number);
+        }
         let covered = eighth(half.start)..=eighth(half.end.wrapping_sub(1));
         for (number, count) in self.within.iter_mut().enumerate() {
             if !covered.contains(&number) {
                 *count = 0;
+                self.transactions &= !(1 << number);
             }
         }
         self
@@ -61,14 +83,27 @@ impl Loose {
 
     /// Returns the counts that a record holds; `None` if it is malformed.
     pub fn of(record: LooseRecord) -> Option<Self> {
-        Some(Self { within: record.within.try_into().ok()?, crossing: record.crossing })
+        let LooseRecord { within, crossing, transactions } = record;
+        Some(Self { within: within.try_into().ok()?, crossing, transactions })
     }
 
-    /// Returns its record; `None` if all counts are 0.
+    /// Returns its record; `None` if nothing is loose.
     pub fn to_record(self) -> Option<LooseRecord> {
-        let record = || LooseRecord { within: self.within.to_vec(), crossing: self.crossing };
+        let Self { within, crossing, transactions } = self;
+        let record = || LooseRecord { within: within.to_vec(), crossing, transactions };
         (self != Self::default()).then(record)
     }
+}
+
+/// Returns the eighth that a split of `span` divides, unless it splits between two.
+fn divided_eighth(span: Span) -> Option<usize> {
+    let (_, upper) = span.halves()?;
+    (upper.start.trailing_zeros() < EIGHTH_BITS).then(|| eighth(upper.start))
+}
+
+/// Whether splits can put the two positions into different ranges.
+pub(crate) fn are_separable(one: u64, other: u64) -> bool {
+    LeaseId::new(one, 0).position() != LeaseId::new(other, 0).position()
 }
 
 /// Whether `position` is in another eighth of the ring than `lease`.
@@ -95,8 +130,10 @@ mod tests {
         let at_risk = |ranges, number: usize| loose.at_risk(Span::split_ring(ranges)[number]);
         assert_eq!([at_risk(1, 0), at_risk(4, 0), at_risk(8, 0), at_risk(8, 1)], [0, 0, 0, 1]);
 
-        let (lower, upper) = Span::split_ring(4)[0].halves().unwrap();
-        assert_eq!((loose.of_half(lower), loose.of_half(upper)), (Loose::default(), loose));
+        let whole = Span::split_ring(4)[0];
+        let (lower, upper) = whole.halves().unwrap();
+        assert_eq!(loose.of_half(whole, lower), Loose::default());
+        assert_eq!(loose.of_half(whole, upper), loose);
         loose.count(LeaseId::new(second, 1), 0, 1);
         assert_eq!(loose.at_risk(Span::ALL), 1);
     }

@@ -17,7 +17,7 @@
 //! meta     "marks"                                MarksRecord
 //! meta     "backup"                               `BackupState`: absent before the first change
 //! meta     "split"                                SplitRecord: absent before the first split
-//! meta     "loose"                                LooseRecord: absent while all counts are 0
+//! meta     "loose"                                LooseRecord: absent while nothing is loose
 //! meta     "etcd/alarms"                          AlarmsRecord
 //! meta     "etcd/auth"                            AuthRecord: absent before the first change
 //! meta     "etcd/auth/role/" ‖ name               AuthRoleRecord
@@ -53,7 +53,7 @@ pub(crate) const MARKS: Bytes = Bytes::from_static(b"marks");
 pub(crate) const BACKUP: Bytes = Bytes::from_static(b"backup");
 /// `meta`: the range's birth and its latest child.
 pub(crate) const SPLIT: Bytes = Bytes::from_static(b"split");
-/// `meta`: the numbers of loose attachments.
+/// `meta`: loose attachments and transactions.
 pub(crate) const LOOSE: Bytes = Bytes::from_static(b"loose");
 /// `meta`: alarms of an etcd keyspace.
 pub(crate) const ALARMS: Bytes = Bytes::from_static(b"etcd/alarms");
@@ -206,7 +206,7 @@ pub(crate) struct BirthRecord {
     pub clock_ms: u64,
 }
 
-/// The numbers of loose attachments; see `loose.rs`.
+/// Loose attachments and transactions; see `loose.rs`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LooseRecord {
     /// One for each eighth of the ring.
@@ -214,6 +214,9 @@ pub(crate) struct LooseRecord {
     pub within: Vec<u64>,
     #[prost(uint64, tag = "2")]
     pub crossing: u64,
+    /// One bit for each eighth of the ring.
+    #[prost(uint32, tag = "3")]
+    pub transactions: u32,
 }
 
 /// The raised alarms, by kind and member.

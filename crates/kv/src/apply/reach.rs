@@ -9,7 +9,7 @@ use holdfast_model::{LeaseId, Span, hashed_part, position};
 use super::Applier;
 use crate::Refusal;
 use crate::command::{Operation, RangeRead, SPLITS_APPLY_VERSION, Txn, TxnOperation};
-use crate::loose::eighth;
+use crate::loose::{are_separable, eighth};
 
 /// The relation of an operation to a span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,9 +71,18 @@ impl Applier<'_> {
     /// Returns the relation of `operation` to the range's span.
     pub(super) fn reach(&self, operation: &Operation) -> Reach {
         let span = self.config.map_or(Span::ALL, |config| config.span);
-        let mut survey = Survey { span, reach: Reach::default() };
+        let mut survey = Survey::new(span);
         survey.operation(operation);
         survey.reach
+    }
+
+    /// Records that `txn` has run, if a split could separate its keys.
+    pub(super) fn mark_if_loose(&mut self, txn: &Txn, eighths: KeyEighths) {
+        let mut survey = Survey { lacks_keys: eighths.0 == 0, ..Survey::new(Span::ALL) };
+        survey.txn(txn, eighths);
+        if let Some(position) = survey.first.filter(|_| survey.is_loose) {
+            self.work.loose.mark_transaction(position);
+        }
     }
 
     /// Returns the refusal for something that the range does not own at its current epoch.
@@ -86,9 +95,20 @@ impl Applier<'_> {
 struct Survey {
     span: Span,
     reach: Reach,
+    /// Whether the operation has no single key. Gateways then require the starts of all its
+    /// intervals to share a range.
+    lacks_keys: bool,
+    /// The first position that it has met.
+    first: Option<u64>,
+    /// Whether a split could separate another position from that one.
+    is_loose: bool,
 }
 
 impl Survey {
+    fn new(span: Span) -> Self {
+        Self { span, reach: Reach::default(), lacks_keys: false, first: None, is_loose: false }
+    }
+
     /// The lease that a key or lock is to be attached to does not count: if it is foreign, no
     /// other range could serve the operation either. A renewal is answered lease by lease.
     fn operation(&mut self, operation: &Operation) {
@@ -130,7 +150,7 @@ impl Survey {
     }
 
     fn interval(&mut self, start: &[u8], end: &[u8]) {
-        match has_one_position(start, end) {
+        match self.lacks_keys || has_one_position(start, end) {
             true => self.key(start),
             false => self.reach.has_wide_interval = true,
         }
@@ -144,6 +164,7 @@ impl Survey {
         let is_own = self.span.contains(position);
         self.reach.has_own |= is_own;
         self.reach.has_foreign |= !is_own;
+        self.is_loose |= are_separable(*self.first.get_or_insert(position), position);
     }
 }
 

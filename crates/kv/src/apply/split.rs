@@ -62,7 +62,7 @@ impl Applier<'_> {
             }
         };
         self.set_config(RangeConfig { range, span, epoch, ..parent });
-        self.work.loose = self.work.loose.of_half(span);
+        self.work.loose = self.work.loose.of_half(parent.span, span);
         self.lineage = lineage;
         self.work.set(Family::Meta, SPLIT, Some(seal(&lineage.to_record())));
         self.has_split = true;

@@ -70,6 +70,9 @@ impl Applier<'_> {
         if changed {
             self.next_revision();
         }
+        if self.may_split() {
+            self.mark_if_loose(txn, eighths);
+        }
         let revision = self.work.revision;
         Ok(TxnOutcome { succeeded, revision, changed, results, results_lost: false })
     }

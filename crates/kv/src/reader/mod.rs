@@ -237,6 +237,13 @@ impl Reader {
         published.loose.at_risk(published.span())
     }
 
+    /// Whether the next split divides an eighth of the ring in which a transaction has used keys
+    /// without a common `{tag}`. Cost: memory only.
+    pub fn has_loose_transactions(&self) -> bool {
+        let published = self.shared.published.load();
+        published.loose.has_transactions_at_risk(published.span())
+    }
+
     /// Returns the oldest readable revision; 0 if nothing was compacted.
     pub fn compacted(&self) -> Revision {
         self.shared.published.load().compacted

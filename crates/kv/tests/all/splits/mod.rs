@@ -4,6 +4,7 @@ mod attachments;
 mod foreign;
 mod sessions;
 mod state;
+mod transactions;
 
 use std::path::PathBuf;
 
